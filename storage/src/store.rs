@@ -19,7 +19,10 @@ use tokio::sync::{Semaphore, oneshot};
 
 use crate::{
     BoxFuture,
-    embedded::{sessions::Session, shared::SharedSession},
+    embedded::{
+        sessions::{self, Session},
+        shared::SharedSession,
+    },
     error::{OpenError, StoreError, guarded},
     open::{self, OpenReport, StoreConfig},
     pulse::{Pulse, Trouble},
@@ -110,6 +113,7 @@ impl Store {
 
     fn start(opened: open::Opened) -> std::io::Result<Store> {
         let pulse = opened.trees.pulse.clone();
+        let recent = Arc::new(Recent::of(sessions::lasting(&opened.trees)));
         let (jobs, queue) = channel();
         let disk = Disk::new(opened.files.root.clone(), pulse.space().1);
         let (alarm, ringer) = watch::start(pulse.clone(), disk)?;
@@ -130,7 +134,7 @@ impl Store {
                 room: room(),
                 room_to_wait: room(),
                 pulse,
-                recent: Arc::default(),
+                recent,
                 recent_shared: Arc::default(),
                 alarm,
                 thread,

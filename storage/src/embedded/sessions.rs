@@ -106,6 +106,12 @@ pub(crate) fn delete(trees: &mut Trees, id: &str) -> Result<Option<Session>, Sto
     Ok(session)
 }
 
+/// Sessions that can be read, those that last longest first.
+pub(crate) fn lasting(trees: &Trees) -> impl Iterator<Item = Session> {
+    let rows = trees.table(Kind::Session).lasting();
+    rows.filter_map(|(key, row)| Session::decode(Kind::Session, key, row).ok())
+}
+
 /// At most `limit` sessions of a user, ordered by id, those after the id `after`.
 pub(crate) fn of_user(
     trees: &Trees,

@@ -146,6 +146,11 @@ impl Table {
         due.map(|found| found.row.parts())
     }
 
+    /// Rows that may be removed at some time, those that stay longest first.
+    pub(crate) fn lasting(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        self.by_due.iter().rev().map(|found| found.row.parts())
+    }
+
     /// An owner's rows in the order of their keys, those after `after`.
     pub(crate) fn of<'a>(
         &'a self,

@@ -105,8 +105,8 @@ impl Store {
         self.read(move |on| revocations::page(on.trees, after.as_deref(), since_ms, limit))
     }
 
-    /// The session with this id if it was made or asked for lately, without a call. `None` says
-    /// nothing: [`Store::session`] knows.
+    /// The session with this id if it was made or asked for lately, or was among the newest at the start, without a
+    /// call. `None` says nothing: [`Store::session`] knows.
     pub fn recent_session(&self, id: &str) -> Option<Session> {
         self.shared.recent.find(id)
     }

@@ -1,5 +1,6 @@
 //! Cache of sessions that were made or asked for a short while ago: whoever comes back finds its
-//! session without a call to the storage thread.
+//! session without a call to the storage thread. At the start, when all come back at once, it has
+//! those that last longest: as a rule, the newest.
 //!
 //! Only that thread changes what is in here, in the call that changes the row, so that a session
 //! cannot be found here after the call that removed it. One that expired may be found after it was
@@ -72,6 +73,15 @@ impl<T> Default for Recent<T> {
 }
 
 impl<T: Keyed> Recent<T> {
+    /// One that begins with the first of these, as many as a generation has room for.
+    pub(crate) fn of(sessions: impl Iterator<Item = T>) -> Self {
+        let recent = Self::default();
+        for session in sessions.take(GENERATION * STRIPES) {
+            recent.stripe(session.key()).put(session);
+        }
+        recent
+    }
+
     pub(crate) fn put(&self, session: &T) {
         self.stripe(session.key()).put(session.clone());
     }

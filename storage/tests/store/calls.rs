@@ -54,9 +54,35 @@ async fn recent_sessions_are_those_that_are_stored() {
 
     store.put_session(session("d", "ann", 10)).await.unwrap();
     let store = folder.reopen(store).await;
-    assert_eq!(store.recent_session("d"), None, "nobody has asked yet");
-    store.session("d").await.unwrap();
     assert_eq!(store.recent_session("d"), Some(session("d", "ann", 10)));
+    assert_eq!(store.recent_session("c"), None, "it was removed");
+    store.delete_session("d").await.unwrap();
+    assert_eq!(store.recent_session("d"), None);
+}
+
+#[tokio::test]
+async fn of_many_sessions_those_that_last_longest_are_recent_after_a_start() {
+    const MANY: u64 = 33_000;
+    let (folder, store) = Folder::opened();
+    // Neither in the order of their ids nor in that of their making.
+    let nth = |nth: u64| {
+        session(
+            &(nth % 1000 * 1000 + nth / 1000).to_string(),
+            "ann",
+            MANY - nth,
+        )
+    };
+    for first in (0..MANY).step_by(500) {
+        let copies = (first..first + 500).map(|it| store.copy_session(nth(it)));
+        let copied = futures_util::future::join_all(copies).await;
+        assert!(copied.into_iter().all(|it| it == Ok(true)));
+    }
+    let store = folder.reopen(store).await;
+    let is_recent = |it| store.recent_session(&nth(it).id) == Some(nth(it));
+    assert!((0..30_000).all(is_recent));
+    assert!(!is_recent(MANY - 1), "nobody has asked yet");
+    store.session(&nth(MANY - 1).id).await.unwrap();
+    assert!(is_recent(MANY - 1));
 }
 
 #[tokio::test]
