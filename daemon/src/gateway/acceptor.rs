@@ -1,7 +1,7 @@
 //! Accepts clients and hands each to the shard that has the fewest, or to one that serves a backend's link.
 //!
 //! A thread of its own, not a task: streams go to their shard as the kernel gives them, registered
-//! with no other runtime first; and in an avalanche the kernel's queue is emptied at once, however
+//! with no other runtime first; and in an avalanche the kernel's queue is emptied each millisecond, however
 //! busy the shards are.
 
 use std::{
@@ -29,6 +29,10 @@ use crate::{
 
 /// How soon a shard whose mailbox was full is tried again.
 const AGAIN: Duration = Duration::from_millis(1);
+
+/// How long the next clients gather after several have come at once. To wake this thread and a shard's for each of
+/// a crowd costs more than to accept it. One who comes alone waits for nothing.
+const REST: Duration = Duration::from_millis(1);
 
 /// How long nothing is accepted after the system refused.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -98,21 +102,30 @@ fn make_room(listener: &TcpListener, limit: usize) {
 impl Acceptor {
     fn run(mut self) {
         while self.wait() {
-            for _ in 0..AT_ONCE {
-                match accept(&self.listener) {
-                    Ok(accepted) => self.take(accepted),
-                    Err(Errno::AGAIN) => break,
-                    // The peer has gone again.
-                    Err(Errno::CONNABORTED | Errno::INTR) => {}
-                    Err(error) => {
-                        tracing::warn!(error = %io::Error::from(error), "cannot accept a connection");
-                        std::thread::sleep(PAUSE);
-                        break;
-                    }
+            let came = self.accept_all();
+            self.hand_over();
+            if (2..AT_ONCE).contains(&came) {
+                std::thread::sleep(REST);
+            }
+        }
+    }
+
+    /// Accepts those who are there, and tells how many.
+    fn accept_all(&mut self) -> usize {
+        for came in 0..AT_ONCE {
+            match accept(&self.listener) {
+                Ok(accepted) => self.take(accepted),
+                Err(Errno::AGAIN) => return came,
+                // The peer has gone again.
+                Err(Errno::CONNABORTED | Errno::INTR) => {}
+                Err(error) => {
+                    tracing::warn!(error = %io::Error::from(error), "cannot accept a connection");
+                    std::thread::sleep(PAUSE);
+                    return came;
                 }
             }
-            self.hand_over();
         }
+        AT_ONCE
     }
 
     /// Waits for a client, or for room; false when the node closes.
