@@ -81,12 +81,12 @@ pub(crate) fn encode<B>(answer: &Response<B>) -> Bytes {
 }
 
 /// A stream of which the first bytes have been read already.
-pub(crate) struct Ahead {
+pub(crate) struct Ahead<S = TcpStream> {
     pub(crate) bytes: Bytes,
-    pub(crate) stream: TcpStream,
+    pub(crate) stream: S,
 }
 
-impl AsyncRead for Ahead {
+impl<S: AsyncRead + Unpin> AsyncRead for Ahead<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -106,7 +106,7 @@ impl AsyncRead for Ahead {
     }
 }
 
-impl AsyncWrite for Ahead {
+impl<S: AsyncWrite + Unpin> AsyncWrite for Ahead<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -17,6 +17,7 @@
 //! | `backup` | the store as one file |
 //! | `link` | from a request to a linked backend |
 //! | `listen` | connections |
+//! | `plain` | short emits, answered before hyper is asked for |
 //! | `authorize`, `login` | who may ask: keys, and admins at the page |
 //! | `page` | the files of the admin page |
 //! | `overview` | what the page shows of the node |
@@ -52,6 +53,7 @@ mod look;
 mod mongo;
 mod overview;
 mod page;
+mod plain;
 mod query;
 mod refusal;
 pub(crate) mod reload;
@@ -294,20 +296,20 @@ async fn perform(
         Call::Cluster => cluster::show(api).await,
         Call::Slots => slots::show(api).await,
         Call::Forget => slots::forget(api, param(0)).await,
-        Call::Emit => emit::one(api, &body).await,
-        Call::EmitBatch => emit::batch(api, &body).await,
         Call::EmitStream | Call::Backup | Call::Link => {
             unreachable!("their answers come in pieces")
         }
         Call::AdminLogin | Call::AdminLogout | Call::AdminSession | Call::RenewAdminSession => {
             unreachable!("they need the request's head")
         }
-        Call::Portfolio
+        Call::Emit
+        | Call::EmitBatch
+        | Call::Portfolio
         | Call::TradeExecuted
         | Call::TradeFailed
         | Call::Notice
         | Call::Quote
-        | Call::UserQuote => typed::answer(api, call, &params, id, &body).await,
+        | Call::UserQuote => emit_at(api, call, &params, id, &body).await,
         Call::CreateSession => sessions::create(api, &body).await,
         Call::Session => sessions::show(api, param(0)).await,
         Call::DeleteSession => sessions::delete(api, param(0)).await,
@@ -325,6 +327,21 @@ async fn perform(
         Call::DisconnectUser => act::disconnect_user(api, param(0), &body).await,
     };
     answer.map(JsonAnswer::response)
+}
+
+/// Emits what is the whole body of a request.
+async fn emit_at(
+    api: &Arc<Api>,
+    call: Call,
+    params: &Params,
+    id: Option<String>,
+    body: &[u8],
+) -> emit::Outcome {
+    match call {
+        Call::Emit => emit::one(api, body).await,
+        Call::EmitBatch => emit::batch(api, body).await,
+        _ => typed::answer(api, call, params, id, body).await,
+    }
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ mod keys;
 mod login;
 mod looking;
 mod order;
+mod plain;
 mod repeats;
 mod rooms;
 mod sessions;

@@ -12,10 +12,19 @@ use http_body_util::{Either, Full};
 use hyper::{
     StatusCode,
     body::Frame,
-    header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS},
+    header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, X_CONTENT_TYPE_OPTIONS},
 };
 use serde::Serialize;
 use tokio::sync::mpsc;
+
+/// The type of most answers.
+pub(super) const JSON: &str = "application/json";
+
+/// Headers of every answer.
+pub(super) static ALWAYS: [(HeaderName, &str); 2] = [
+    (CACHE_CONTROL, "no-store"),
+    (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+];
 
 /// An answer on its way to the caller.
 pub(crate) type Response = hyper::Response<Either<Full<Bytes>, Lines>>;
@@ -87,7 +96,7 @@ impl JsonAnswer {
     /// The HTTP form.
     pub(super) fn response(self) -> Response {
         let empty = self.body.is_empty();
-        let mut response = self.response_as("application/json");
+        let mut response = self.response_as(JSON);
         if empty {
             response.headers_mut().remove(CONTENT_TYPE);
         }
@@ -128,8 +137,9 @@ fn with_headers(
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    for (name, value) in &ALWAYS {
+        headers.insert(name, HeaderValue::from_static(value));
+    }
     response
 }
 

@@ -70,7 +70,8 @@ struct Acknowledged<'a> {
 
 /// One emit.
 pub(super) async fn one(api: &Arc<Api>, body: &[u8]) -> Outcome {
-    begin(api, &mut Order::default(), body).await.await
+    let stage = take_in(api, &mut Order::default(), body).await;
+    outcome(api.clone(), stage).await
 }
 
 /// A list of emits, in its order. One that fails does not stop the others.
@@ -114,12 +115,16 @@ pub(super) fn line(outcome: Outcome) -> Bytes {
 /// Takes an emit in: those begun later in its order come after it. The future gives the answer; if
 /// it is dropped, the emit still takes place.
 pub(super) async fn begin(api: &Arc<Api>, order: &mut Order, body: &[u8]) -> BoxFuture<Outcome> {
+    let stage = take_in(api, order, body).await;
+    Box::pin(outcome(api.clone(), stage))
+}
+
+async fn take_in(api: &Api, order: &mut Order, body: &[u8]) -> Stage {
     let by_path = |path: &str, body: &[u8]| typed::by_path(api, path, body);
-    let stage = match Command::parse(body, by_path) {
+    match Command::parse(body, by_path) {
         Ok(command) => start(api, order, command).await,
         Err(refusal) => Stage::Known(Err(refusal)),
-    };
-    Box::pin(outcome(api.clone(), stage))
+    }
 }
 
 /// Emits what was read already.
@@ -145,7 +150,8 @@ async fn outcome(api: Arc<Api>, stage: Stage) -> Outcome {
     let outcome = match stage {
         Stage::Known(outcome) => outcome,
         Stage::Sent(sent, ticket) => finish(sent, ticket).await,
-        Stage::Second(command, first) => second(&api, *command, first).await,
+        // Seldom, and as large as a whole emit.
+        Stage::Second(command, first) => Box::pin(second(&api, *command, first)).await,
     };
     api.counts.emit(&outcome);
     outcome

@@ -13,11 +13,11 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Api, answer::Response, authorize::Origin};
+use super::{Api, answer::Response, authorize::Origin, plain};
 use crate::{
     app::console::BACKUP,
     handler::BoxFuture,
-    http::admin,
+    http::{admin, head::Ahead},
     idle::{Place, accept_all},
     live::Live,
     tls::Shown,
@@ -56,26 +56,46 @@ impl Api {
                 if shutdown.run_until_cancelled(speaks).await != Some(true) {
                     return;
                 }
-                let secure = tls.is_some();
-                let stop = shutdown.clone();
-                let respond: Respond = Box::new(move |request| {
-                    let (api, stop) = (api.clone(), stop.clone());
-                    Box::pin(super::answer(api, request, Origin { ip, secure }, stop))
-                });
-                match tls {
-                    None => connection(Box::new(stream), respond, &shutdown).await,
+                let from = Origin {
+                    ip,
+                    secure: tls.is_some(),
+                };
+                let stream: Box<dyn Stream> = match tls {
+                    None => Box::new(stream),
                     Some(tls) => {
                         let handshake =
                             tokio::time::timeout(TLS_TIMEOUT, tls.keep().acceptor.accept(stream));
-                        let handshake = shutdown.run_until_cancelled(handshake).await;
-                        if let Some(Ok(Ok(stream))) = handshake {
-                            connection(Box::new(stream), respond, &shutdown).await;
+                        match shutdown.run_until_cancelled(handshake).await {
+                            Some(Ok(Ok(stream))) => Box::new(stream),
+                            _ => return,
                         }
                     }
-                }
+                };
+                api.serve_one(stream, from, &shutdown).await;
             }
         };
         accept_all("private", accept, serve, &shutdown).await;
+    }
+
+    /// Serves one connection to the private listener.
+    async fn serve_one(
+        self: Arc<Self>,
+        mut stream: Box<dyn Stream>,
+        from: Origin,
+        shutdown: &CancellationToken,
+    ) {
+        let times = plain::Times {
+            idle: HEADER_TIMEOUT,
+            grace: GRACE,
+        };
+        let Some(bytes) = plain::serve(&self, &mut stream, times, shutdown).await else {
+            return;
+        };
+        let stop = shutdown.clone();
+        let respond: Respond = Box::new(move |request| {
+            Box::pin(super::answer(self.clone(), request, from, stop.clone()))
+        });
+        connection(Ahead { bytes, stream }, respond, shutdown).await;
     }
 
     /// Serves the admin socket, as [`Api::serve`] does the private API. Whoever may write to the
@@ -95,7 +115,8 @@ impl Api {
                     let api = api.clone();
                     Box::pin(async move { admin_answer(&api, request).await })
                 });
-                connection(Box::new(stream), respond, &shutdown).await;
+                let (bytes, stream) = (Bytes::new(), Box::new(stream) as Box<dyn Stream>);
+                connection(Ahead { bytes, stream }, respond, &shutdown).await;
             }
         };
         accept_all("admin", accept, serve, &shutdown).await;
@@ -107,10 +128,14 @@ pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send + Any {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + Any> Stream for T {}
 
+/// The same, as hyper has it.
+type Io = Ahead<Box<dyn Stream>>;
+
 /// What is behind an upgrade, and what has come by it already.
 pub(super) fn taken_over(upgraded: Upgraded) -> Option<(Box<dyn Stream>, Bytes)> {
-    let parts = upgraded.downcast::<TokioIo<Box<dyn Stream>>>().ok()?;
-    Some((parts.io.into_inner(), parts.read_buf))
+    let parts = upgraded.downcast::<TokioIo<Io>>().ok()?;
+    let Ahead { bytes, stream } = parts.io.into_inner();
+    Some((stream, [parts.read_buf, bytes].concat().into()))
 }
 
 /// The TCP connection that a stream is, if it is one.
@@ -126,7 +151,7 @@ pub(super) fn as_tcp(stream: Box<dyn Stream>) -> Result<TcpStream, Box<dyn Strea
 type Respond = Box<dyn Fn(Request<Incoming>) -> BoxFuture<Response> + Send + Sync>;
 
 /// Serves one connection; at `shutdown` it ends after the answer that is under way.
-async fn connection(io: Box<dyn Stream>, respond: Respond, shutdown: &CancellationToken) {
+async fn connection(io: Io, respond: Respond, shutdown: &CancellationToken) {
     let service = service_fn(|request| {
         let response = respond(request);
         async { Ok::<_, Infallible>(response.await) }
@@ -141,6 +166,8 @@ async fn connection(io: Box<dyn Stream>, respond: Respond, shutdown: &Cancellati
     );
     // A connection that breaks concerns nobody but its caller, which sees it.
     tokio::select! {
+        // A request that was read already is under way.
+        biased;
         _ = connection.as_mut() => return,
         () = shutdown.cancelled() => connection.as_mut().graceful_shutdown(),
     }

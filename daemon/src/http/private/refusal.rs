@@ -2,7 +2,7 @@
 
 use hyper::{
     StatusCode,
-    header::{ALLOW, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE},
+    header::{ALLOW, HeaderName, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE},
 };
 use serde_json::{Value, json, value::RawValue};
 
@@ -160,17 +160,23 @@ impl ApiRefusal {
     /// The answer to the request.
     pub(super) fn response(&self) -> Response {
         let mut response = self.answer().response();
-        let headers = response.headers_mut();
+        response.headers_mut().extend(self.headers());
+        response
+    }
+
+    /// What only HTTP has to say.
+    pub(super) fn headers(&self) -> Vec<(HeaderName, HeaderValue)> {
+        let mut headers = Vec::new();
         if self.status == StatusCode::UNAUTHORIZED {
-            headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+            headers.push((WWW_AUTHENTICATE, HeaderValue::from_static("Bearer")));
         }
         if let Some(seconds) = self.retry_after {
-            headers.insert(RETRY_AFTER, HeaderValue::from(seconds));
+            headers.push((RETRY_AFTER, HeaderValue::from(seconds)));
         }
         if let Some(allow) = self.allow.as_deref().and_then(|allow| allow.parse().ok()) {
-            headers.insert(ALLOW, allow);
+            headers.push((ALLOW, allow));
         }
-        response
+        headers
     }
 }
 

@@ -58,6 +58,21 @@ pub(super) enum Call {
 }
 
 impl Call {
+    /// Whether it emits what is the whole body of its request.
+    pub(super) fn is_whole_emit(self) -> bool {
+        matches!(
+            self,
+            Self::Emit
+                | Self::EmitBatch
+                | Self::Portfolio
+                | Self::TradeExecuted
+                | Self::TradeFailed
+                | Self::Notice
+                | Self::Quote
+                | Self::UserQuote
+        )
+    }
+
     /// Whether it is about the login at the page itself.
     pub(super) fn is_login(self) -> bool {
         matches!(
@@ -134,6 +149,11 @@ pub(super) type Params = Vec<String>;
 
 /// The route of a request.
 pub(super) fn find(method: &str, path: &str) -> Result<(&'static Route, Params), ApiRefusal> {
+    // The busiest has nothing to take apart.
+    let busiest = ROUTES.routes.first();
+    if let Some(route) = busiest.filter(|route| route.path == path && route.method == method) {
+        return Ok((route, Params::new()));
+    }
     let steps = steps(path)?;
     // What answers to GET answers to HEAD; the body is left out on the way.
     let method = if method == "HEAD" { "GET" } else { method };
