@@ -3,6 +3,7 @@
 //! | module | what it is |
 //! |---|---|
 //! | `certificate` | a renewed certificate is shown |
+//! | `control` | the runtime of the control plane |
 //! | `directives` | PURE: what the log is to tell |
 //! | `ending` | why a node ends: it is told to, or only a restart helps its storage |
 //! | `handed` | sockets that systemd has opened |
@@ -11,6 +12,7 @@
 //! | `watchdog` | whether all parts still answer |
 
 mod certificate;
+mod control;
 mod directives;
 mod ending;
 mod handed;
@@ -62,15 +64,6 @@ use handed::Handed;
 use lines::Line;
 use reload::Reloader;
 
-/// Threads of the control plane: HTTP API, links to other nodes, housekeeping. Shards are for the rest
-/// of the cores. More than are needed cost more than they bring: at each event one wakes another to
-/// see whether there is work for two.
-fn control_threads() -> usize {
-    const MOST: usize = 4;
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    (cores / 2).clamp(1, MOST)
-}
-
 /// Runs a node until it is told to stop. A reload reads `file`, or the one that `TIDINGS_CONFIG`
 /// names.
 pub fn serve(config: Config, file: Option<PathBuf>) -> ExitCode {
@@ -97,19 +90,8 @@ fn run(config: Config, purpose: Purpose) -> ExitCode {
     // First of all, while there is one thread.
     let handed = Handed::take();
     start_log(&config, matches!(purpose, Purpose::Demo { .. }));
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(control_threads())
-        .thread_name("control")
-        .enable_all()
-        .build();
-    let outcome = match runtime {
-        Ok(runtime) => {
-            let lived = async { live(config, purpose, handed?).await };
-            let outcome = runtime.block_on(lived);
-            // Nothing that matters is left; what blocks shall not hold up the exit.
-            runtime.shutdown_background();
-            outcome
-        }
+    let outcome = match control::start() {
+        Ok(runtime) => runtime.block_on(async { live(config, purpose, handed?).await }),
         Err(error) => Err(StartError::Thread(error)),
     };
     match outcome {

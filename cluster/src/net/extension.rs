@@ -48,8 +48,8 @@ impl Core {
 }
 
 /// Feeds the stream; never ends before the link does.
-pub(super) async fn write(core: &Core, link: &Outbound) {
-    let _ = feed(core, link).await;
+pub(super) async fn write(core: Arc<Core>, link: Arc<Outbound>) -> io::Result<()> {
+    let _ = feed(&core, &link).await;
     // A peer that does not read this is still a peer; what waits for it gives way.
     std::future::pending().await
 }

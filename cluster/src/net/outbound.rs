@@ -11,7 +11,10 @@ use std::{
 
 use bytes::Bytes;
 use quinn::{Connection, SendStream};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::{
+    sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc},
+    task::JoinSet,
+};
 
 use super::{
     Carried, Core,
@@ -139,14 +142,21 @@ impl Outbound {
 
 /// Feeds a link until it is lost.
 pub(super) async fn run(core: Arc<Core>, link: Arc<Outbound>, gossip: mpsc::Receiver<Bytes>) {
+    // A task each: what wakes one is no reason to look at the others.
+    let mut writers = JoinSet::new();
+    writers.spawn(write_control(core.clone(), link.clone()));
+    writers.spawn(write_forwards(link.clone()));
+    writers.spawn(write_gossip(link.clone(), gossip));
+    writers.spawn(extension::write(core.clone(), link.clone()));
     let ended = tokio::select! {
         error = link.connection.closed() => Some(error.to_string()),
-        ended = write_control(&core, &link) => ended.err().map(|error| error.to_string()),
-        ended = write_forwards(&link) => ended.err().map(|error| error.to_string()),
-        ended = write_gossip(&link, gossip) => ended.err().map(|error| error.to_string()),
-        () = extension::write(&core, &link) => None,
+        Some(ended) = writers.join_next() => match ended {
+            Ok(written) => written.err().map(|error| error.to_string()),
+            Err(panic) => Some(panic.to_string()),
+        },
         () = core.stop.cancelled() => None,
     };
+    writers.shutdown().await;
     core.remove_link(link.id);
     let random = super::random();
     core.decide(|node, now| node.link_out_down(link.id, now, random));
@@ -156,8 +166,8 @@ pub(super) async fn run(core: Arc<Core>, link: Arc<Outbound>, gossip: mpsc::Rece
     link.connection.close(0_u32.into(), b"");
 }
 
-async fn write_control(core: &Core, link: &Outbound) -> io::Result<()> {
-    let mut stream = open(link, CONTROL).await?;
+async fn write_control(core: Arc<Core>, link: Arc<Outbound>) -> io::Result<()> {
+    let mut stream = open(&link, CONTROL).await?;
     let _ = stream.set_priority(FIRST);
     loop {
         while let Some(frame) = core.decide(|node, now| node.next_frame(link.id, now)) {
@@ -168,8 +178,8 @@ async fn write_control(core: &Core, link: &Outbound) -> io::Result<()> {
     }
 }
 
-async fn write_forwards(link: &Outbound) -> io::Result<()> {
-    let mut stream = open(link, FORWARDS).await?;
+async fn write_forwards(link: Arc<Outbound>) -> io::Result<()> {
+    let mut stream = open(&link, FORWARDS).await?;
     while let Some(piece) = link.lane.next().await {
         link.bytes.fetch_add(piece.len() as u64, Relaxed);
         link.pieces.fetch_add(1, Relaxed);
@@ -181,9 +191,9 @@ async fn write_forwards(link: &Outbound) -> io::Result<()> {
     Ok(())
 }
 
-async fn write_gossip(link: &Outbound, mut gossip: mpsc::Receiver<Bytes>) -> io::Result<()> {
+async fn write_gossip(link: Arc<Outbound>, mut gossip: mpsc::Receiver<Bytes>) -> io::Result<()> {
     while let Some(message) = gossip.recv().await {
-        let mut stream = open(link, GOSSIP).await?;
+        let mut stream = open(&link, GOSSIP).await?;
         stream.write_chunk(message).await?;
         let _ = stream.finish();
     }

@@ -278,11 +278,6 @@ impl Hub {
         })
     }
 
-    async fn send(&self, emit: Emit) {
-        let mask = self.mask(emit.namespace, &emit.rooms);
-        self.send_to(mask, Arc::new(emit)).await;
-    }
-
     /// Puts an emit into the mailboxes of shards, waiting for room; returns to how many.
     async fn send_to(&self, mask: u64, emit: Arc<Emit>) -> usize {
         let mut sent = 0;

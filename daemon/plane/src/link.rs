@@ -15,7 +15,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{SinkExt, StreamExt, stream::SplitStream};
+use futures_util::{
+    SinkExt, StreamExt,
+    future::Either,
+    stream::{FuturesUnordered, SplitStream},
+};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
@@ -234,11 +238,13 @@ impl Link {
                 }
             }
         };
+        // Each is looked at only when it was woken: to look for a message is to clear a buffer for it.
+        let mut both = FuturesUnordered::from_iter([Either::Left(writing), Either::Right(reading)]);
         let over = tokio::select! {
-            over = writing => over,
-            over = reading => over,
+            Some(over) = both.next() => over,
             over = ended => over.unwrap_or(Over::Closed),
         };
+        drop(both);
         end(&local, &relay, &backend, &over);
         if let Some(close) = over.close() {
             let _ = timeout(GREETING, out.send(Message::Close(Some(close)))).await;

@@ -125,21 +125,25 @@ impl Hub {
             self.conflated(&request, part, interval).await;
             except.push(room);
         }
-        if !live.is_empty() && !is_repeat {
+        let shards = match live.is_empty() || is_repeat {
+            true => 0,
+            false => self.mask(namespace, &live),
+        };
+        if shards != 0 {
             let delivery = if request.volatile {
                 Delivery::Volatile
             } else {
                 Delivery::Live
             };
             let body = Body::new(&request.namespace, &request.event, None);
-            self.send(Emit {
+            let emit = Emit {
                 namespace,
                 rooms: live,
                 except,
                 body,
                 delivery,
-            })
-            .await;
+            };
+            self.send_to(shards, Arc::new(emit)).await;
         }
         if let Some(order) = order {
             self.say_in(plane, order, namespace, &kept, &request, &appends);

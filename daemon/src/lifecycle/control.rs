@@ -1,0 +1,61 @@
+//! The runtime of the control plane: HTTP API, links to other nodes, housekeeping.
+
+use std::{io, thread};
+
+use tokio::runtime::{Builder, Handle};
+
+/// The name of its threads.
+const NAME: &str = "control";
+
+/// Starts it, for as long as the process lives: what still blocks at the end shall not hold up the exit. Its
+/// tasks go on whatever the caller's thread does.
+pub(super) fn start() -> io::Result<Handle> {
+    let cores = thread::available_parallelism().map_or(1, usize::from);
+    start_with(threads(cores))
+}
+
+/// Shards are for the rest of the cores. More than are needed cost more than they bring: at each event one wakes
+/// another to see whether there is work for two.
+fn threads(cores: usize) -> usize {
+    const MOST: usize = 4;
+    (cores / 2).clamp(1, MOST)
+}
+
+fn start_with(threads: usize) -> io::Result<Handle> {
+    if threads > 1 {
+        let mut builder = Builder::new_multi_thread();
+        let builder = builder.worker_threads(threads).thread_name(NAME);
+        let runtime = builder.enable_all().build()?;
+        return Ok(Box::leak(Box::new(runtime)).handle().clone());
+    }
+    // One thread shares its work with nobody, and is spared what that takes each time it wakes.
+    let mut builder = Builder::new_current_thread();
+    let runtime = builder.thread_name(NAME).enable_all().build()?;
+    let handle = runtime.handle().clone();
+    let run = move || runtime.block_on(std::future::pending::<()>());
+    thread::Builder::new().name(NAME.to_owned()).spawn(run)?;
+    Ok(handle)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{sync::mpsc, time::Duration};
+
+    use super::*;
+
+    #[test]
+    fn tasks_and_timers_go_on_while_the_caller_blocks() {
+        for threads in [1, 2] {
+            let (tell, told) = mpsc::channel();
+            let name = start_with(threads).unwrap().block_on(async {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+                tokio::spawn(async move {
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                    tell.send(thread::current().name().map(str::to_owned))
+                });
+                told.recv_timeout(Duration::from_secs(10))
+            });
+            assert_eq!(name, Ok(Some(NAME.to_owned())));
+        }
+    }
+}
