@@ -74,6 +74,7 @@ export function isEarly(nodes: string, seat: Seat, node: string): boolean {
 
 /** What an application says, with the names that its rooms have at a node, where others have theirs, too. */
 export function outward(word: ToNode, application: string): ToNode {
+  if ("packet" in word || "done" in word) return word;
   const named = (room: string): string =>
     application === "" && !room.startsWith(MARK) ? room : MARK + application + MARK + room;
   const change = <T extends { rooms: string[] }>(it: T): T => ({ ...it, rooms: it.rooms.map(named) });
@@ -96,6 +97,7 @@ export function outward(word: ToNode, application: string): ToNode {
 
 /** What a node says, with the names that the application has for its rooms. */
 export function inward(word: FromNode, application: string): FromNode {
+  if (word.packet) return word;
   const start = MARK + application + MARK;
   const change = <T extends { rooms: string[] }>(it: T): T => {
     const rooms = it.rooms.map((room) => (room.startsWith(start) ? room.slice(start.length) : room));

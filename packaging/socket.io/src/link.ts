@@ -1,11 +1,11 @@
-import { Decoder, Encoder } from "@msgpack/msgpack";
 import { EventEmitter } from "node:events";
 import type { IncomingMessage } from "node:http";
 import type { Socket } from "node:net";
-import { WebSocket } from "ws";
 import { inward, isEarly, outward, pathOf, type Seat } from "./applications";
 import { machineKey } from "./machine";
 import type { TidingsOptions } from "./options";
+import { BROKEN, WebSocket } from "./websocket";
+import { read, write } from "./wire";
 import { type FromNode, type Hello, type Part, PROTOCOL, type ToNode } from "./words";
 
 /** How long to wait before the first and the latest try to be linked again, in milliseconds. */
@@ -50,8 +50,6 @@ export class Link extends EventEmitter<Events> {
   node: Hello | undefined;
   private socket: WebSocket | undefined;
   private out: ToNode[] = [];
-  private readonly encoder = new Encoder();
-  private readonly decoder = new Decoder();
   /** Counts messages of the node whose words handlers have heard. */
   turn = 0;
   private flushing = false;
@@ -92,32 +90,18 @@ export class Link extends EventEmitter<Events> {
   /** Asks the node for a link, with this key. */
   private ask(key: string): void {
     const url = new URL("api/v1/link", this.url.endsWith("/") ? this.url : `${this.url}/`);
-    url.protocol = url.protocol === "https:" ? "wss:" : "ws:";
-    const socket = new WebSocket(url, {
-      headers: key ? { authorization: `Bearer ${key}` } : {},
-      ca: this.ca,
-      perMessageDeflate: false,
-      // Masks protect proxies from browsers' scripts; here both ends know each other.
-      generateMask: (mask: Buffer) => mask.fill(0),
-      finishRequest: (request) => {
-        request.on("socket", (stream) => this.hold(stream));
-        request.end();
-      },
+    const headers: Record<string, string> = key ? { authorization: `Bearer ${key}` } : {};
+    const socket: WebSocket = new WebSocket(url, { headers, ca: this.ca }, {
+      stream: (stream) => this.hold(stream),
+      refused: (response) => void this.refused(socket, key, response),
+      failed: (error) => this.fail(socket, this.unreached(error)),
+      pinged: () => this.heard(),
+      message: (bytes) => this.received(bytes),
+      closed: (code, reason) => this.lost(socket, code, reason),
     });
     this.socket = socket;
     // Also while it is being made.
     this.heard();
-    socket.on("unexpected-response", (request, response) => {
-      // Nothing more is heard of this one.
-      socket.removeAllListeners().on("error", () => undefined);
-      response.resume();
-      request.destroy();
-      void this.refused(socket, key, response);
-    });
-    socket.on("error", (error: NodeJS.ErrnoException) => this.fail(socket, this.unreached(error)));
-    socket.on("ping", () => this.heard());
-    socket.on("message", (message: Buffer) => this.received(message));
-    socket.on("close", (code, reason) => this.lost(socket, code, reason.toString()));
   }
 
   /** Says something, together with all else of this turn. */
@@ -164,16 +148,13 @@ export class Link extends EventEmitter<Events> {
   private flush(): void {
     const words = this.out;
     this.out = [];
-    if (words.length > 0 && this.socket?.readyState === WebSocket.OPEN) {
-      this.socket.send(this.encoder.encode(words));
-    }
+    if (words.length > 0) this.socket?.send(write(words));
   }
 
   private received(message: Buffer): void {
     // What is still on its way goes to another server.
     if (this.closed) return;
-    const words = this.decoder.decode(message) as FromNode[];
-    for (const word of words) {
+    for (const word of read(message)) {
       if (word.hello) {
         this.greeted(word.hello);
       } else {
@@ -182,9 +163,11 @@ export class Link extends EventEmitter<Events> {
       }
     }
     // Events reach the application's handlers a few steps later in this turn.
+    this.flushing = true;
     setImmediate(() => {
       this.turn += 1;
       this.settle();
+      this.flushing = false;
       this.flush();
     });
   }
@@ -260,7 +243,7 @@ export class Link extends EventEmitter<Events> {
       why += `; or ${(error as Error).message}`;
     }
     this.fail(socket, new Error(why));
-    this.lost(socket, 1006, "");
+    this.lost(socket, BROKEN, "");
   }
 
   /** What to write where a node, or something else, answers so. */

@@ -394,6 +394,11 @@ async fn the_package_hears_all_that_a_node_says() {
 }
 
 #[tokio::test]
+async fn the_package_reads_and_writes_as_the_libraries_do() {
+    Script::node("link/wire.mjs").run().await;
+}
+
+#[tokio::test]
 async fn a_chat_needs_no_configuration() {
     let node = Node::new().start().await;
     run("link/chat.mjs", &[&node.private_url()]).await;
