@@ -18,6 +18,7 @@ from ..session import Session
 
 OURS, THEIRS = TidingsPair.name, SocketIoPair.name
 FIGURES = (CPU_PER_DELIVERY, P50, P99, P999, EMITS, SERVER_CORES, LOAD_CORES)
+IDLE = Figure("idle CPU ms/s per node", at("idle_ms_per_node"), drawn=True)
 # Of which one has a listener on the last node.
 ROOMS = 8
 # Rooms that a client names in one message, as many as a node takes.
@@ -86,13 +87,14 @@ def by_nodes(seconds: float) -> Scenario:
         _idle_then_emits,
         entries(TidingsPair, *LARGER),
         (
-            Figure("idle CPU ms/s per node", at("idle_ms_per_node"), drawn=True),
+            IDLE,
             Figure("CPU µs per emit, all nodes", CPU_PER_DELIVERY.of),
             Figure("of it beyond idle", at("beyond_idle_us")),
             P50,
             P99,
             Figure("MiB per node", at("mib_per_node"), 1),
         ),
+        (Bar("two idle nodes: CPU ms/s of each", IDLE, 3.0, entry=OURS),),
         options={"clients": 1, "rate": 200, "seconds": seconds},
     )
 

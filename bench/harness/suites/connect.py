@@ -20,7 +20,7 @@ TIME = Figure("seconds until all are in", at("seconds"), drawn=True)
 REFUSED = Figure("refused", at("refused"), 0)
 FIGURES = (CONNECTS, REFUSED, *READY)
 PACED_BARS = (
-    Bar("CPU per authenticated connect, of Socket.IO's", CPU, 1 / 6, SocketIo.name),
+    Bar("CPU per authenticated connect, of Socket.IO's", CPU, 0.15, SocketIo.name),
     Bar("CPU per authenticated connect, of socketioxide's", CPU, 1.0, Socketioxide.name),
 )
 AVALANCHE_BARS = (

@@ -26,6 +26,15 @@ CPU_PER_EMIT = Figure("CPU µs per emit, all processes", at("cpu_us_per_emit"), 
 ANSWER = tuple(quantile("answer_us", name, f"answer {name} ms") for name in ("p50", "p99"))
 RECEIVED = tuple(quantile("latency_us", name, f"received {name} ms") for name in ("p50", "p99"))
 FIGURES = (CPU_PER_EMIT, *ANSWER, *RECEIVED, Figure("emits/s", at("emits_per_second"), 0), SERVER_CORES)
+# A bar is an upper limit, so that of a rate is judged by its reciprocal.
+APART = Figure("µs from emit to emit", lambda report: 1e6 / report["emits_per_second"])
+OF = "of Socket.IO's with Redis streams"
+PACED_BARS = (Bar(f"CPU per kept event at {RATE}/s, {OF}", CPU_PER_EMIT, 0.5, THEIRS, entry=OURS),)
+FLAT_OUT_BARS = (
+    Bar(f"flat out: time per kept event, {OF}", APART, 1.0, THEIRS, entry=OURS),
+    Bar(f"flat out: CPU per kept event, {OF}", CPU_PER_EMIT, 1.2, THEIRS, entry=OURS),
+    Bar(f"flat out, one node: time per kept event, {OF}", APART, 1 / 1.5, THEIRS, entry=TidingsKeeping.name),
+)
 # Of the clients' processes; a killed one must not be waited for.
 PATIENCE_S = 60
 
@@ -45,6 +54,7 @@ def emits(rate: int, seconds: float) -> Scenario:
         _emit,
         entries(TidingsKeepingTrio, TidingsKeeping, SocketIoStreams),
         FIGURES,
+        PACED_BARS if rate else FLAT_OUT_BARS,
         options={
             "clients": CLIENTS,
             "rate": rate,

@@ -22,8 +22,11 @@ def suite(session: Session) -> None:
 
 def answers(seconds: float) -> Scenario:
     """Clients that ask the server, and hardly anything else."""
-    bar = Bar("p50 of an answer, of Socket.IO's", ACK_P50, 1.5, SocketIo.name, entry=OURS)
-    return _asking(f"{ASKING} clients ask the server in turn", seconds, 20, bar)
+    bars = (
+        Bar("p50 of an answer, of Socket.IO's", ACK_P50, 1.5, SocketIo.name, entry=OURS),
+        Bar("p50 of an answer, of that behind a bare relay", ACK_P50, 1.2, RelayedSocketIo.name, entry=OURS),
+    )
+    return _asking(f"{ASKING} clients ask the server in turn", seconds, 20, *bars)
 
 
 def busy_answers(seconds: float) -> Scenario:
@@ -33,13 +36,13 @@ def busy_answers(seconds: float) -> Scenario:
     return _asking(f"{ASKING} clients ask the server 2,500 times a second", seconds, 2, bar)
 
 
-def _asking(title: str, seconds: float, every_ms: int, bar: Bar) -> Scenario:
+def _asking(title: str, seconds: float, every_ms: int, *bars: Bar) -> Scenario:
     return Scenario(
         title,
         fanout,
         entries(*ALL, RelayedSocketIo),
         (ACK_P50, quantile("ack_us", "p99", "ack p99 ms")),
-        (bar,),
+        bars,
         {
             "clients": 1,
             "rate": 1,

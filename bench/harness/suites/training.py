@@ -8,7 +8,8 @@ from . import cluster, connect, fanout, idle, kept, link, quotes, users
 def suite(session: Session) -> None:
     """Every busy path. Nothing is learned from a load that failed."""
     session.measure(fanout.paced(session.seconds))
-    session.measure(cluster.across(1, 200, session.seconds))
+    # The compiler goes by counts: beside millions of deliveries, a few thousand emits would be taken for rare.
+    session.measure(cluster.across(1, 4000, 6 * session.seconds))
     session.measure(kept.emits(kept.RATE, session.seconds))
     session.measure(kept.emits(0, session.seconds))
     for part in (link, quotes, users, connect, idle):
