@@ -9,6 +9,7 @@ import type { RequestOptions } from "node:https";
 import type { Duplex } from "node:stream";
 import cors from "cors";
 import { isHandshake, refusalOf, refuse, refusedUpgrade, unsent } from "./admission";
+import { singleUse } from "./agent";
 import { type Asked, Carrier } from "./carrier";
 import type { Engine } from "./engine";
 import { trusts } from "./forwarding";
@@ -127,7 +128,7 @@ export class Proxy {
     if (!way) return void socket.end("HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\n\r\n");
     this.hold(socket);
     const headers = { ...way.headers, connection: "Upgrade", upgrade: request.headers.upgrade };
-    const onward = this.carrier.ask(this.known(coming, { ...way, headers, agent: false }));
+    const onward = this.carrier.ask(this.known(coming, { ...way, headers, agent: singleUse(way.protocol) }));
     onward.on("upgrade", (answer, node, ahead) => {
       const more = { ...response.getHeaders() };
       this.engine.headers(more, request);

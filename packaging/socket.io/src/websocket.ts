@@ -2,6 +2,7 @@ import { createHash, randomBytes } from "node:crypto";
 import { type ClientRequest, type IncomingMessage, request as plain } from "node:http";
 import { request as secure } from "node:https";
 import type { Socket } from "node:net";
+import { singleUse } from "./agent";
 import { BINARY, CLOSE, framed, type Message, Messages, PING, PONG } from "./frames";
 import type { TidingsOptions } from "./options";
 
@@ -49,7 +50,7 @@ export class WebSocket {
     const key = randomBytes(16).toString("base64");
     const upgrade = { connection: "Upgrade", upgrade: "websocket", "sec-websocket-version": "13", "sec-websocket-key": key };
     const ask = url.protocol === "https:" ? secure : plain;
-    this.request = ask(url, { agent: false, ca, headers: { ...headers, ...upgrade } })
+    this.request = ask(url, { agent: singleUse(url.protocol), ca, headers: { ...headers, ...upgrade } })
       .on("socket", (stream) => listener.stream(stream))
       .on("upgrade", (response, stream, ahead) => this.upgraded(key, response, stream, ahead))
       .on("response", (response) => {

@@ -3,8 +3,8 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
-import { createServer as http } from "node:http";
-import { createServer as https } from "node:https";
+import plain, { createServer as http } from "node:http";
+import secure, { createServer as https } from "node:https";
 import { createRequire } from "node:module";
 import { folder, installed } from "./installed.mjs";
 
@@ -14,6 +14,16 @@ const { WebSocket, WebSocketServer } = require("ws");
 const { Server } = await installed();
 const [url, file, chain, key] = process.argv.slice(2);
 const ca = readFileSync(file);
+
+// The application's other requests go by a proxy, whose agent cannot be made without its address.
+for (const module of [plain, secure]) {
+  class OfProxy extends module.Agent {
+    constructor(proxy) {
+      super({ host: proxy.hostname });
+    }
+  }
+  module.globalAgent = new OfProxy(new URL("http://proxy.invalid"));
+}
 
 const open = async (options) => {
   const server = http().listen(0, "127.0.0.1");
