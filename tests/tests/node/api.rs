@@ -62,7 +62,7 @@ fn key(node: &RunningNode, scopes: &[&str]) -> (String, String) {
 async fn beyond_loopback_it_speaks_tls() {
     let certificate = Certificate::new();
     let node = Node::new().tls(&certificate);
-    let node = node.config("listen.private", "0.0.0.0:0").start().await;
+    let mut node = node.config("listen.private", "0.0.0.0:0").start().await;
     let port = node.private().rsplit_once(':').expect("a port").1;
     let stream = certificate.connect(&format!("127.0.0.1:{port}")).await;
     let mut http = RawHttp::over(stream, "localhost");
@@ -78,4 +78,8 @@ async fn beyond_loopback_it_speaks_tls() {
         .expect("it is sent");
     let answer = plain.response().await;
     assert!(answer.is_err(), "it was answered in the clear");
+    node.term().await;
+    let (mut stream, mut rest) = http.into_parts();
+    let end = tokio::io::AsyncReadExt::read_to_end(&mut stream, &mut rest).await;
+    end.expect("TLS is ended in order");
 }

@@ -71,7 +71,7 @@ impl Api {
                         }
                     }
                 };
-                api.serve_one(stream, from, &shutdown).await;
+                api.serve_one(stream, place, from, &shutdown).await;
             }
         };
         accept_all("private", accept, serve, &shutdown).await;
@@ -80,22 +80,24 @@ impl Api {
     /// Serves one connection to the private listener.
     async fn serve_one(
         self: Arc<Self>,
-        mut stream: Box<dyn Stream>,
+        stream: Box<dyn Stream>,
+        place: Place,
         from: Origin,
         shutdown: &CancellationToken,
     ) {
-        let times = plain::Times {
+        let terms = plain::Terms {
+            body: self.body_limit,
             idle: HEADER_TIMEOUT,
             grace: GRACE,
         };
-        let Some(bytes) = plain::serve(&self, &mut stream, times, shutdown).await else {
+        let Some((io, _place)) = plain::serve(&self, stream, place, terms, shutdown).await else {
             return;
         };
         let stop = shutdown.clone();
         let respond: Respond = Box::new(move |request| {
             Box::pin(super::answer(self.clone(), request, from, stop.clone()))
         });
-        connection(Ahead { bytes, stream }, respond, shutdown).await;
+        connection(io, respond, shutdown).await;
     }
 
     /// Serves the admin socket, as [`Api::serve`] does the private API. Whoever may write to the

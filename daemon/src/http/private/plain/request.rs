@@ -32,7 +32,7 @@ pub(super) enum Seen<'a> {
 
 /// A POST to a route of emits, in HTTP/1.1, with a key and a short body whose length it tells.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct PlainEmit<'a> {
+pub(in crate::http::private) struct PlainEmit<'a> {
     pub(super) call: Call,
     pub(super) params: Params,
     /// What the key must allow.
