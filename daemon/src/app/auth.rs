@@ -17,7 +17,7 @@ use crate::{
 };
 use serde_json::value::RawValue;
 use std::sync::Arc;
-use tidings_storage::{Session, Store, json};
+use tidings_storage::{SESSION_KEPT_MS, Session, Store, json};
 
 /// What a client shows.
 #[derive(Clone, Default)]
@@ -158,7 +158,9 @@ impl Authenticator {
                 // Another node may have given it another end.
                 let relay = sources.relay.as_ref();
                 let is_shared = relay.is_some_and(|it| it.cluster().is_some());
-                if is_shared && session.expires_ms <= now_ms {
+                // The store may have forgotten it.
+                let is_gone = session.expires_ms.saturating_add(SESSION_KEPT_MS) <= now_ms;
+                if is_gone || is_shared && session.expires_ms <= now_ms {
                     return None;
                 }
                 Some(judge(Some(session), user.as_deref(), now_ms))

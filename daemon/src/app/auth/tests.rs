@@ -50,6 +50,15 @@ async fn code(authenticator: &Authenticator, auth: &str, cookie: Option<&str>) -
 }
 
 #[tokio::test]
+async fn of_a_session_that_is_long_over_the_store_is_asked() {
+    let (authenticator, _store, _folder) = bench().await;
+    let auth = Some(r#"{"sessionID":"old","userId":"ann"}"#);
+    let is_decided = |now_ms| authenticator.connect_now(auth, None, now_ms).is_some();
+    assert!(is_decided(T0 + tidings_storage::SESSION_KEPT_MS - 1));
+    assert!(!is_decided(T0 + tidings_storage::SESSION_KEPT_MS));
+}
+
+#[tokio::test]
 async fn a_session_of_the_user_lets_in() {
     let (authenticator, _store, _folder) = bench().await;
     for (auth, outcome) in cases(
