@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-use parts::{put_list, take_list, text};
+use parts::{put_list, take_each, take_list, take_text};
 pub use room::{IllegalRoom, MAX_ROOM, RoomName};
 
 /// A namespace's number on this node.
@@ -295,9 +295,17 @@ impl Event {
     /// The form in which history keeps an event: a version byte, then name, arguments and
     /// attachments, each list with its count and each item with its length (32 bits, big-endian).
     pub(crate) fn to_bytes(&self) -> Bytes {
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(self.stored_len());
         self.put(&mut bytes);
         bytes.into()
+    }
+
+    /// Bytes of that form.
+    pub(crate) fn stored_len(&self) -> usize {
+        let args = self.args.iter().map(|arg| arg.get().len());
+        let parts = args.chain(self.attachments.iter().map(Bytes::len));
+        // The version, three counts, and each part behind its length.
+        1 + 3 * 4 + 4 + self.name.len() + parts.map(|len| 4 + len).sum::<usize>()
     }
 
     /// Writes that form behind what there is.
@@ -315,12 +323,12 @@ impl Event {
         if rest.try_get_u8() != Ok(STORED_VERSION) {
             return None;
         }
-        let name = take_list(&mut rest)?.into_iter().next()?;
-        let args = take_list(&mut rest)?.into_iter();
-        let args = args.map(|arg| RawValue::from_string(text(arg)?).ok());
+        // The name is a list of one.
+        rest.try_get_u32().ok().filter(|count| *count == 1)?;
+        let arg = |rest: &mut Bytes| RawValue::from_string(take_text(rest)?).ok();
         Some(Self {
-            name: text(name)?,
-            args: args.collect::<Option<_>>()?,
+            name: take_text(&mut rest)?,
+            args: take_each(&mut rest, arg)?,
             attachments: take_list(&mut rest)?,
         })
     }
@@ -401,6 +409,7 @@ mod tests {
                     .collect(),
                 attachments: attachments.into_iter().map(Bytes::from).collect(),
             };
+            assert_eq!(event.to_bytes().len(), event.stored_len());
             let back = Event::from_bytes(&event.to_bytes()).unwrap();
             prop_assert_eq!(format!("{event:?}"), format!("{back:?}"));
         }

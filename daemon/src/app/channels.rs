@@ -27,7 +27,7 @@ mod stored;
 mod subscribe;
 
 use std::{
-    collections::{BTreeMap, HashSet},
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, atomic::AtomicU64},
 };
 
@@ -63,7 +63,7 @@ use crate::{
 pub struct Channels {
     /// A reload may change them, but not what an existing room promises.
     channels: Live<BTreeMap<String, Channel>>,
-    namespaces: Arc<HashSet<String>>,
+    namespaces: Arc<BTreeSet<String>>,
     /// Whether recoverable rooms are recovered.
     recovery: bool,
     authenticator: Authenticator,

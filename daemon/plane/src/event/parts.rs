@@ -24,13 +24,29 @@ pub(crate) fn take(rest: &mut Bytes) -> Option<Bytes> {
 
 /// Reads what [`put_list`] wrote.
 pub(crate) fn take_list(rest: &mut Bytes) -> Option<Vec<Bytes>> {
+    take_each(rest, take)
+}
+
+/// The same, each part by `take`.
+pub(crate) fn take_each<T>(
+    rest: &mut Bytes,
+    take: impl Fn(&mut Bytes) -> Option<T>,
+) -> Option<Vec<T>> {
     let count = rest.try_get_u32().ok()?;
     (0..count).map(|_| take(rest)).collect()
 }
 
-/// The same of texts.
+/// Reads a part that is a text, which gets memory of its own.
+pub(crate) fn take_text(rest: &mut Bytes) -> Option<String> {
+    let len = rest.try_get_u32().ok()? as usize;
+    let text = str::from_utf8(rest.get(..len)?).ok()?.to_owned();
+    rest.advance(len);
+    Some(text)
+}
+
+/// Reads a list of texts.
 pub(crate) fn take_texts(rest: &mut Bytes) -> Option<Vec<String>> {
-    take_list(rest)?.into_iter().map(text).collect()
+    take_each(rest, take_text)
 }
 
 /// A part as text; nothing if it is none.

@@ -76,10 +76,11 @@ impl Peers {
     fn listeners(&self, cluster: &Cluster, request: &EmitRequest) -> u64 {
         let everybody = request.rooms.is_empty().then_some(EVERYBODY);
         let rooms = request.rooms.iter().map(String::as_str).chain(everybody);
-        let keys: Vec<_> = rooms
-            .map(|room| room_key(&request.namespace, room))
-            .collect();
-        let mut peers = cluster.interested(&keys);
+        let key = |room: &str| room_key(&request.namespace, room);
+        let mut peers = match &request.rooms[..] {
+            [room] => cluster.interested(&[key(room)]),
+            _ => cluster.interested(&rooms.map(key).collect::<Vec<_>>()),
+        };
         for room in &request.rooms {
             if let Some(tag) = socket_home(room) {
                 for name in self.homes(tag) {

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes};
 
 use crate::{
-    event::parts::{put, put_list, take, take_texts, text},
+    event::parts::{put, put_list, take, take_text, take_texts},
     event::{EmitRequest, Event},
 };
 
@@ -58,9 +58,11 @@ pub(crate) fn encode(
     id: &str,
     call: Option<Call>,
     after: &[Place],
-) -> Bytes {
-    let event = request.event.to_bytes();
-    let mut bytes = BytesMut::with_capacity(64 + event.len());
+) -> Vec<u8> {
+    /// Room for what comes before the event, as a rule.
+    const HEAD: usize = 128;
+    let event_len = request.event.stored_len();
+    let mut bytes = Vec::with_capacity(HEAD + event_len);
     bytes.put_u8(VERSION);
     let flags = if request.volatile { VOLATILE } else { 0 };
     bytes.put_u8(flags | if call.is_some() { CALL } else { 0 });
@@ -73,12 +75,13 @@ pub(crate) fn encode(
     for list in [&request.rooms, &request.except] {
         put_list(&mut bytes, list.iter().map(String::as_bytes));
     }
-    put(&mut bytes, &event);
+    bytes.put_u32(event_len as u32);
+    request.event.put(&mut bytes);
     for place in after {
         put(&mut bytes, &place.room);
         bytes.put_u64(place.seq);
     }
-    bytes.freeze()
+    bytes
 }
 
 /// Reads what [`encode`] wrote.
@@ -99,8 +102,8 @@ fn read(rest: &mut Bytes) -> Option<Forwarded> {
         }),
     };
     let request = EmitRequest {
-        namespace: text(take(rest)?)?,
-        id: Some(text(take(rest)?)?),
+        namespace: take_text(rest)?,
+        id: Some(take_text(rest)?),
         rooms: take_texts(rest)?,
         except: take_texts(rest)?,
         event: Event::from_bytes(&take(rest)?)?,
@@ -153,9 +156,9 @@ mod tests {
             let after = after.into_iter().map(|(room, seq)| Place { room: room.into(), seq });
             let after: Vec<Place> = after.collect();
             let bytes = encode(&request, "i 1", call, &after);
-            let back = decode(bytes).unwrap();
+            let back = decode(bytes.into()).unwrap();
             prop_assert_eq!((back.call, back.after), (call, after));
-            let bytes = encode(&request, "i 1", call, &[]);
+            let bytes = Bytes::from(encode(&request, "i 1", call, &[]));
             prop_assert_eq!(format!("{:?}", back.request), format!("{request:?}"));
             for len in 0..bytes.len() {
                 prop_assert_eq!(decode(bytes.slice(..len)).err(), Some(Damaged));
@@ -174,7 +177,7 @@ mod tests {
                     id: None,
                     local: true,
                 };
-                encode(&request, "i", None, &[]).into()
+                encode(&request, "i", None, &[])
             })),
         ) {
             within(60, &bytes, || decode(Bytes::copy_from_slice(&bytes)).is_ok());

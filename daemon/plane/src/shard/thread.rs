@@ -269,7 +269,7 @@ impl Shard {
                 self.state.borrow_mut().flush_asked();
             }
         }
-        self.state.borrow_mut().end_flush();
+        self.state.borrow_mut().end_flush(dirty);
     }
 
     fn handle(self: &Rc<Self>, command: Command) {

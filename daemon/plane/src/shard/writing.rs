@@ -128,9 +128,14 @@ impl State {
         }
     }
 
-    /// The flush is over.
-    pub(super) fn end_flush(&mut self) {
+    /// The flush of these is over.
+    pub(super) fn end_flush(&mut self, mut flushed: Vec<ConnectionKey>) {
         self.flushing = false;
+        if self.dirty.is_empty() {
+            // For its capacity.
+            flushed.clear();
+            self.dirty = flushed;
+        }
         let now = Instant::now();
         for since in self.unwritten.drain(..) {
             self.load.written.took(now.saturating_duration_since(since));

@@ -96,7 +96,13 @@ impl<'a> Fields<'a> {
 
     /// A text.
     pub(super) fn text(&self, name: &str) -> Result<Option<String>, ApiRefusal> {
-        self.read(name, "a string")
+        // It is JSON: without an escape, what stands between its quotes is all there is to it.
+        let json = self.raw(name).map_or("", RawValue::get);
+        let inner = json.strip_prefix('"').and_then(|it| it.strip_suffix('"'));
+        match inner.filter(|inner| !inner.contains('\\')) {
+            Some(inner) => Ok(Some(inner.to_owned())),
+            None => self.read(name, "a string"),
+        }
     }
 
     /// A text that must be there.

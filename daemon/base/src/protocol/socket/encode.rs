@@ -3,7 +3,7 @@
 //! Arguments and data are raw JSON: the caller's word is taken that they are valid, one value each,
 //! and that placeholders in them count up to the number of attachments.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, fmt::Write};
 
 use bytes::Bytes;
 use serde_json::value::RawValue;
@@ -57,7 +57,7 @@ pub fn disconnect(namespace: &str) -> Frame {
 
 /// The answer to the event that asked for acknowledgement `id`, framed like an event.
 pub fn encode_ack(namespace: &str, id: u64, args: &[&str], attachments: &[Bytes]) -> Vec<Frame> {
-    let start = head(['3', '6'], namespace, Some(id), attachments.len());
+    let start = head(['3', '6'], namespace, Some(id), attachments.len(), 0);
     let text = Frame::from_parts(&[&start, "[", &args.join(","), "]"]);
     [text].into_iter().chain(binary(attachments)).collect()
 }
@@ -80,8 +80,9 @@ fn text(
     attachments: usize,
     data: &str,
 ) -> String {
-    let head = head(kinds, namespace, id, attachments);
-    [&head[1..], data].concat()
+    let mut text = head(kinds, namespace, id, attachments, data.len());
+    text.remove(0);
+    text + data
 }
 
 /// An event encoded up to its last argument, for those that differ in nothing else: a text frame, then one
@@ -114,10 +115,12 @@ impl EventTemplate {
         args: &[&str],
         attachments: &[Bytes],
     ) -> Self {
-        let mut start = head(['2', '5'], namespace, id, attachments.len());
+        let name = json::quote(name);
+        let len = 1 + name.len() + args.iter().map(|arg| 1 + arg.len()).sum::<usize>();
+        let mut start = head(['2', '5'], namespace, id, attachments.len(), len);
         let json = start.len();
         start.push('[');
-        start.push_str(&json::quote(name));
+        start.push_str(&name);
         for arg in args {
             start.push(',');
             start.push_str(arg);
@@ -172,15 +175,30 @@ fn target(namespace: &str) -> (&str, &str) {
     }
 }
 
-/// All that comes before the JSON. `kinds` are the types without and with attachments.
-fn head(kinds: [char; 2], namespace: &str, id: Option<u64>, attachments: usize) -> String {
+/// All that comes before the JSON, with room for `more` bytes. `kinds` are the types without and with attachments.
+fn head(
+    kinds: [char; 2],
+    namespace: &str,
+    id: Option<u64>,
+    attachments: usize,
+    more: usize,
+) -> String {
+    /// Room for the types and numbers, as a rule.
+    const MARKS: usize = 12;
     let (namespace, comma) = target(namespace);
-    let (kind, count) = match attachments {
-        0 => (kinds[0], String::new()),
-        count => (kinds[1], format!("{count}-")),
-    };
-    let id = id.map(|id| id.to_string()).unwrap_or_default();
-    format!("4{kind}{count}{namespace}{comma}{id}")
+    let mut head = String::with_capacity(MARKS + namespace.len() + more);
+    head.push('4');
+    head.push(kinds[usize::from(attachments > 0)]);
+    // Memory takes all.
+    if attachments > 0 {
+        let _ = write!(head, "{attachments}-");
+    }
+    head.push_str(namespace);
+    head.push_str(comma);
+    if let Some(id) = id {
+        let _ = write!(head, "{id}");
+    }
+    head
 }
 
 fn binary(attachments: &[Bytes]) -> Vec<Frame> {
