@@ -399,6 +399,24 @@ async fn the_package_reads_and_writes_as_the_libraries_do() {
 }
 
 #[tokio::test]
+async fn options_that_are_a_nodes_are_warned_of_with_settings_that_it_takes() {
+    let warning = Script::node("link/options.mjs").run().await;
+    assert!(warning.contains("more than 1 MB at once"), "{warning}");
+    let advice = warning.split('(').skip(1);
+    let advice = advice.filter_map(|rest| Some(rest.split_once(')')?.0));
+    let mut node = Node::new();
+    for line in advice.flat_map(|advice| advice.split(", ")) {
+        let (key, value) = line.split_once(" = ").expect("a setting");
+        node = node.config(key, serde_json::from_str::<Value>(value).expect("a value"));
+    }
+    let node = node.start().await;
+    let handshake = RawHttp::get(node.public(), "/socket.io/?EIO=4&transport=polling").await;
+    let handshake: Value = serde_json::from_str(&handshake.text()[1..]).expect("JSON");
+    assert_eq!(handshake["maxPayload"], 100_000_000);
+    assert_eq!(handshake["pingTimeout"], 5000);
+}
+
+#[tokio::test]
 async fn a_chat_needs_no_configuration() {
     let node = Node::new().start().await;
     run("link/chat.mjs", &[&node.private_url()]).await;
