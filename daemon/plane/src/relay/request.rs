@@ -5,7 +5,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::question::encode;
 use crate::{
-    event::parts::{put, take, text},
+    event::parts::{put, take, take_text},
     protocol::answer::Rejection,
 };
 
@@ -49,7 +49,7 @@ impl Request {
     pub(super) fn decode(bytes: &Bytes) -> Option<Self> {
         let mut rest = bytes.clone();
         let kind = rest.try_get_u8().ok()?;
-        let sid = text(take(&mut rest)?)?;
+        let sid = take_text(&mut rest)?;
         let body = match kind {
             POLL => None,
             POST => Some(take(&mut rest)?),
