@@ -61,11 +61,12 @@ async fn trades(broker: &str) {
     exchange.price(111).await;
     executed(&mut ann, "stop", 2.0).await;
 
-    trader.order("guarded", "buy 2 AAPL --take-profit 130 --stop-loss 90");
-    executed(&mut ann, "guarded", 2.0).await;
+    // One share: the exchange splits other orders by chance, and a part of an exit may end the other one.
+    trader.order("guarded", "buy 1 AAPL --take-profit 130 --stop-loss 90");
+    executed(&mut ann, "guarded", 1.0).await;
     trader.dies_and_returns().await;
     exchange.price(131).await;
-    executed(&mut ann, "guarded.profit", 2.0).await;
+    executed(&mut ann, "guarded.profit", 1.0).await;
     becomes(&trader, "guarded.loss", "canceled").await;
 
     trader.order("dear", "buy 2 AAPL --limit 200000");
@@ -82,6 +83,23 @@ async fn trades(broker: &str) {
 cases! {
     schwab_carries_out_orders: trades("schwab"),
     interactive_brokers_carry_out_orders: trades("ibkr"),
+}
+
+/// Schwab ends the stop as soon as a part of the profit is taken (help of StreetSmart Central, Advanced Order Types).
+#[tokio::test]
+async fn a_user_hears_that_a_part_of_the_profit_has_ended_the_stop() {
+    let (_node, exchange, trader, mut ann) = market("schwab").await;
+    trader.order("one", "buy 4 AAPL --take-profit 130 --stop-loss 90");
+    executed(&mut ann, "one", 4.0).await;
+    exchange
+        .fault(json!({"fault": "part_fill", "ms": 600_000}))
+        .await;
+    exchange.price(131).await;
+    executed(&mut ann, "one.profit", 2.0).await;
+    let failed = told(&mut ann, "trade:failed").await;
+    assert_eq!(failed["orderId"], "one.loss", "{failed}");
+    assert_eq!(failed["unprotected"], true, "{failed}");
+    assert_eq!(failed["quantity"], 2.0, "{failed}");
 }
 
 #[tokio::test]
@@ -350,10 +368,12 @@ async fn accounts_and_keys_come_without_a_restart() {
 /// It may come back within a moment, which is not worth a word.
 #[tokio::test]
 async fn a_user_with_open_orders_hears_that_the_broker_is_out_of_reach() {
-    let (_node, exchange, trader, mut ann) = market("ibkr").await;
+    let (_node, exchange, trader, mut ann) = market("schwab").await;
     trader.order("one", "buy 1 AAPL --limit 1");
     becomes(&trader, "one", "working").await;
     drop(exchange);
+    // The minute begins when the executor has noticed it.
+    explains(&trader, "Connection refused").await;
     tokio::time::sleep(Duration::from_secs(60)).await;
     let text = noticed(&mut ann, "trouble").await["text"].to_string();
     assert!(text.contains("your account at the broker is out of reach"));

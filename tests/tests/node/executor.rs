@@ -195,29 +195,19 @@ async fn what_the_user_does_in_the_brokers_own_app_is_seen() {
     assert!(!trader.command(&format!("order cancel {id}")).0);
 
     // An order of which a part is filled is replaced there: each share is told once.
-    for number in 0.. {
-        let id = format!("part-{number}");
-        exchange.price(101).await;
-        trader.order(&id, "buy 900 AAPL --limit 100");
-        becomes(&trader, &id, "working").await;
-        exchange.price(99).await;
-        let filled = async || at_the_broker(&exchange, &id).await["status"] != "new";
-        eventually("it is filled in part or as a whole", filled).await;
-        exchange.price(101).await;
-        let found = at_the_broker(&exchange, &id).await;
-        if found["status"] == "partially_filled" {
-            let path = format!("/v2/orders/{}", found["id"].as_str().expect("it has an id"));
-            let change = json!({"limit_price": "102"});
-            exchange.ask("PATCH", &path, change).await;
-            executed(&mut ann, &id, 900.0).await;
-            becomes(&trader, &id, "filled").await;
-            break;
-        }
-        executed(&mut ann, &id, 900.0).await;
-        let id = format!("back-{number}");
-        trader.order(&id, "sell 900 AAPL");
-        executed(&mut ann, &id, 900.0).await;
-    }
+    exchange
+        .fault(json!({"fault": "part_fill", "ms": 600_000}))
+        .await;
+    trader.order("part", "buy 900 AAPL --limit 101");
+    let is_split = async || at_the_broker(&exchange, "part").await["status"] == "partially_filled";
+    becomes(&trader, "part", "working").await;
+    eventually("it is filled in part", is_split).await;
+    let found = at_the_broker(&exchange, "part").await;
+    let path = format!("/v2/orders/{}", found["id"].as_str().expect("it has an id"));
+    let change = json!({"limit_price": "102"});
+    exchange.ask("PATCH", &path, change).await;
+    executed(&mut ann, "part", 900.0).await;
+    becomes(&trader, "part", "filled").await;
 
     // Without its stop, a position needs somebody's eyes.
     trader.order("bare", "buy 2 AAPL --take-profit 150 --stop-loss 50");

@@ -1,6 +1,9 @@
 //! PURE: one account of the exchange: its money, positions and orders.
 
-use std::{collections::BTreeMap, time::SystemTime};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, SystemTime},
+};
 
 use fastrand::Rng;
 use rust_decimal::Decimal;
@@ -113,6 +116,8 @@ pub(super) struct Account {
     pub(super) cash: Decimal,
     /// Whether its broker ends the one exit as soon as a part of the other is filled. Others make it smaller.
     pub(super) ends_on_part: bool,
+    /// The next order that can be split is filled by half, and its rest so much later.
+    pub(super) halves: Option<Duration>,
     pub(super) positions: BTreeMap<String, Position>,
     /// What it held once, and until when that is still shown.
     shown: Option<(SystemTime, BTreeMap<String, Position>)>,
@@ -133,6 +138,7 @@ impl Account {
             began: cash,
             cash,
             ends_on_part: false,
+            halves: None,
             positions: BTreeMap::new(),
             shown: None,
             trades: Vec::new(),
@@ -300,6 +306,10 @@ impl Account {
             cost: Decimal::ZERO,
             is_triggered: false,
             best: None,
+            late: Late {
+                rest: None,
+                ..old.late
+            },
             replaces: Some(id),
             created: now,
             updated: now,

@@ -117,12 +117,16 @@ fn obey(floor: &Floor, asked: &HttpRequest, what: &str) -> Result<bool, String> 
                     let until = SystemTime::now() + Duration::from_millis(fault.ms);
                     member.account.lag(until);
                 }
+                FaultKind::PartFill => {
+                    member.account.halves = Some(Duration::from_millis(fault.ms))
+                }
                 _ => member.faults.add(fault),
             }
         }
         Method::DELETE => {
             member.faults = Faults::default();
             member.account.lag(SystemTime::UNIX_EPOCH);
+            member.account.halves = None;
         }
         _ => return Ok(false),
     }

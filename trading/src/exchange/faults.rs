@@ -36,6 +36,8 @@ pub(super) enum FaultKind {
     Delay,
     /// The stream says nothing of something that happened.
     DropUpdate,
+    /// Only half of an order is filled, and the rest later.
+    PartFill,
     /// A cancel ends its order only later: off hours it waits for the open.
     LateCancel,
     /// An order that was canceled is filled all the same.

@@ -53,6 +53,8 @@ pub(super) struct Late {
     pub(super) fills: Option<SystemTime>,
     /// Its shares can be sold again.
     pub(super) frees: Option<SystemTime>,
+    /// What is left of it can be filled.
+    pub(super) rest: Option<SystemTime>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -57,9 +57,16 @@ impl Account {
         let left = order.left();
         let whole = u32::try_from(left.trunc().mantissa()).unwrap_or_default();
         let may_be_partial = order.holds != TimeInForce::AllAtOnce && whole > 1;
-        let quantity = match may_be_partial && self.chance.u32(0..10) < PARTIAL {
-            true => Decimal::from(self.chance.u32(1..whole)),
-            false => left,
+        if order.late.rest.is_some_and(|then| now < then) {
+            return;
+        }
+        let quantity = if let Some(wait) = self.halves.take_if(|_| may_be_partial) {
+            order.late.rest = Some(now + wait);
+            Decimal::from(whole / 2)
+        } else if may_be_partial && self.chance.u32(0..10) < PARTIAL {
+            Decimal::from(self.chance.u32(1..whole))
+        } else {
+            left
         };
         self.take(at, quantity, price, now);
     }
