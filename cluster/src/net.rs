@@ -3,6 +3,7 @@
 //! | module | what it is |
 //! |---|---|
 //! | `datagrams` | the UDP socket |
+//! | `alarm` | the timers of connections |
 //! | `endpoint` | how connections on it behave |
 //! | `hello` | the first exchange on a connection: who is there |
 //! | `dial` | one attempt to reach an address |
@@ -17,6 +18,7 @@
 //! **Invariant:** the core's lock is held for decisions only, never across an await, and what it
 //! decides is carried out by one task, in order.
 
+mod alarm;
 mod carried;
 mod datagrams;
 mod dial;

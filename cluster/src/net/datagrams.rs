@@ -7,6 +7,7 @@
 use std::{
     io::{self, IoSliceMut},
     net::{SocketAddr, UdpSocket},
+    os::fd::{AsRawFd, OwnedFd},
     pin::Pin,
     sync::{
         Arc,
@@ -42,12 +43,16 @@ impl Datagrams {
     }
 }
 
+/// Has the runtime watch a file that is owned.
 #[expect(
     deprecated,
-    reason = "what replaces it is unsafe, for types that may change their descriptor: a socket may not"
+    reason = "what replaces it is unsafe, for types that may change their descriptor: an owned file may not"
 )]
-fn watched(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocket>> {
-    AsyncFd::with_interest(socket, interest)
+pub(super) fn watched<F>(file: F, interest: Interest) -> io::Result<AsyncFd<F>>
+where
+    F: AsRawFd + Into<OwnedFd>,
+{
+    AsyncFd::with_interest(file, interest)
 }
 
 impl AsyncUdpSocket for Datagrams {
@@ -145,7 +150,7 @@ impl UdpPoller for Room {
 
 #[cfg(test)]
 mod tests {
-    use std::{future::poll_fn, os::fd::AsRawFd, time::Duration};
+    use std::{future::poll_fn, time::Duration};
 
     use tokio::time::timeout;
 

@@ -10,7 +10,7 @@ use quinn::{
 };
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::datagrams::Datagrams;
+use super::{alarm::WithAlarms, datagrams::Datagrams};
 use crate::{StartError, identity::Identity, key::KeyError};
 
 /// A link that says nothing for this long is lost. Gossip notices a dead peer sooner.
@@ -42,7 +42,7 @@ pub(crate) fn open(address: SocketAddr, identity: &Arc<Identity>) -> Result<Endp
     let client = Arc::new(client.map_err(KeyError::certificate)?);
     let mut client = ClientConfig::new(client);
     client.transport_config(transport);
-    let runtime = Arc::new(quinn::TokioRuntime);
+    let runtime = Arc::new(WithAlarms::new());
     let config = EndpointConfig::default();
     let mut endpoint = Datagrams::new(socket.into())
         .and_then(|socket| {
