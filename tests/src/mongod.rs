@@ -354,10 +354,7 @@ fn command(kind: Kind, port: u16, data: &Path) -> Command {
 
 /// The program, as `MONGOD_BIN` or `tests/run --setup` has it.
 pub fn binary() -> PathBuf {
-    let installed = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../.tools/mongod/fiftyone/db/bin/mongod"
-    );
+    let installed = concat!(env!("CARGO_MANIFEST_DIR"), "/../.tools/mongod/bin/mongod");
     let path = std::env::var_os("MONGOD_BIN").map_or_else(|| installed.into(), PathBuf::from);
     assert!(
         path.exists(),
