@@ -26,7 +26,8 @@ use tokio::{
 
 use super::datagrams::watched;
 
-/// An alarm is late by a quarter of its time, within these bounds.
+/// An alarm is late by a quarter of its time, within these bounds, while packets follow one another within the upper one.
+/// Else by the lower one: the peer would take an acknowledgement that is late for a long way there and back.
 const LATE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(8));
 
 /// Alarms at once. Each is a file, and strangers can begin connections: further ones have tokio's timers.
@@ -128,6 +129,8 @@ struct Setting {
     latest: Option<Instant>,
     /// When the kernel's timer rings.
     rings: Option<Instant>,
+    /// When quinn has last asked, which it does with each packet.
+    asked: Option<Instant>,
 }
 
 impl Setting {
@@ -136,6 +139,7 @@ impl Setting {
             due,
             latest: None,
             rings: None,
+            asked: None,
         }
     }
 
@@ -147,7 +151,10 @@ impl Setting {
     /// stays while it is more than half the way.
     fn anew(&mut self, now: Instant) -> Option<Instant> {
         let left = self.due.saturating_duration_since(now);
-        let late = (left / 4).clamp(LATE.0, LATE.1);
+        let late = match self.asked.replace(now) {
+            Some(asked) if now < asked + LATE.1 => (left / 4).clamp(LATE.0, LATE.1),
+            _ => LATE.0,
+        };
         let latest = *self.latest.get_or_insert(self.due + late);
         let stays = |rings: Instant| now + left / 2 < rings && rings <= latest;
         if self.rings.is_some_and(stays) {
@@ -181,7 +188,20 @@ mod tests {
             setting.move_to(now + ms(26));
             set += usize::from(setting.anew(now).is_some());
         }
-        assert_eq!(set, 50);
+        assert_eq!(set, 51);
+    }
+
+    /// Beyond 25 ms, a peer counts the wait for an acknowledgement into the round trip (RFC 9002, 5.3).
+    #[test]
+    fn only_a_busy_link_waits_for_its_next_packet() {
+        let start = Instant::now();
+        for (pause, rings) in [(400, ms(25)), (8, ms(25)), (5, ms(30))] {
+            let mut setting = Setting::new(start + ms(3000));
+            setting.anew(start);
+            let packet = start + ms(pause);
+            setting.move_to(packet + ms(24));
+            assert_eq!(setting.anew(packet), Some(packet + rings), "{pause}");
+        }
     }
 
     proptest! {
