@@ -57,10 +57,11 @@ impl Account {
         let left = order.left();
         let whole = u32::try_from(left.trunc().mantissa()).unwrap_or_default();
         let may_be_partial = order.holds != TimeInForce::AllAtOnce && whole > 1;
+        let stays = order.holds != TimeInForce::AtOnce;
         if order.late.rest.is_some_and(|then| now < then) {
             return;
         }
-        let quantity = if let Some(wait) = self.halves.take_if(|_| may_be_partial) {
+        let quantity = if let Some(wait) = self.halves.take_if(|_| may_be_partial && stays) {
             order.late.rest = Some(now + wait);
             Decimal::from(whole / 2)
         } else if may_be_partial && self.chance.u32(0..10) < PARTIAL {
