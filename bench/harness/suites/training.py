@@ -10,6 +10,8 @@ def suite(session: Session) -> None:
     session.measure(fanout.paced(session.seconds))
     # The compiler goes by counts: beside millions of deliveries, a few thousand emits would be taken for rare.
     session.measure(cluster.across(1, 4000, 6 * session.seconds))
+    # Emits that come alone take a way of their own.
+    session.measure(cluster.across(1, 700, 8 * session.seconds))
     session.measure(kept.emits(kept.RATE, session.seconds))
     session.measure(kept.emits(0, session.seconds))
     for part in (link, quotes, users, connect, idle):

@@ -5,6 +5,7 @@ pub mod begin;
 mod fed;
 pub mod feed;
 mod local;
+mod lull;
 pub mod order;
 pub mod query;
 mod questions;
@@ -100,6 +101,7 @@ pub struct Hub {
     /// Appends that are not waited for any more.
     late: order::Late,
     fed: fed::Fed,
+    lull: lull::Lull,
     /// From when an emit to recoverable rooms was taken in until their histories had it.
     pub keeping: Arc<Histogram>,
     questions: Questions,
@@ -117,6 +119,7 @@ impl Hub {
             sent: sent::Sent::default(),
             late: order::Late::default(),
             fed: fed::Fed::default(),
+            lull: lull::Lull::new(Instant::now()),
             keeping: Arc::default(),
             questions: Questions::new(),
             emits: AtomicU64::new(0),
@@ -278,8 +281,10 @@ impl Hub {
         })
     }
 
-    /// Puts an emit into the mailboxes of shards, waiting for room; returns to how many.
+    /// Puts an emit into the mailboxes of shards, waiting for room; returns to how many. One that comes alone, and is for
+    /// one shard that sleeps, may be delivered here.
     async fn send_to(&self, mask: u64, emit: Arc<Emit>) -> usize {
+        let is_alone = self.lull.ends(emit.body.since()) && mask.is_power_of_two();
         let mut sent = 0;
         for (index, shard) in self.shards.iter().enumerate() {
             if mask & (1 << index) == 0 {
@@ -288,6 +293,9 @@ impl Hub {
             // The history is one queue for all rooms and must not wait for one room's clients.
             if !matches!(emit.delivery, Delivery::Recoverable { .. }) {
                 catch_up(&shard.load).await;
+            }
+            if is_alone && shard.loan.deliver(&emit) {
+                return 1;
             }
             let emit = Command::Emit(emit.clone());
             sent += usize::from(shard.mailbox.send(emit).await.is_ok());

@@ -13,7 +13,9 @@
 //! | `connect` | a client's way in, from its CONNECT to the answer |
 //! | `admit` | who comes in, and with what to catch up on |
 //! | `connection` | a connection, and how much may wait for its client |
+//! | `goodbyes` | WebSockets that are closed and still have something to say |
 //! | `state` | all that a shard owns |
+//! | `shared`, `loan` | how its tasks have that; and others, while it sleeps |
 //! | `incoming`, `effects`, `deliver`, `run`, `query` | what it does with it |
 //! | `polling` | what clients ask of it by HTTP |
 //! | `decision` | sockets over which an application decides before they are in |
@@ -36,8 +38,10 @@ mod decision;
 mod deliver;
 mod effects;
 mod ending;
+mod goodbyes;
 mod incoming;
 mod linked;
+pub mod loan;
 pub mod machine;
 mod pause;
 pub mod plane;
@@ -48,6 +52,7 @@ mod registering;
 pub mod rooms;
 mod run;
 mod settling;
+pub mod shared;
 pub mod state;
 mod succession;
 pub mod target;

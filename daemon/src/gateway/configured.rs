@@ -50,6 +50,7 @@ pub(super) fn shards(config: &Config) -> (Arc<[ShardHandle]>, Vec<mpsc::Receiver
                 ShardHandle {
                     mailbox,
                     wake: Arc::default(),
+                    loan: Arc::default(),
                     load: Arc::new(Load::default()),
                 },
                 receiver,

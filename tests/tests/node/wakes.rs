@@ -1,47 +1,157 @@
-//! A thread that delivers an event is woken for it once, and not by itself.
+//! A shard is woken for an event once, and not by itself. For a single event to a few clients it is not woken at all.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::json;
-use tidings_tests::Node;
+use tidings_tests::{Incoming, Node, RawHttp, RunningNode, SioClient, node::API_KEY};
 
 const EVENTS: u64 = 100;
 
 /// Longer than a shard rests after an event; what comes in its rest wakes it at the end.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Calls of `write` by a thread of a process: these wake threads, as sockets are written to by others.
-fn writes(process: u32, thread: &str) -> u64 {
-    let tasks = std::fs::read_dir(format!("/proc/{process}/task")).expect("it runs");
+/// More clients than are written to while their shard sleeps.
+const SEVERAL: [&str; 5] = ["ann", "ben", "cat", "dan", "eve"];
+
+/// A figure that the kernel has of the node's only shard.
+fn of_the_shard(node: &RunningNode, file: &str, figure: &str) -> u64 {
+    let tasks = std::fs::read_dir(format!("/proc/{}/task", node.id())).expect("it runs");
     let paths = tasks.map(|task| task.expect("it can be listed").path());
     let is_named = |path: &std::path::PathBuf| {
-        std::fs::read_to_string(path.join("comm")).is_ok_and(|name| name.trim() == thread)
+        std::fs::read_to_string(path.join("comm")).is_ok_and(|name| name.trim() == "shard-0")
     };
     let path = paths.into_iter().find(is_named).expect("it has the thread");
-    let io = std::fs::read_to_string(path.join("io")).expect("the kernel counts");
-    let count = io.lines().find_map(|line| line.strip_prefix("syscw: "));
+    let all = std::fs::read_to_string(path.join(file)).expect("the kernel counts");
+    let count = all.lines().find_map(|line| line.strip_prefix(figure));
     count
-        .and_then(|count| count.parse().ok())
+        .and_then(|count| count.trim().parse().ok())
         .expect("a number")
+}
+
+/// Calls of `write`: these wake threads, as sockets are written to by others.
+fn writes(node: &RunningNode) -> u64 {
+    of_the_shard(node, "io", "syscw:")
+}
+
+/// How often it has gone to sleep.
+fn sleeps(node: &RunningNode) -> u64 {
+    of_the_shard(node, "status", "voluntary_ctxt_switches:")
+}
+
+async fn with_clients(node: Node, users: &[&str]) -> (RunningNode, Vec<SioClient>) {
+    let node = node.config("node.shards", 1).start().await;
+    let mut clients = Vec::new();
+    for user in users {
+        clients.push(node.client_of(user).await);
+    }
+    (node, clients)
+}
+
+/// For how many events to all of these users a figure grows. After the start a shard is asked about each slot that
+/// opens, hundreds of times in a row: so it is events that are counted, not the figure.
+async fn events_with_more(figure: fn(&RunningNode) -> u64, users: &[&str]) -> u64 {
+    let (node, mut clients) = with_clients(Node::new(), users).await;
+    let mut with_more = 0;
+    for number in 0..EVENTS {
+        let before = figure(&node);
+        node.emit(json!({"broadcast": true, "event": "e", "args": [number]}))
+            .await;
+        for client in &mut clients {
+            assert_eq!(client.expect("e").await.args[0], number);
+        }
+        tokio::time::sleep(PAUSE).await;
+        with_more += u64::from(figure(&node) > before);
+    }
+    with_more
 }
 
 #[tokio::test]
 async fn a_shard_does_not_wake_itself() {
-    let node = Node::new().config("node.shards", 1).start().await;
-    let mut client = node.client_of("ann").await;
-    // After the start it is asked about each slot that opens, and wakes whoever asks: hundreds of times in a row.
-    // So it is events that are counted, not calls.
-    let mut with_writes = 0;
-    for number in 0..EVENTS {
-        let before = writes(node.id(), "shard-0");
-        node.emit(json!({"user": "ann", "event": "e", "args": [number]}))
-            .await;
-        assert_eq!(client.expect("e").await.args[0], number);
-        tokio::time::sleep(PAUSE).await;
-        with_writes += u64::from(writes(node.id(), "shard-0") > before);
+    let events = events_with_more(writes, &SEVERAL).await;
+    assert!(events < EVENTS / 2, "for {events} of {EVENTS} events");
+}
+
+#[tokio::test]
+async fn a_shard_sleeps_on_while_a_few_clients_get_an_event_and_wakes_for_more() {
+    let events = events_with_more(sleeps, &SEVERAL[1..]).await;
+    assert!(events < EVENTS / 2, "for {events} of {EVENTS} events");
+    let events = events_with_more(sleeps, &SEVERAL).await;
+    assert!(events > EVENTS / 2, "for {events} of {EVENTS} events");
+}
+
+#[tokio::test]
+async fn a_shard_without_clients_does_not_wake_each_second() {
+    let (node, _) = with_clients(Node::new(), &[]).await;
+    // It is asked every five seconds whether it answers.
+    for _ in 0..10 {
+        let before = sleeps(&node);
+        tokio::time::sleep(Duration::from_millis(1500)).await;
+        if sleeps(&node) == before {
+            return;
+        }
     }
-    assert!(
-        with_writes < EVENTS / 2,
-        "for {with_writes} of {EVENTS} events"
-    );
+    panic!("it never slept for a second and a half");
+}
+
+/// The second event to all waits for the end of the shard's rest, and the shard sleeps meanwhile.
+#[tokio::test]
+async fn an_event_to_one_does_not_overtake_what_waits_for_the_shard() {
+    let (node, mut clients) = with_clients(Node::new(), &SEVERAL).await;
+    let mut http = RawHttp::connect(node.private()).await;
+    let key = format!("Bearer {API_KEY}");
+    for round in 0..200 {
+        let (all, one) = (("broadcast", json!(true)), ("user", json!("ann")));
+        // Timers are too coarse for these, in microseconds.
+        let emits = [
+            (&all, 0),
+            (&all, 200 + round % 4 * 200),
+            (&one, 1050 + round * 3),
+        ];
+        for (nth, ((whom, name), pause)) in emits.into_iter().enumerate() {
+            let until = Instant::now() + Duration::from_micros(pause);
+            while Instant::now() < until {}
+            let emit = json!({*whom: name, "event": "e", "args": [round, nth]}).to_string();
+            let headers = [("authorization", &*key)];
+            let sent = http.send_request("POST", "/api/v1/emit", &headers, emit.as_bytes());
+            sent.await.expect("it is taken");
+        }
+        for nth in 0..emits.len() {
+            assert_eq!(http.response().await.expect("it answers").status, 202);
+            let args = clients[0].expect("e").await.args;
+            assert_eq!(args, [json!(round), json!(nth)]);
+        }
+        tokio::time::sleep(Duration::from_millis(3)).await;
+    }
+}
+
+/// The kernel's buffers fill, then the outbox, and the connection is closed: all while its shard sleeps.
+#[tokio::test]
+async fn a_slow_reader_of_single_events_has_all_up_to_its_end() {
+    let node = Node::new()
+        .config("limits.payload", "64KiB")
+        .config("limits.outbox", "64KiB");
+    let (node, _) = with_clients(node, &[]).await;
+    let session = node.session("slow").await;
+    let mut slow = node.client().engine().await.expect("it opens");
+    slow.send(format!("40{}", session.auth())).await;
+    slow.text().await;
+    let filler = "x".repeat(15 << 10);
+    let mut sent = 0;
+    while node.get("/api/v1/users/slow").await["sockets"][0].is_object() {
+        assert!(sent < 10_000, "it is not closed");
+        for _ in 0..10 {
+            node.emit(json!({"user": "slow", "event": "e", "args": [sent, filler]}))
+                .await;
+            sent += 1;
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
+    assert!(node.log().contains("limits.outbox"), "{}", node.log());
+    for number in 0.. {
+        match slow.recv().await {
+            Incoming::Text(text) => assert!(text.starts_with(&format!(r#"42["e",{number},"#))),
+            Incoming::Closed(_) => return assert!((1..sent).contains(&number), "{number} came"),
+            Incoming::Binary(bytes) => panic!("no binary was sent: {bytes:?}"),
+        }
+    }
 }

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     backends::word::{ClientNumber, FromBackend, shard_of},
     event::{EmitRequest, RoomClass},
-    shard::{command::Command, plane::Plane, state::Shared},
+    shard::{command::Command, plane::Plane, shared::Shared},
 };
 
 /// Between two portions of clients whose backend is gone.

@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::state::State;
+use super::{loan::Loan, state::State};
 use crate::{
     backends::word::{ClientNumber, FromBackend},
     event::Emit,
@@ -130,6 +130,8 @@ pub struct ShardHandle {
     pub wake: Arc<Notify>,
     /// Its figures.
     pub load: Arc<Load>,
+    /// Its state, while it sleeps.
+    pub loan: Arc<Loan>,
 }
 
 impl ShardHandle {
@@ -139,7 +141,7 @@ impl ShardHandle {
     }
 }
 
-/// A shard's own figures. Written by the shard only, but for `streams`.
+/// A shard's own figures. Written by whoever has its state, but for `streams`.
 #[derive(Debug, Default)]
 pub struct Load {
     /// Files that are open for clients beside those of connections: accepted TCP connections, and

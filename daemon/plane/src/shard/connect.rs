@@ -22,7 +22,8 @@ use super::{
     linked::Linked,
     registering::Then,
     rooms::SocketIndex,
-    state::{HeldBack, Shared, Socket, State},
+    shared::Shared,
+    state::{HeldBack, Socket, State},
 };
 use crate::{
     event::EVERYBODY,

@@ -10,8 +10,6 @@ use std::{
     time::Instant,
 };
 
-use tokio_util::task::TaskTracker;
-
 use super::{
     command::{Connected, ConnectionKey, SocketKey},
     connection::Connection,
@@ -27,10 +25,7 @@ use crate::{
         reason::{Reason, Transport},
     },
     refusals::{self, Cause},
-    transport::{
-        outbox::{Keep, Outbox},
-        websocket::WebSocket,
-    },
+    transport::outbox::{Keep, Outbox},
 };
 
 /// Polling clients that were closed get their last packets if they poll once more within this.
@@ -90,9 +85,10 @@ impl State {
                         true => connection.outbox.clone(),
                         false => Outbox::default(),
                     };
-                    end_upgraded(&self.goodbyes, websocket, outbox, last, told);
+                    self.goodbyes
+                        .say_when_upgraded(websocket, outbox, last, told);
                 }
-                false => say_goodbye(&self.goodbyes, websocket, outbox, None),
+                false => self.goodbyes.say(websocket, outbox, None),
             }
         }
         match connection.websocket.take() {
@@ -102,7 +98,7 @@ impl State {
                 if matches!(reason, Reason::SlowReader | Reason::Replaced) {
                     outbox.keep_started();
                 }
-                say_goodbye(&self.goodbyes, *websocket, outbox, told);
+                self.goodbyes.say(*websocket, outbox, told);
             }
             None => self.end_polling(connection, reason),
         }
@@ -255,43 +251,4 @@ fn leaves_last_words(reason: Reason) -> bool {
             | Reason::ShuttingDown
             | Reason::Unavailable
     )
-}
-
-/// The same for one that its client is changing over to: it has stopped polling, and engine.io-client would
-/// wait for its heartbeat to fail if the stream ended before it has changed. Then it gets what is `last`.
-fn end_upgraded(
-    goodbyes: &TaskTracker,
-    mut websocket: WebSocket,
-    mut outbox: Outbox,
-    last: Outbox,
-    told: Option<(u16, &'static str)>,
-) {
-    /// How long that may take.
-    const CHANGE: std::time::Duration = std::time::Duration::from_secs(5);
-    websocket.wake();
-    let tracker = goodbyes.clone();
-    goodbyes.spawn_local(async move {
-        websocket.write(&mut outbox);
-        let _ = tokio::time::timeout(CHANGE, websocket.heard()).await;
-        outbox.append_all(last);
-        say_goodbye(&tracker, websocket, outbox, told);
-    });
-}
-
-/// Lets a WebSocket go in its own time, bounded, with a close frame if it is told why.
-fn say_goodbye(
-    goodbyes: &TaskTracker,
-    mut websocket: WebSocket,
-    mut outbox: Outbox,
-    told: Option<(u16, &str)>,
-) {
-    /// How long a peer may take to read its last words.
-    const PATIENCE: std::time::Duration = std::time::Duration::from_secs(15);
-    websocket.wake();
-    if let Some((code, text)) = told {
-        websocket.close(&mut outbox, code, text);
-    }
-    goodbyes.spawn_local(async move {
-        let _ = tokio::time::timeout(PATIENCE, websocket.finish(outbox)).await;
-    });
 }

@@ -11,7 +11,8 @@ use tokio::sync::oneshot;
 use super::{
     command::{Command, ConnectionKey, SocketKey},
     rooms::SocketIndex,
-    state::{Shared, State},
+    shared::Shared,
+    state::State,
 };
 use crate::{
     event::{EVERYBODY, RoomClass},

@@ -1,14 +1,11 @@
-//! What one shard owns: its connections, their sockets, its part of every room. Only the shard's
-//! thread touches it; nothing in it is locked.
+//! What one shard owns: its connections, their sockets, its part of every room. One thread
+//! has it at a time, as a rule the shard's (`loan`); nothing in it is locked.
 //!
 //! **Invariant:** a connection ends in `State::close` and a socket in `State::end_socket`, both in
 //! `ending`; nothing else removes them.
 
 use std::{
-    cell::RefCell,
     collections::{HashMap, VecDeque},
-    ops::Deref,
-    rc::{Rc, Weak},
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Instant,
 };
@@ -16,13 +13,13 @@ use std::{
 use bytes::Bytes;
 use serde_json::value::RawValue;
 use slab::Slab;
-use tokio_util::task::TaskTracker;
 
 use super::{
     command::{ConnectionKey, Load, SocketKey, Tally, Waiting},
     conflate::Conflations,
     connection::{Connection, Room, Terms},
     decision::Standing,
+    goodbyes::Goodbyes,
     linked::Linked,
     machine::{Action, Machine},
     plane::Plane,
@@ -136,35 +133,8 @@ pub(super) struct LastWords {
     pub(super) until: Instant,
 }
 
-/// What a shard owns, as its own tasks have it. No borrow outlives a poll.
-#[derive(Clone)]
-pub struct Shared(Rc<RefCell<State>>);
-
-impl Shared {
-    pub(super) fn new(
-        plane: Arc<Plane>,
-        index: usize,
-        load: Arc<Load>,
-        wake: Arc<tokio::sync::Notify>,
-    ) -> Self {
-        Self(Rc::new_cyclic(|own| {
-            RefCell::new(State::new(own.clone(), plane, index, load, wake))
-        }))
-    }
-}
-
-impl Deref for Shared {
-    type Target = RefCell<State>;
-
-    fn deref(&self) -> &RefCell<State> {
-        &self.0
-    }
-}
-
 /// Everything a shard owns.
 pub struct State {
-    /// Itself, for tasks.
-    own: Weak<RefCell<State>>,
     pub(crate) plane: Arc<Plane>,
     /// This shard's number.
     pub(crate) index: usize,
@@ -215,27 +185,28 @@ pub struct State {
     /// Records of sockets that are gone, for the control plane.
     pub(super) leavers: Vec<Leaver>,
     /// WebSockets that are closed and still have something to say.
-    pub(super) goodbyes: TaskTracker,
+    pub(super) goodbyes: Goodbyes,
     /// Notified when something became dirty outside a turn.
     pub(super) wake: Arc<tokio::sync::Notify>,
     /// Whether a task of the shard is at work, which writes what it leads to itself.
     pub(super) stepping: bool,
     /// Whether the loop holds commands that it has not carried out.
     pub(super) holds_commands: bool,
+    /// Whether the shard's thread sleeps, and others may work with this.
+    pub(super) is_lent: bool,
     /// Until when the loop sleeps, if nobody wakes it.
     pub(super) sleeps_until: Instant,
 }
 
 impl State {
-    fn new(
-        own: Weak<RefCell<State>>,
+    /// On the shard's thread, within its runtime.
+    pub(super) fn new(
         plane: Arc<Plane>,
         index: usize,
         load: Arc<Load>,
         wake: Arc<tokio::sync::Notify>,
     ) -> Self {
         Self {
-            own,
             readers: Readers::new(plane.settings.payload),
             plane,
             index,
@@ -266,17 +237,13 @@ impl State {
             ended: HashMap::new(),
             watched: None,
             leavers: Vec::new(),
-            goodbyes: TaskTracker::new(),
+            goodbyes: Goodbyes::here(),
             wake,
             stepping: false,
             holds_commands: false,
+            is_lent: false,
             sleeps_until: Instant::now(),
         }
-    }
-
-    /// This, for a task of the shard's own; none at its end.
-    pub(crate) fn shared(&self) -> Option<Shared> {
-        self.own.upgrade().map(Shared)
     }
 
     /// Whether commands wait that have come before whatever is done now.
@@ -337,6 +304,9 @@ impl State {
         let mut machine = Machine::new(transport, raw, &plane.settings.timing, now);
         if terms == Terms::RecoveryOnly {
             machine.hurry(now);
+        }
+        if !self.has_chores() {
+            self.wake.notify_one();
         }
         let slot = self.connections.insert(Connection {
             generation: self.generation,
@@ -485,6 +455,14 @@ impl State {
         connection.machine.tick(&timing, now, &mut actions);
         self.act(key, actions);
         self.rearm(key);
+    }
+
+    /// Whether the loop's turn at a sweep could find anything. If not, it sleeps until somebody wakes it.
+    pub(super) fn has_chores(&self) -> bool {
+        !self.connections.is_empty()
+            || !self.last_words.is_empty()
+            || !self.ended.is_empty()
+            || !self.leavers.is_empty()
     }
 
     /// Chores of once a second: expired sessions, polls that nobody fetched.

@@ -21,14 +21,16 @@ use std::{
 use tokio::{
     io::{AsyncRead, ReadBuf},
     net::TcpStream,
-    runtime::LocalOptions,
+    runtime::{LocalOptions, LocalRuntime},
     sync::{Notify, mpsc, watch},
 };
 
 use super::{
     command::{Command, ConnectionKey, Load, MAILBOX_CAPACITY, Way},
+    loan::Loan,
     plane::Plane,
-    state::Shared,
+    shared::Shared,
+    state::State,
 };
 use crate::{clock::now_ms, protocol::reason::Reason, random, transport::websocket::Detached};
 
@@ -112,13 +114,11 @@ pub fn spawn(
     mailbox: mpsc::Receiver<Command>,
 ) -> std::io::Result<std::thread::JoinHandle<()>> {
     let load = plane.shards[index].load.clone();
+    let loan = plane.shards[index].loan.clone();
     std::thread::Builder::new()
         .name(format!("shard-{index}"))
         .spawn(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build_local(LocalOptions::default());
-            let runtime = runtime.expect("a runtime can be made at start");
+            let runtime = runtime(index, loan).expect("a runtime can be made at start");
             // A task of its own: what a runtime blocks on is woken through the kernel, even by its
             // own thread.
             let ended = runtime.block_on(async move {
@@ -126,17 +126,40 @@ pub fn spawn(
                 tokio::task::spawn_local(shard.run(mailbox)).await
             });
             if ended.is_err() {
-                // Its connections are lost and their clients would wait: start anew, and soon.
-                tracing::error!(index, "a shard has panicked; the process ends");
-                std::process::exit(EX_SOFTWARE);
+                has_panicked(index);
             }
         })
+}
+
+/// A runtime that lends the state of its thread's shard out for as long as it sleeps.
+fn runtime(index: usize, loan: Arc<Loan>) -> std::io::Result<LocalRuntime> {
+    let lent = loan.clone();
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .on_thread_park(move || {
+            if let Some(state) = Shared::of_this_thread().and_then(|own| own.replace(None)) {
+                loan.give(state);
+            }
+        })
+        .on_thread_unpark(move || {
+            if let Some(own) = Shared::of_this_thread() {
+                let state = lent.take_back().unwrap_or_else(|| has_panicked(index));
+                own.replace(Some(state));
+            }
+        })
+        .build_local(LocalOptions::default())
+}
+
+/// A shard's connections are lost and their clients would wait: start anew, and soon.
+fn has_panicked(index: usize) -> ! {
+    tracing::error!(index, "a shard has panicked; the process ends");
+    std::process::exit(EX_SOFTWARE)
 }
 
 impl Shard {
     fn new(plane: Arc<Plane>, serve: Serve, index: usize, load: Arc<Load>) -> Self {
         let wake = plane.shards[index].wake.clone();
-        let state = Shared::new(plane.clone(), index, load, wake.clone());
+        let state = Shared::new(State::new(plane.clone(), index, load, wake.clone()));
         Self {
             plane,
             serve,
@@ -161,9 +184,9 @@ impl Shard {
         let mut alarm = pin!(tokio::time::sleep_until(sweep.into()));
         loop {
             let now = Instant::now();
-            let (due, patience) = {
+            let (due, patience, sweeps) = {
                 let mut state = self.state.borrow_mut();
-                (state.tick(now), state.registered(now))
+                (state.tick(now), state.registered(now), state.has_chores())
             };
             // What comes during a rest is kept for its end; if nothing comes, its end wakes nobody.
             let held = !commands.is_empty();
@@ -171,7 +194,7 @@ impl Shard {
             let again = self.is_backlogged().then(|| now + AGAIN);
             let flush = self.is_dirty().then_some(now);
             let until = [due, patience, kept, again, flush].into_iter().flatten();
-            let until = until.min().filter(|until| *until < sweep);
+            let until = until.min().filter(|until| !sweeps || *until < sweep);
             {
                 let mut state = self.state.borrow_mut();
                 state.sleeps_until = until.unwrap_or(sweep);
@@ -193,7 +216,7 @@ impl Shard {
                 }
                 () = self.wake.notified() => {}
                 () = &mut alarm, if until.is_some() => {}
-                () = &mut next_sweep => {}
+                () = &mut next_sweep, if sweeps => {}
             }
             self.state.borrow_mut().holds_commands = !commands.is_empty();
             let is_resting = |now| pace.rest(now).is_some() && !load.is_hurried();
@@ -204,7 +227,7 @@ impl Shard {
             }
             self.state.borrow_mut().end_run();
             let now = Instant::now();
-            if now >= sweep {
+            if sweeps && now >= sweep {
                 self.state.borrow_mut().sweep(now, now_ms());
                 sweep = now + SWEEP;
                 next_sweep.as_mut().reset(sweep.into());
@@ -406,12 +429,11 @@ impl Shard {
             }
             state.goodbyes.clone()
         };
-        goodbyes.close();
         while self.tunnels.get() > 0 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let last_words = async {
-            goodbyes.wait().await;
+            goodbyes.are_said().await;
             while self.requests.get() > 0 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }

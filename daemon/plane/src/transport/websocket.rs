@@ -355,25 +355,24 @@ impl WebSocket {
 struct Kernel<'a>(&'a TcpStream);
 
 impl Kernel<'_> {
-    /// Lets tokio know that the stream is full, so that it waits for the kernel to say otherwise.
-    fn told(&self, written: Result<usize, Errno>) -> io::Result<usize> {
-        if written == Err(Errno::AGAIN) {
-            let full = || Err::<usize, _>(io::ErrorKind::WouldBlock.into());
-            return self.0.try_io(Interest::WRITABLE, full);
+    /// If the stream is full, it is tried again under tokio's eyes, which then waits for the kernel to say otherwise.
+    /// Merely to tell tokio would not do: the shard's thread may have heard of room since, while another one sends.
+    fn send(&self, mut send: impl FnMut() -> Result<usize, Errno>) -> io::Result<usize> {
+        match send() {
+            Err(Errno::AGAIN) => self.0.try_io(Interest::WRITABLE, || Ok(send()?)),
+            written => Ok(written?),
         }
-        Ok(written?)
     }
 }
 
 impl Write for Kernel<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.told(rustix::net::send(self.0, bytes, SendFlags::NOSIGNAL))
+        self.send(|| rustix::net::send(self.0, bytes, SendFlags::NOSIGNAL))
     }
 
     fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let mut nothing = SendAncillaryBuffer::default();
-        let flags = SendFlags::NOSIGNAL;
-        self.told(rustix::net::sendmsg(self.0, slices, &mut nothing, flags))
+        self.send(|| rustix::net::sendmsg(self.0, slices, &mut nothing, SendFlags::NOSIGNAL))
     }
 
     fn flush(&mut self) -> io::Result<()> {
