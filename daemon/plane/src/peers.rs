@@ -4,17 +4,19 @@
 //! | module | what it is |
 //! |---|---|
 //! | `frame` | PURE: an emit on its way between nodes, as bytes |
+//! | `just_kept` | PURE: events that peers are to have before the next emit |
 //! | `forward` | emits to the peers that have listeners |
 //! | `firsts` | conflated rooms whose first members came, and whose last values a peer may have |
 
 mod firsts;
 mod forward;
 pub(crate) mod frame;
+pub(crate) mod just_kept;
 
 use std::{
     collections::HashMap,
     sync::{
-        Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard,
+        Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -32,6 +34,7 @@ use crate::{
     ids::{BootTag, NameTag, boot_tag, name_tag},
 };
 use firsts::Firsts;
+use just_kept::JustKept;
 
 /// How long a client waits for the peers to know of its rooms. They answer within milliseconds; one
 /// that does not is dead or cut off, and gossip finds that out within twice this.
@@ -44,6 +47,7 @@ pub struct Peers {
     cluster: OnceLock<Cluster>,
     live: RwLock<Live>,
     pub(crate) firsts: Firsts,
+    just_kept: Mutex<JustKept>,
     /// Notified when the peers know of more joins.
     heard: Notify,
     /// Clients that were answered although a peer did not know of their rooms yet.

@@ -1,6 +1,9 @@
 //! Several nodes that behave as one: joining, emits from any node to anybody, acknowledgements,
 //! and that a node without listeners gets no traffic.
 
+use std::time::Duration;
+
+use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tidings_tests::{Cluster, RunningCluster, RunningNode, SILENCE, SioClient};
 
@@ -181,6 +184,49 @@ mod emits {
         for n in 0..count {
             assert_eq!(bob.expect("n").await.args[0], n);
         }
+    }
+
+    /// A node that has stood still finds both at once, and a live event has the shorter way through it.
+    #[tokio::test]
+    async fn that_are_live_follow_recoverable_ones_that_were_answered_before() {
+        let cluster = Cluster::of(["a", "b", "c"])
+            .config("channels.alerts.rooms", json!(["alert:{item}"]))
+            .config("channels.alerts.class", "recoverable")
+            .config("channels.alerts.params.item", json!({}))
+            .start()
+            .await;
+        let mut carol = cluster["c"].guest("carol").await;
+        // A third of them are kept without that node.
+        let items: Vec<String> = (0..16).map(|item| item.to_string()).collect();
+        for item in &items {
+            carol.subscribe("alerts", json!({"item": item})).await;
+        }
+        let both = async |item: &String| {
+            let kept = json!({"room": format!("alert:{item}"), "event": "kept", "data": item});
+            cluster["a"].emit(kept).await;
+            let live = json!({"user": "carol", "event": "live", "data": item});
+            cluster["a"].emit(live).await;
+        };
+        // An event waits for another for 50 ms, which a busy machine may need now and then.
+        for _ in 0..4 {
+            cluster["c"].freeze();
+            tokio::join!(join_all(items.iter().map(both)), async {
+                tokio::time::sleep(Duration::from_millis(400)).await;
+                cluster["c"].thaw();
+            });
+            let (mut kept, mut is_in_order) = (Vec::new(), true);
+            for _ in 0..2 * items.len() {
+                let event = carol.next_event().await;
+                match event.name == "kept" {
+                    true => kept.push(event.args[0].clone()),
+                    false => is_in_order &= kept.contains(&event.args[0]),
+                }
+            }
+            if is_in_order {
+                return;
+            }
+        }
+        panic!("live events came first each time");
     }
 
     #[tokio::test]

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use tidings_history::Refused;
 use tokio::{sync::mpsc, time::Instant};
 
@@ -19,11 +20,11 @@ use super::{
     sent::{self, Sender},
 };
 use crate::{
-    cursor::slot::Offset,
+    cursor::{room, slot::Offset},
     event::{AckCall, AckReport, Answer, Body, Delivery, Emit, EmitRequest, is_change, room_names},
     histogram::Histogram,
     ids,
-    peers::frame::Place,
+    peers::{Peers, frame::Place},
     recovery::desk::Keeping,
     shard::plane::Plane,
 };
@@ -33,11 +34,30 @@ use crate::{
 pub struct Begun {
     id: String,
     /// One for each recoverable room.
-    appends: Vec<Keeping>,
+    appends: Vec<(Keeping, Option<Elsewhere>)>,
     /// Since when they are under way, and where it is counted how long they take; if there are any.
     timed: Option<(Instant, Arc<Histogram>)>,
     /// It went to exactly one room, and that is recoverable.
     alone: bool,
+}
+
+/// A recoverable room that has members at other nodes.
+struct Elsewhere {
+    /// Its key in the history.
+    room: Bytes,
+    at: u64,
+    peers: Arc<Peers>,
+}
+
+impl Elsewhere {
+    fn of(plane: &Plane, namespace: &str, name: &str) -> Option<Self> {
+        let at = plane.peers.listening_to(namespace, name);
+        (at != 0).then(|| Self {
+            room: room::key(namespace, name),
+            at,
+            peers: plane.peers.clone(),
+        })
+    }
 }
 
 /// An emit that was sent and whose acknowledgements are awaited.
@@ -94,6 +114,7 @@ impl Hub {
         } = self.by_class(plane, &request);
         let alone = live.is_empty() && conflated.is_empty() && kept.len() == 1;
         let has_others = !live.is_empty() || !conflated.is_empty();
+        let has_live = !live.is_empty();
         let is_mixed = !kept.is_empty() && has_others;
         let mut except = room_names_or_none(&request.except);
         // Those with a history come first: whoever is in one of them has the event from there, at each
@@ -148,13 +169,19 @@ impl Hub {
         if let Some(order) = order {
             self.say_in(plane, order, namespace, &kept, &request, &appends);
         }
+        let elsewhere = |name: &Arc<str>| Elsewhere::of(plane, &request.namespace, name);
+        let appends: Vec<_> = appends
+            .into_iter()
+            .zip(kept.iter().map(elsewhere))
+            .collect();
         // The node's own clients came first: no peer shall delay them. Recoverable rooms are fed by
         // their owners.
         if !request.local && (sent != Some(Sender::Here) || is_change(&id)) {
             let name = part.as_deref().unwrap_or(&id);
+            let after = has_live.then_some(&after[..]);
             match kept.is_empty() {
-                true => plane.peers.forward(&request, name, others, &after),
-                false => forward_rest(plane, request, &kept, name, others, &after),
+                true => plane.peers.forward(&request, name, others, after),
+                false => forward_rest(plane, request, &kept, name, others, after),
             }
         }
         let timed = (!appends.is_empty()).then(|| (began, self.keeping.clone()));
@@ -214,7 +241,7 @@ fn forward_rest(
     kept: &[Arc<str>],
     id: &str,
     others: &[String],
-    after: &[Place],
+    after: Option<&[Place]>,
 ) {
     let is_kept = |room: &String| kept.iter().any(|kept| **kept == **room);
     request.rooms.retain(|room| !is_kept(room));
@@ -241,12 +268,16 @@ impl Begun {
             alone,
         } = self;
         let mut history: Option<Kept> = None;
-        for append in appends {
+        for (append, elsewhere) in appends {
             let done = append.await.map_err(|error| match error {
                 Refused::Closed => EmitError::Draining,
                 Refused::TooLong => EmitError::TooLong("the event is too long to be kept".into()),
                 _ => EmitError::History(error.to_string()),
             })?;
+            if let Some(Elsewhere { room, at, peers }) = elsewhere {
+                let seq = done.position.seq;
+                peers.is_kept(Place { room, seq }, at);
+            }
             let offset = Offset {
                 slot: done.slot,
                 position: done.position,

@@ -20,7 +20,7 @@ use super::Hub;
 use crate::{
     cursor::room,
     event::{EmitRequest, NamespaceId, room_names},
-    peers::frame::Place,
+    peers::{frame::Place, just_kept::FRESH},
     recovery::desk::Keeping,
     shard::plane::Plane,
 };
@@ -31,9 +31,6 @@ const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The same while somebody has waited in vain for an append that is still under way.
 const HASTE: Duration = Duration::from_millis(10);
-
-/// How long after an event peers are told that others follow it: by then they have it.
-const FRESH: Duration = Duration::from_millis(500);
 
 /// Appends that are remembered at most: more than callers have under way.
 const MOST: usize = 4096;

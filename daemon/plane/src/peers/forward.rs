@@ -1,5 +1,7 @@
 //! Emits to the peers that have listeners.
 
+use std::time::Instant;
+
 use bytes::Bytes;
 use tidings_cluster::Cluster;
 
@@ -11,25 +13,30 @@ use super::{
 use crate::{
     event::{EVERYBODY, EmitRequest},
     ids::socket_home,
+    locks::lock,
 };
 
 impl Peers {
     /// Forwards an emit that this node has taken in and given to its own clients, but not to those
-    /// of the `others`, which hear of it otherwise. It comes `after` events of recoverable rooms.
-    /// Never waits.
+    /// of the `others`, which hear of it otherwise. It comes `after` events of recoverable rooms,
+    /// unless it is only a value of conflated ones. Never waits.
     pub(crate) fn forward(
         &self,
         request: &EmitRequest,
         id: &str,
         others: &[String],
-        after: &[Place],
+        after: Option<&[Place]>,
     ) {
         let Some(cluster) = self.cluster() else {
             return;
         };
         let peers = self.listeners(cluster, request) & !slots(cluster, others);
-        if peers != 0 {
-            cluster.forward(peers, &frame::encode(request, id, None, after));
+        let send =
+            |after: &[Place]| cluster.forward(peers, &frame::encode(request, id, None, after));
+        match after {
+            _ if peers == 0 => {}
+            Some(after) => self.behind_all(peers, after, send),
+            None => send(&[]),
         }
     }
 
@@ -45,9 +52,29 @@ impl Peers {
         let peers = self.listeners(cluster, request) & !slots(cluster, others);
         if peers != 0 {
             let id = request.id.as_deref().unwrap_or_default();
-            cluster.forward(peers, &frame::encode(request, id, Some(call), after));
+            self.behind_all(peers, after, |after| {
+                cluster.forward(peers, &frame::encode(request, id, Some(call), after));
+            });
         }
         peers
+    }
+
+    /// The emitter of an event is about to hear that it is kept. Its room has members at these peers.
+    pub(crate) fn is_kept(&self, place: Place, peers: u64) {
+        lock(&self.just_kept).add(place, peers, Instant::now());
+    }
+
+    /// Has an emit sent that comes after these events, and after those that were just kept.
+    fn behind_all(&self, peers: u64, after: &[Place], send: impl FnOnce(&[Place])) {
+        let mut kept = lock(&self.just_kept);
+        if kept.is_empty() {
+            drop(kept);
+            return send(after);
+        }
+        let mut places = kept.take(peers, Instant::now());
+        places.extend_from_slice(after);
+        // With the lock: an emit that finds nothing left to name must not go first.
+        send(&places);
     }
 
     /// Passes on to all peers what a backend says to the others. Never waits.
