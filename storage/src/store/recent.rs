@@ -77,7 +77,11 @@ impl<T: Keyed> Recent<T> {
     pub(crate) fn of(sessions: impl Iterator<Item = T>) -> Self {
         let recent = Self::default();
         for session in sessions.take(GENERATION * STRIPES) {
-            recent.stripe(session.key()).put(session);
+            let mut stripe = recent.stripe(session.key());
+            // Some get more than their share by chance. That would make the first ones old, and the next to go.
+            if stripe.young.len() < GENERATION {
+                stripe.put(session);
+            }
         }
         recent
     }
@@ -116,6 +120,12 @@ fn lock<T>(stripe: &Mutex<Stripe<T>>) -> MutexGuard<'_, Stripe<T>> {
 mod tests {
     use super::*;
     use crate::embedded::sessions::Session;
+
+    #[test]
+    fn none_is_old_at_the_start() {
+        let recent = Recent::of((0..CAPACITY).map(|number| Session::of(number, "u")));
+        assert!(recent.stripes.iter().all(|it| lock(it).old.is_empty()));
+    }
 
     #[test]
     fn what_is_asked_for_stays_and_the_number_is_bounded() {

@@ -79,7 +79,8 @@ async fn of_many_sessions_those_that_last_longest_are_recent_after_a_start() {
     }
     let store = folder.reopen(store).await;
     let is_recent = |it| store.recent_session(&nth(it).id) == Some(nth(it));
-    assert!((0..30_000).all(is_recent));
+    // Which of the last ones find room is a matter of chance.
+    assert!((0..28_000).all(is_recent));
     assert!(!is_recent(MANY - 1), "nobody has asked yet");
     store.session(&nth(MANY - 1).id).await.unwrap();
     assert!(is_recent(MANY - 1));
