@@ -9,23 +9,21 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use tidings_history::Refused;
 use tokio::{sync::mpsc, time::Instant};
 
 use super::{
     Accepted, EmitError, Hub, Kept, Part, Responses, Rooms,
-    order::Order,
+    order::{Append, Order},
     room_names_or_none,
     sent::{self, Sender},
 };
 use crate::{
-    cursor::{room, slot::Offset},
+    cursor::slot::Offset,
     event::{AckCall, AckReport, Answer, Body, Delivery, Emit, EmitRequest, is_change, room_names},
     histogram::Histogram,
     ids,
-    peers::{Peers, frame::Place},
-    recovery::desk::Keeping,
+    peers::frame::Place,
     shard::plane::Plane,
 };
 
@@ -34,30 +32,11 @@ use crate::{
 pub struct Begun {
     id: String,
     /// One for each recoverable room.
-    appends: Vec<(Keeping, Option<Elsewhere>)>,
+    appends: Vec<Append>,
     /// Since when they are under way, and where it is counted how long they take; if there are any.
     timed: Option<(Instant, Arc<Histogram>)>,
     /// It went to exactly one room, and that is recoverable.
     alone: bool,
-}
-
-/// A recoverable room that has members at other nodes.
-struct Elsewhere {
-    /// Its key in the history.
-    room: Bytes,
-    at: u64,
-    peers: Arc<Peers>,
-}
-
-impl Elsewhere {
-    fn of(plane: &Plane, namespace: &str, name: &str) -> Option<Self> {
-        let at = plane.peers.listening_to(namespace, name);
-        (at != 0).then(|| Self {
-            room: room::key(namespace, name),
-            at,
-            peers: plane.peers.clone(),
-        })
-    }
 }
 
 /// An emit that was sent and whose acknowledgements are awaited.
@@ -113,9 +92,8 @@ impl Hub {
             kept,
         } = self.by_class(plane, &request);
         let alone = live.is_empty() && conflated.is_empty() && kept.len() == 1;
-        let has_others = !live.is_empty() || !conflated.is_empty();
         let has_live = !live.is_empty();
-        let is_mixed = !kept.is_empty() && has_others;
+        let is_mixed = !kept.is_empty() && (has_live || !conflated.is_empty());
         let mut except = room_names_or_none(&request.except);
         // Those with a history come first: whoever is in one of them has the event from there, at each
         // node.
@@ -166,14 +144,12 @@ impl Hub {
             };
             self.send_to(shards, Arc::new(emit)).await;
         }
+        let append =
+            |(keeping, name): (_, &Arc<str>)| Append::new(plane, &request.namespace, name, keeping);
+        let appends: Vec<_> = appends.into_iter().zip(&kept).map(append).collect();
         if let Some(order) = order {
-            self.say_in(plane, order, namespace, &kept, &request, &appends);
+            self.say_in(order, namespace, &kept, &appends);
         }
-        let elsewhere = |name: &Arc<str>| Elsewhere::of(plane, &request.namespace, name);
-        let appends: Vec<_> = appends
-            .into_iter()
-            .zip(kept.iter().map(elsewhere))
-            .collect();
         // The node's own clients came first: no peer shall delay them. Recoverable rooms are fed by
         // their owners.
         if !request.local && (sent != Some(Sender::Here) || is_change(&id)) {
@@ -268,16 +244,12 @@ impl Begun {
             alone,
         } = self;
         let mut history: Option<Kept> = None;
-        for (append, elsewhere) in appends {
-            let done = append.await.map_err(|error| match error {
+        for append in appends {
+            let done = append.done().await.map_err(|error| match error {
                 Refused::Closed => EmitError::Draining,
                 Refused::TooLong => EmitError::TooLong("the event is too long to be kept".into()),
                 _ => EmitError::History(error.to_string()),
             })?;
-            if let Some(Elsewhere { room, at, peers }) = elsewhere {
-                let seq = done.position.seq;
-                peers.is_kept(Place { room, seq }, at);
-            }
             let offset = Offset {
                 slot: done.slot,
                 position: done.position,

@@ -14,13 +14,14 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use tidings_history::{Done, Refused};
 use tokio::time::{Instant, timeout};
 
 use super::Hub;
 use crate::{
     cursor::room,
     event::{EmitRequest, NamespaceId, room_names},
-    peers::{frame::Place, just_kept::FRESH},
+    peers::{Peers, frame::Place, just_kept::FRESH},
     recovery::desk::Keeping,
     shard::plane::Plane,
 };
@@ -40,10 +41,46 @@ const MOST: usize = 4096;
 #[derive(Default)]
 pub struct Order(VecDeque<Earlier>);
 
+/// An event on its way into the history of one room.
+pub(super) struct Append {
+    keeping: Keeping,
+    elsewhere: Option<Elsewhere>,
+}
+
+/// A recoverable room that has members at other nodes.
+struct Elsewhere {
+    /// Its key in the history.
+    room: Bytes,
+    at: u64,
+    peers: Arc<Peers>,
+}
+
+impl Append {
+    pub(super) fn new(plane: &Plane, namespace: &str, name: &str, keeping: Keeping) -> Self {
+        let at = plane.peers.listening_to(namespace, name);
+        let elsewhere = (at != 0).then(|| Elsewhere {
+            room: room::key(namespace, name),
+            at,
+            peers: plane.peers.clone(),
+        });
+        Self { keeping, elsewhere }
+    }
+
+    /// What the history says of it. Live emits that are forwarded from then on come after it.
+    pub(super) async fn done(self) -> Result<Done, Refused> {
+        let done = self.keeping.await?;
+        if let Some(Elsewhere { room, at, peers }) = self.elsewhere {
+            let seq = done.position.seq;
+            peers.note_kept(Place { room, seq }, at);
+        }
+        Ok(done)
+    }
+}
+
 /// An append of the emitter.
 struct Earlier {
     append: Keeping,
-    /// The room's key in the history.
+    /// The room's key in the history, if peers listen.
     room: Bytes,
     listeners: Listeners,
     since: Instant,
@@ -107,21 +144,19 @@ impl Hub {
     /// Notes the appends of an emit, one for each of these rooms.
     pub(super) fn say_in(
         &self,
-        plane: &Plane,
         order: &mut Order,
         namespace: NamespaceId,
         rooms: &[Arc<str>],
-        request: &EmitRequest,
-        appends: &[Keeping],
+        appends: &[Append],
     ) {
-        for (name, append) in rooms.iter().zip(appends) {
-            let listeners = Listeners {
-                shards: self.mask(namespace, slice::from_ref(name)),
-                peers: plane.peers.listening_to(&request.namespace, name),
-            };
+        for (name, Append { keeping, elsewhere }) in rooms.iter().zip(appends) {
+            let elsewhere = elsewhere.as_ref().map(|it| (it.room.clone(), it.at));
+            let (room, peers) = elsewhere.unwrap_or_default();
+            let shards = self.mask(namespace, slice::from_ref(name));
+            let listeners = Listeners { shards, peers };
             order.add(Earlier {
-                append: append.clone(),
-                room: room::key(&request.namespace, name),
+                append: keeping.clone(),
+                room,
                 listeners,
                 since: Instant::now(),
             });
@@ -233,7 +268,6 @@ mod tests {
     use std::pin::pin;
 
     use futures_util::FutureExt;
-    use tidings_history::{Done, Refused};
     use tokio::sync::oneshot;
 
     use super::*;

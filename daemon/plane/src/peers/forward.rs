@@ -60,7 +60,7 @@ impl Peers {
     }
 
     /// The emitter of an event is about to hear that it is kept. Its room has members at these peers.
-    pub(crate) fn is_kept(&self, place: Place, peers: u64) {
+    pub(crate) fn note_kept(&self, place: Place, peers: u64) {
         lock(&self.just_kept).add(place, peers, Instant::now());
     }
 
