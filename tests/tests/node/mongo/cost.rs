@@ -1,13 +1,13 @@
 //! What checking sessions in MongoDB costs: printed, to be looked at.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures_util::StreamExt;
 use futures_util::stream::iter;
-use tidings_tests::RunningNode;
 use tidings_tests::node::SessionCreds;
+use tidings_tests::{Mongod, RunningNode};
 
-use super::kit::{figure, noticed_by, shared, store};
+use super::kit::{beside, figure, noticed_by, store};
 
 const USERS: usize = 1000;
 
@@ -24,15 +24,16 @@ async fn connects_per_second(node: &RunningNode, sessions: &[SessionCreds]) -> f
 #[tokio::test]
 #[ignore = "a measurement, which needs the machine to itself"]
 async fn of_a_thousand_users_cold_and_warm() {
-    let (database, node) = shared().await;
-    noticed_by(&node, "changeStream").await;
+    let mongo = Mongod::shared().await;
+    let database = mongo.database();
     let mut sessions = Vec::new();
     for number in 0..USERS {
         let user = format!("user-{number}");
         sessions.push(store(&database, &format!("session-{number}"), &user).await);
     }
-    // Changes of sessions that nobody has asked for are passed over.
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    // Only now: a session whose change is told after its first read is read again.
+    let node = beside(mongo.uri()).start().await;
+    noticed_by(&node, "changeStream").await;
     let read = "tidings_mongodb_sessions_total{source=\"read\"}";
     let cold = connects_per_second(&node, &sessions).await;
     let reads_cold = figure(&node, read).await;

@@ -128,9 +128,10 @@ async fn embedded_sessions_come_first_and_need_no_mongodb() {
 #[tokio::test]
 async fn a_thousand_connects_of_one_user_are_one_read() {
     let mongo = Mongod::shared().await;
+    // Before the node follows changes: told of this one after its first read, it rightly reads again.
+    let alice = store(&mongo.database(), "a", "alice").await;
     let node = beside(mongo.uri()).start().await;
     noticed_by(&node, "changeStream").await;
-    let alice = store(&mongo.database(), "a", "alice").await;
     for _ in 0..10 {
         let clients = (0..100).map(|_| node.connected(&alice));
         let clients = join_all(clients).await;
