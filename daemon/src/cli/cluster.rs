@@ -137,15 +137,20 @@ fn words(said: &Value) -> String {
             (false, true) => "back only".to_owned(),
             (false, false) => "none".to_owned(),
         };
+        // What was last known of a node that is gone does not hold any more.
+        let if_alive = |cell: String| match peer["alive"] == true {
+            true => cell,
+            false => "-".to_owned(),
+        };
         rows.push([
             text(&peer["name"]),
             text(&peer["address"]),
             text(&peer["version"]),
             state,
-            text(&peer["connections"]),
+            if_alive(text(&peer["connections"])),
             link,
-            text(&peer["rooms"]),
-            yes_or_no(&peer["inStep"]),
+            if_alive(text(&peer["rooms"])),
+            if_alive(yes_or_no(&peer["inStep"])),
             text(&peer["waitingBytes"]),
         ]);
     }

@@ -38,13 +38,13 @@ async fn a_node_is_one_row_however_often_it_was_started() {
             (1, 1, 1),
             "{peers:#?}"
         );
-        states.push(
-            rows[0]
-                .split_whitespace()
-                .nth(3)
-                .unwrap_or_default()
-                .to_owned(),
-        );
+        let cells: Vec<&str> = rows[0].split_whitespace().collect();
+        // The link may have two words.
+        let [_, _, _, state, clients, .., rooms, in_step, _] = cells[..] else {
+            panic!("{rows:?}");
+        };
+        assert_eq!([clients, rooms, in_step], ["-"; 3], "{rows:?}");
+        states.push(state.to_owned());
         cluster["b"].start_again().await;
         cluster.in_step().await;
         let (peers, rows, series) = seen(&cluster["a"], "b").await;
