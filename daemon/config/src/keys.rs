@@ -174,7 +174,7 @@ macro_rules! tls_key {
 
 const TLS: Section = Section {
     name: "tls",
-    why: "The certificate that the listeners show. Without one they speak plain HTTP.",
+    why: "The certificate of listen.public, and of listen.private unless that is on loopback. Without one, both speak plain HTTP.",
     keys: &[
         tls_key!(
             cert,
