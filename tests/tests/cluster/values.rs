@@ -93,3 +93,31 @@ mod a_later_subscriber {
         assert_eq!(values(&mut carol).await, [1]);
     }
 }
+
+/// A live event names the recoverable ones before it, and waits for them at the peer.
+#[tokio::test]
+async fn a_value_waits_for_no_recoverable_event_of_other_requests() {
+    let cluster = Cluster::of(["a", "b"])
+        .config("channels.prices.rooms", json!(["price:{item}"]))
+        .config("channels.prices.class", "conflated")
+        .config("channels.prices.params.item", json!({}))
+        .config("channels.alerts.rooms", json!(["alert:{item}"]))
+        .config("channels.alerts.class", "recoverable")
+        .config("channels.alerts.params.item", json!({}))
+        .start()
+        .await;
+    let mut bob = cluster["b"].guest("bob").await;
+    let item = "x".repeat(60);
+    subscribe(&mut bob).await;
+    bob.subscribe("alerts", json!({"item": item})).await;
+    let forwarded = async || cluster["a"].sees("b").await["forwardedBytes"].as_u64();
+    let before = forwarded().await;
+    for _ in 0..20 {
+        let alert = json!({"room": format!("alert:{item}"), "event": "alert"});
+        cluster["a"].emit(alert).await;
+    }
+    price(&cluster, "a", 1).await;
+    while bob.next_event().await.name != "price" {}
+    let bytes = forwarded().await.expect("a number") - before.expect("a number");
+    assert!(bytes < 300, "a value took {bytes} bytes");
+}

@@ -49,12 +49,13 @@ async fn with_clients(node: Node, users: &[&str]) -> (RunningNode, Vec<SioClient
 
 /// For how many events to all of these users a figure grows. After the start a shard is asked about each slot that
 /// opens, hundreds of times in a row: so it is events that are counted, not the figure.
-async fn events_with_more(figure: fn(&RunningNode) -> u64, users: &[&str]) -> u64 {
+async fn events_with_more(figure: fn(&RunningNode) -> u64, users: &[&str], bytes: usize) -> u64 {
+    let filler = "x".repeat(bytes);
     let (node, mut clients) = with_clients(Node::new(), users).await;
     let mut with_more = 0;
     for number in 0..EVENTS {
         let before = figure(&node);
-        node.emit(json!({"broadcast": true, "event": "e", "args": [number]}))
+        node.emit(json!({"broadcast": true, "event": "e", "args": [number, filler]}))
             .await;
         for client in &mut clients {
             assert_eq!(client.expect("e").await.args[0], number);
@@ -67,15 +68,21 @@ async fn events_with_more(figure: fn(&RunningNode) -> u64, users: &[&str]) -> u6
 
 #[tokio::test]
 async fn a_shard_does_not_wake_itself() {
-    let events = events_with_more(writes, &SEVERAL).await;
+    let events = events_with_more(writes, &SEVERAL, 0).await;
     assert!(events < EVENTS / 2, "for {events} of {EVENTS} events");
 }
 
 #[tokio::test]
 async fn a_shard_sleeps_on_while_a_few_clients_get_an_event_and_wakes_for_more() {
-    let events = events_with_more(sleeps, &SEVERAL[1..]).await;
+    let events = events_with_more(sleeps, &SEVERAL[1..], 0).await;
     assert!(events < EVENTS / 2, "for {events} of {EVENTS} events");
-    let events = events_with_more(sleeps, &SEVERAL).await;
+    let events = events_with_more(sleeps, &SEVERAL, 0).await;
+    assert!(events > EVENTS / 2, "for {events} of {EVENTS} events");
+}
+
+#[tokio::test]
+async fn a_shard_wakes_for_a_long_event_to_one_client() {
+    let events = events_with_more(sleeps, &SEVERAL[..1], 16 << 10).await;
     assert!(events > EVENTS / 2, "for {events} of {EVENTS} events");
 }
 
