@@ -115,6 +115,10 @@ impl Client {
             return;
         }
         let _place = place.for_good();
+        // What came with the password has waited: the greeting's end must not cut it short.
+        if !self.answer(&mut stream, &mut said).await {
+            return;
+        }
         let emitters = self.emitters.clone();
         loop {
             if !said.is_long() {
@@ -156,6 +160,11 @@ impl Client {
             Err(_) if said.pass_over() => {}
             Err(_) => return false,
         }
+        self.answer(stream, said).await
+    }
+
+    /// Answers what was read; false at the end.
+    async fn answer(&mut self, stream: &mut TcpStream, said: &mut resp::Said) -> bool {
         let (answers, is_last) = self.answers(said).await;
         if said.bytes.is_empty() {
             // Else it would keep the memory of the longest command.
@@ -169,9 +178,11 @@ impl Client {
         matches!(written, Ok(Ok(()))) && !is_last
     }
 
-    /// Does all that was asked for so far; returns the answers, and whether the connection ends with them.
+    /// Does all that was asked for so far, or up to the first good password; returns the answers, and whether the
+    /// connection ends with them.
     async fn answers(&mut self, said: &mut resp::Said) -> (Vec<Reply>, bool) {
         let mut replies = Vec::new();
+        let was_stranger = self.key.is_none();
         self.until = Instant::now() + PATIENCE;
         // It may have been revoked.
         if let Some(key) = self.key.clone()
@@ -181,17 +192,20 @@ impl Client {
         }
         loop {
             let mut answers = Vec::new();
-            let mut is_whole = true;
-            while answers.len() < AT_ONCE && is_whole {
+            let mut goes_on = true;
+            while answers.len() < AT_ONCE && goes_on {
                 match said.take(self.bounds()) {
                     Ok(Some(Taken::Words(words))) if words.is_empty() => {}
                     Ok(Some(Taken::Words(words))) => answers.push(self.command(&words).await),
                     Ok(Some(Taken::Passed(it))) => answers.push(Outcome::Ready(self.passed(&it))),
-                    Ok(None) => is_whole = false,
+                    Ok(None) => goes_on = false,
                     Err(wrong) => answers.push(Outcome::End(Reply::Error(format!("ERR {wrong}")))),
                 }
                 if matches!(answers.last(), Some(Outcome::End(_))) {
                     break;
+                }
+                if was_stranger && self.key.is_some() {
+                    goes_on = false;
                 }
                 if answers.len() % TURN == 0 {
                     // Others have work, too.
@@ -216,7 +230,7 @@ impl Client {
                     }
                 }
             }
-            if !is_whole {
+            if !goes_on {
                 return (replies, false);
             }
         }

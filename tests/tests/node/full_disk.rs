@@ -5,9 +5,13 @@ use std::{fs, path::PathBuf, time::Duration};
 
 use serde_json::{Value, json};
 use tidings_tests::{
-    Node, RunningNode, SILENCE, Script, SioClient, eventually, node::API_KEY, port,
+    Node, PATIENCE, RunningNode, SILENCE, Script, SioClient, eventually, node::API_KEY, port,
 };
-use tokio::time::sleep;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    time::{sleep, timeout},
+};
 
 const CHANNELS: &str = "
 [channels.news]
@@ -131,6 +135,28 @@ async fn sends_what_came_by_redis_protocol_once() {
     });
     assert_eq!(answer.trim(), "1");
     story.all_got("e").await;
+}
+
+/// The password is due within ten seconds. The event is tried for four, and so beyond them.
+#[tokio::test]
+async fn answers_what_came_by_redis_protocol_with_a_late_password() {
+    let address = port::address();
+    let story = Story::begin(Node::new().config("listen.redis", address.as_str())).await;
+    let mut stream = TcpStream::connect(address).await.expect("the port is open");
+    sleep(Duration::from_millis(6500)).await;
+    let event = b"\x93\xa1x\x82\xa4data\x91\xa1e\xa3nsp\xa1/\x81\xa5rooms\x91\xa4kept";
+    let head = format!(
+        "AUTH {API_KEY}\r\n*3\r\n$7\r\nPUBLISH\r\n$12\r\nsocket.io#/#\r\n${}\r\n",
+        event.len()
+    );
+    let said = [head.as_bytes(), event, b"\r\nQUIT\r\n"].concat();
+    stream.write_all(&said).await.expect("it is read");
+    let mut answers = String::new();
+    let read = timeout(PATIENCE, stream.read_to_string(&mut answers)).await;
+    read.expect("it ends").expect("it can be read");
+    assert_eq!(answers, "+OK\r\n:0\r\n+OK\r\n");
+    assert!(story.node.log().contains("could not be kept in time"));
+    story.free();
 }
 
 #[tokio::test]
