@@ -1,6 +1,6 @@
 // The conformance profiles served by the reference implementation, with the interface of our
 // conformance server, so that each test and driver can be proved against it first:
-//   node reference/server.mjs --listen 127.0.0.1:3000 --profile suite|patient|kit
+//   node reference/server.mjs --listen 127.0.0.1:3000 --profile suite|patient|lenient|kit
 import { createServer } from "node:http";
 import { parseArgs } from "node:util";
 import { Server as EngineServer } from "engine.io";
@@ -14,7 +14,7 @@ const { values: options } = parseArgs({
   },
 });
 
-const profiles = { suite: serveSuite, patient: servePatient, kit: serveKit };
+const profiles = { suite: serveSuite, patient: servePatient, lenient: serveLenient, kit: serveKit };
 const http = createServer();
 const io = profiles[options.profile](http);
 
@@ -33,11 +33,15 @@ function servePatient(http) {
   return serveSuite(http, { pingInterval: 25_000, pingTimeout: 20_000 });
 }
 
-function serveSuite(http, heartbeat = { pingInterval: 300, pingTimeout: 200 }) {
+function serveLenient(http) {
+  return serveSuite(http, { pingInterval: 300, pingTimeout: 20_000 }, 45_000);
+}
+
+function serveSuite(http, heartbeat = { pingInterval: 300, pingTimeout: 200 }, connectTimeout = 1000) {
   const timers = { ...heartbeat, maxHttpBufferSize: 1_000_000 };
   const engine = new EngineServer(timers);
   engine.on("connection", (socket) => socket.on("message", (data) => socket.send(data)));
-  const io = new Server({ ...timers, connectTimeout: 1000, cors: { origin: true } });
+  const io = new Server({ ...timers, connectTimeout, cors: { origin: true } });
   for (const namespace of ["/", "/custom"]) {
     io.of(namespace).on("connection", (socket) => {
       socket.emit("auth", socket.handshake.auth);

@@ -30,6 +30,8 @@ pub enum Profile {
     Suite,
     /// The same with usual timers, for what a busy machine takes long for.
     Patient,
+    /// Pings as often as `Suite`, but no timer ends a connection within a test's patience.
+    Lenient,
     /// For black-box client drivers, with the control API.
     Kit,
 }
@@ -39,6 +41,7 @@ impl Profile {
         match self {
             Profile::Suite => "suite",
             Profile::Patient => "patient",
+            Profile::Lenient => "lenient",
             Profile::Kit => "kit",
         }
     }

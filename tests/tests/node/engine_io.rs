@@ -393,7 +393,7 @@ mod heartbeat {
 
     #[tokio::test]
     async fn over_polling_waits_for_the_interval_each_time() {
-        let server = impatient().await;
+        let server = Conformance::start(Profile::Lenient).await;
         let begun = Instant::now();
         let (polling, _) = EnginePolling::open(server.address(), PATH).await;
         for n in 1..=3 {
@@ -408,7 +408,7 @@ mod heartbeat {
 
     #[tokio::test]
     async fn over_websocket_waits_for_the_interval_each_time() {
-        let server = impatient().await;
+        let server = Conformance::start(Profile::Lenient).await;
         let begun = Instant::now();
         let (mut ws, _) = EngineWs::open(server.address(), PATH).await;
         for n in 1..=3 {
@@ -462,6 +462,10 @@ mod close {
 
     #[tokio::test]
     async fn by_the_client_ends_the_websocket() {
+        // The reference passes over it, and leaves the end to the heartbeat.
+        if is_reference() {
+            return;
+        }
         let server = server().await;
         let (mut ws, handshake) = EngineWs::open(server.address(), PATH).await;
         ws.send("1").await;

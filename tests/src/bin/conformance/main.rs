@@ -30,6 +30,8 @@ enum Profile {
     Suite,
     /// The same with usual timers.
     Patient,
+    /// The same, but pings come as often as for the suites.
+    Lenient,
     /// For black-box client drivers.
     Kit,
 }
@@ -115,6 +117,7 @@ fn configure(
     let (interval, timeout, connect) = match arguments.profile {
         Profile::Suite => (300, 200, 1000),
         Profile::Patient => (25_000, 20_000, 45_000),
+        Profile::Lenient => (300, 20_000, 45_000),
         Profile::Kit => (1000, 2000, 45_000),
     };
     config.engine.ping_interval = Duration::from_millis(interval);
@@ -130,7 +133,7 @@ async fn build(config: &Config, profile: Profile) -> Result<Gateway, tidings::ga
     };
     gateway::build(config, extras, async |_ground| {
         Ok(match profile {
-            Profile::Suite | Profile::Patient => Application {
+            Profile::Suite | Profile::Patient | Profile::Lenient => Application {
                 handler: Arc::new(suite::Suite),
                 routes: Arc::new(Nothing),
                 admin_ui: None,
