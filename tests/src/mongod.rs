@@ -45,7 +45,7 @@ const CERTIFICATE: &str = "server.pem";
 const AUTHORITY: &str = "authority.pem";
 
 /// A debug build is not what makes it slow: a machine that is busy is.
-const START_DEADLINE: Duration = Duration::from_secs(30);
+const START_DEADLINE: Duration = Duration::from_secs(90);
 
 /// A running server. Dropping it ends it, and fails the test if it ended by itself.
 pub struct Mongod {
@@ -212,8 +212,7 @@ impl Mongod {
 
     /// A server that listens, and is of no replica set yet.
     async fn launch(kind: Kind) -> Mongod {
-        let home = tempfile::Builder::new().prefix("tidings-mongod-").tempdir();
-        let home = home.expect("a temporary folder can be made");
+        let home = new_home();
         if kind.tls {
             let Certificate {
                 chain,
@@ -292,6 +291,21 @@ impl Mongod {
             false => self.address(),
         }
     }
+}
+
+/// A server's folder, in memory if there is room: it flushes for each write and index, and a disk that other tests
+/// keep busy would make it miss the node's deadlines.
+fn new_home() -> TempDir {
+    const MEMORY: &str = "/dev/shm";
+    const ROOM: u64 = 4 << 30;
+    let has_room = rustix::fs::statvfs(MEMORY).is_ok_and(|it| it.f_bavail * it.f_frsize >= ROOM);
+    let mut builder = tempfile::Builder::new();
+    builder.prefix("tidings-mongod-");
+    let home = match has_room {
+        true => builder.tempdir_in(MEMORY),
+        false => builder.tempdir(),
+    };
+    home.expect("a temporary folder can be made")
 }
 
 /// A client of a test's own: it ends with the test's runtime.

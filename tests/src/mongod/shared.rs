@@ -8,7 +8,9 @@ use mongodb::bson::doc;
 use mongodb::{Client, Database};
 use tokio::sync::OnceCell;
 
-use super::{ALONE, Kind, LISTENS, Mongod, SET, client, command, initiate, is_primary, soon};
+use super::{
+    ALONE, Kind, LISTENS, Mongod, SET, client, command, initiate, is_primary, new_home, soon,
+};
 use crate::{eventually, port};
 
 /// Ends the server with the program that started it, however that ends: the pipe that it waits on
@@ -74,9 +76,8 @@ async fn start() -> Running {
             _watch: None,
         };
     }
-    let home = tempfile::Builder::new().prefix("tidings-mongod-").tempdir();
     // The watcher removes it.
-    let home = home.expect("a temporary folder can be made").keep();
+    let home = new_home().keep();
     let port = port::free();
     let kind = Kind {
         replica_set: true,

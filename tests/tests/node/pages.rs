@@ -147,7 +147,7 @@ END
         r#"
         mkdir db
         "$MONGOD" --dbpath db --bind_ip 127.0.0.1 >log &
-        export DATABASE_URL=mongodb://127.0.0.1/app
+        export DATABASE_URL=mongodb://127.0.0.1/app TIDINGS_MONGODB__TIMEOUT=15s
         within "grep -q 'Waiting for connections' log"
         @migrate
         "#;

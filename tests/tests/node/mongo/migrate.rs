@@ -14,7 +14,10 @@ async fn indexes(database: &Database, collection: &str) -> Vec<String> {
 async fn makes_what_is_missing_and_says_what_is() {
     let mongo = Mongod::shared().await;
     let database = mongo.database();
-    let node = Node::new().config("mongodb.uri", mongo.uri());
+    // A busy MongoDB takes long to make a collection.
+    let node = Node::new()
+        .config("mongodb.uri", mongo.uri())
+        .config("mongodb.timeout", "15s");
 
     let (status, said, error) = node.command(&["migrate", "--dry-run"], "");
     assert!(status.success(), "{error}");
