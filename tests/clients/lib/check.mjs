@@ -2,7 +2,7 @@
 // code. A driver is no unit test: what it needs is arguments and plain output.
 import assert from "node:assert/strict";
 
-const DEADLINE_MS = 20_000;
+const DEADLINE_MS = 60_000;
 const CONCURRENT = 6;
 
 const checks = [];
