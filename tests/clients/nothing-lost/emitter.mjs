@@ -57,12 +57,13 @@ export class Emitter {
     account.emitted += 1;
     account.busy = true;
     const begun = Date.now();
-    const answer = await this.post({
+    const emit = {
       room: `trades:${account.user}`,
       event: "trade:executed",
       data: { n },
       id: `${account.user} ${n}`,
-    });
+    };
+    const answer = await this.post(emit, () => account.retried.add(n));
     this.times.push(Date.now() - begun);
     this.figures.emitted += 1;
     if (!answer.kept) this.figures.unkept += 1;
@@ -70,7 +71,7 @@ export class Emitter {
     account.busy = false;
   }
 
-  async post(emit) {
+  async post(emit, onRetry) {
     const begun = Date.now();
     while (Date.now() - begun < DEADLINE_MS) {
       const api = this.apis[Math.floor(Math.random() * this.apis.length)];
@@ -80,6 +81,7 @@ export class Emitter {
         throw new Error(`${emit.id}: ${answer.status} ${JSON.stringify(answer.body)}`);
       }
       this.figures[answer ? "refused" : "unanswered"] += 1;
+      onRetry();
       await sleep(100);
     }
     throw new Error(`${emit.id}: not taken within ${DEADLINE_MS} ms`);

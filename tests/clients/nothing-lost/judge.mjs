@@ -10,6 +10,8 @@ export class Account {
     this.emitted = 0;
     /** By number, whether it was answered that it is kept. */
     this.kept = [];
+    /** The numbers of those that were sent more than once. */
+    this.retried = new Set();
     /** While one is on its way, no other is sent. */
     this.busy = false;
   }
@@ -27,6 +29,8 @@ export class Judge {
     this.first = null;
     this.last = -1;
     this.seen = new Set();
+    /** Those that it had when it was last told `false`. */
+    this.onOtherBranch = new Set();
     /** Promised, and passed over without a word so far. */
     this.gap = new Set();
     this.notes = [];
@@ -55,11 +59,14 @@ export class Judge {
   toldFalse() {
     this.due = null;
     this.gap.clear();
+    this.onOtherBranch = new Set(this.seen);
   }
 
   trade(n, offset) {
     this.note(`trade ${n} ${offset}`);
     this.figures.delivered += 1;
+    // The two sides of a partition do not know each other's ids.
+    if (this.account.retried.has(n) && this.onOtherBranch.delete(n)) return;
     if (this.seen.has(n)) {
       this.figures.repeated += 1;
       this.wrong(`trade ${n} came again after ${this.last}`);
