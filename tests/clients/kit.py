@@ -296,7 +296,7 @@ async def that_leaves_is_seen_to(target, cleanup):
 @check
 async def stays_connected_through_heartbeats(target, cleanup):
     client = await connected(target, cleanup, hears=["disconnect"])
-    await asyncio.sleep(4)
+    await asyncio.sleep(6)
     assert not client.of("disconnect")
     assert await client.ask("echo", "alive") == "alive"
 

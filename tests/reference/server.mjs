@@ -58,7 +58,7 @@ function serveSuite(http, heartbeat = { pingInterval: 300, pingTimeout: 200 }, c
 function serveKit(http) {
   const io = new Server({
     pingInterval: 1000,
-    pingTimeout: 2000,
+    pingTimeout: 4000,
     connectionStateRecovery: { maxDisconnectionDuration: 120_000 },
     cors: { origin: true, credentials: true },
   });

@@ -79,7 +79,7 @@ check("stays connected through heartbeats", async (cleanup) => {
   const socket = await connected(cleanup);
   let drops = 0;
   socket.on("disconnect", () => (drops += 1));
-  await sleep(4000);
+  await sleep(6000);
   assert.equal(drops, 0);
   assert.equal(await socket.emitWithAck("echo", "alive"), "alive");
 });

@@ -118,7 +118,7 @@ fn configure(
         Profile::Suite => (300, 200, 1000),
         Profile::Patient => (25_000, 20_000, 45_000),
         Profile::Lenient => (300, 20_000, 45_000),
-        Profile::Kit => (1000, 2000, 45_000),
+        Profile::Kit => (1000, 4000, 45_000),
     };
     config.engine.ping_interval = Duration::from_millis(interval);
     config.engine.ping_timeout = Duration::from_millis(timeout);
