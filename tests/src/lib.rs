@@ -93,6 +93,20 @@ pub const PATIENCE: Duration = Duration::from_secs(15);
 /// How long a test watches for something that must not happen.
 pub const SILENCE: Duration = Duration::from_millis(300);
 
+/// A temporary folder whose flushes do not wait behind those of other tests: in memory, if there is room.
+pub fn folder_in_memory(prefix: &str) -> tempfile::TempDir {
+    const MEMORY: &str = "/dev/shm";
+    const ROOM: u64 = 4 << 30;
+    let has_room = rustix::fs::statvfs(MEMORY).is_ok_and(|it| it.f_bavail * it.f_frsize >= ROOM);
+    let mut builder = tempfile::Builder::new();
+    builder.prefix(prefix);
+    let folder = match has_room {
+        true => builder.tempdir_in(MEMORY),
+        false => builder.tempdir(),
+    };
+    folder.expect("a temporary folder can be made")
+}
+
 /// Panics if as much time has passed since then.
 #[track_caller]
 pub fn assert_within(limit: Duration, since: Instant) {

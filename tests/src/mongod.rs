@@ -26,7 +26,7 @@ use mongodb::{Client, Database};
 use tempfile::TempDir;
 
 use crate::process::Process;
-use crate::{Certificate, PATIENCE, eventually, port};
+use crate::{Certificate, PATIENCE, eventually, folder_in_memory, port};
 
 pub use fail::Fail;
 pub use shared::SharedMongo;
@@ -293,19 +293,9 @@ impl Mongod {
     }
 }
 
-/// A server's folder, in memory if there is room: it flushes for each write and index, and a disk that other tests
-/// keep busy would make it miss the node's deadlines.
+/// A server's folder. It flushes for each write and index, which on a busy disk would miss the node's deadlines.
 fn new_home() -> TempDir {
-    const MEMORY: &str = "/dev/shm";
-    const ROOM: u64 = 4 << 30;
-    let has_room = rustix::fs::statvfs(MEMORY).is_ok_and(|it| it.f_bavail * it.f_frsize >= ROOM);
-    let mut builder = tempfile::Builder::new();
-    builder.prefix("tidings-mongod-");
-    let home = match has_room {
-        true => builder.tempdir_in(MEMORY),
-        false => builder.tempdir(),
-    };
-    home.expect("a temporary folder can be made")
+    folder_in_memory("tidings-mongod-")
 }
 
 /// A client of a test's own: it ends with the test's runtime.
@@ -333,8 +323,12 @@ fn spawn(kind: Kind, port: u16, home: &Path) -> Process {
 }
 
 fn command(kind: Kind, port: u16, data: &Path) -> Command {
-    let mut command = Command::new(binary());
+    // Beside busy tests, MongoDB 8 at their priority needs ten seconds for half a second's work. Without the right to
+    // a higher one, `nice` says so and goes on.
+    let mut command = Command::new("nice");
     command
+        .args(["-n", "-10"])
+        .arg(binary())
         .arg("--dbpath")
         .arg(data)
         .args(["--port", &port.to_string(), "--bind_ip", "127.0.0.1"])
@@ -352,7 +346,8 @@ fn command(kind: Kind, port: u16, data: &Path) -> Command {
         command.args(["--replSet", SET, "--oplogSize", "64"]);
     }
     if kind.asks_who {
-        command.arg("--auth");
+        // The fewest that it allows: a debug build is slow at them.
+        command.args(["--auth", "--setParameter", "scramSHA256IterationCount=5000"]);
     }
     if kind.tls {
         command

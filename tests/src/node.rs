@@ -58,6 +58,15 @@ impl Node {
             .prefix("tidings-test-")
             .tempdir()
             .expect("a temporary folder can be made");
+        Node::at(home)
+    }
+
+    /// The same, for tests of what holds only while a flush takes less than a second.
+    pub fn in_memory() -> Node {
+        Node::at(crate::folder_in_memory("tidings-test-"))
+    }
+
+    fn at(home: TempDir) -> Node {
         let node = Node {
             settings: Vec::new(),
             tables: String::new(),

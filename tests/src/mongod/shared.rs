@@ -84,7 +84,7 @@ async fn start() -> Running {
         ..ALONE
     };
     let server = command(kind, port, &home);
-    eprintln!("MongoDB for the tests is {:?}", server.get_program());
+    eprintln!("MongoDB for the tests is {:?}", super::binary());
     let watch = Command::new("sh")
         .args(["-c", WATCH, "sh"])
         .arg(&home)

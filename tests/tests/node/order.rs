@@ -28,7 +28,7 @@ rooms = ['news']
 const EVENTS: usize = 200;
 
 async fn node(tables: &str) -> (RunningNode, SioClient) {
-    let node = Node::new().tables(&format!("{CHANNELS}{tables}"));
+    let node = Node::in_memory().tables(&format!("{CHANNELS}{tables}"));
     let node = node.start().await;
     let ann = listener(&node).await;
     (node, ann)
@@ -84,7 +84,7 @@ async fn of_requests_that_follow_the_answer_to_the_one_before() {
 #[tokio::test]
 async fn of_a_connection_by_redis_protocol() {
     let address = port::address();
-    let node = Node::new().config("listen.redis", address.as_str());
+    let node = Node::in_memory().config("listen.redis", address.as_str());
     let node = node.tables(CHANNELS).start().await;
     let mut ann = listener(&node).await;
     let events = emits().map(|emit| {

@@ -41,8 +41,8 @@ async fn a_login_counts_on_every_node_and_its_end_closes_its_sockets_on_all() {
     });
     by_auth.extend(join_all(by_cookie).await);
     let mut others = join_all(NAMES.map(|name| cluster[name].connected(&other.session))).await;
-    let begun = Instant::now();
     express.logout(&alice).await;
+    let begun = Instant::now();
     for client in &mut by_auth {
         assert_eq!(client.end().await, End::Disconnected);
     }

@@ -31,6 +31,19 @@ pub(crate) async fn of_its_own() -> (Mongod, Database, RunningNode) {
     (mongod, database, node)
 }
 
+/// The same, with sessions of Alice and Bob that are older than the node's change stream. Told of a session's
+/// storing only after its first read, a node reads it again.
+pub(crate) async fn with_sessions_from_before() -> (Mongod, Database, RunningNode, [SessionCreds; 2])
+{
+    let mongod = Mongod::replica_set().await;
+    let database = mongod.database("app").await;
+    let alice = store(&database, "a", "alice").await;
+    let bob = store(&database, "b", "bob").await;
+    let node = beside(&mongod.uri("app")).start().await;
+    noticed_by(&node, "changeStream").await;
+    (mongod, database, node, [alice, bob])
+}
+
 /// Alice and Bob have sessions, and Alice's client is connected; the node hears of logouts at once.
 pub(crate) async fn alice_and_bob(
     node: &RunningNode,

@@ -12,7 +12,7 @@ use tidings_tests::{Express, Mongod, RunningNode, SILENCE, SioClient, assert_wit
 
 use super::kit::{
     alice_and_bob, beside, delete, figure, mongodb, noticed_by, of_its_own, refusal, seen, shared,
-    store, store_for,
+    store, store_for, with_sessions_from_before,
 };
 
 /// What is promised.
@@ -190,9 +190,7 @@ async fn a_logout_while_sessions_cannot_be_read_is_made_up_for() {
 
 #[tokio::test]
 async fn a_stream_that_broke_goes_on_and_misses_no_logout() {
-    let (mongod, database, node) = of_its_own().await;
-    noticed_by(&node, "changeStream").await;
-    let alice = store(&database, "a", "alice").await;
+    let (mongod, database, node, [alice, _]) = with_sessions_from_before().await;
     let mut client = node.connected(&alice).await;
     let rounds = figure(&node, "tidings_mongodb_session_rounds_total").await;
     // The stream can be neither read nor opened while alice logs out.

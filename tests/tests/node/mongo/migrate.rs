@@ -107,7 +107,9 @@ async fn needs_no_right_to_the_sessions() {
         )
         .await;
     let uri = format!("mongodb://tidings:pw@{}/app", mongod.address());
-    let node = Node::new().config("mongodb.uri", uri);
+    let node = Node::new()
+        .config("mongodb.uri", uri)
+        .config("mongodb.timeout", "15s");
     let (status, said, error) = node.command(&["migrate"], "");
     assert!(status.success(), "{error}");
     assert!(said.contains("cannot be told"), "{said}");

@@ -10,7 +10,7 @@ use tidings_tests::{Mongod, RunningNode, assert_within, eventually};
 
 use super::kit::{
     alice_and_bob, beside, figure, mongodb, noticed_by, of_its_own, put, seen, shared, status,
-    store, unavailable,
+    store, unavailable, with_sessions_from_before,
 };
 use tidings_tests::node::SessionCreds;
 
@@ -153,8 +153,8 @@ async fn errors_of_the_server_are_no_verdict_on_a_session() {
 
 #[tokio::test]
 async fn a_primary_that_steps_down_is_waited_for() {
-    let (mongod, database, node) = of_its_own().await;
-    let (alice, bob, mut client) = alice_and_bob(&node, &database).await;
+    let (mongod, _, node, [alice, bob]) = with_sessions_from_before().await;
+    let mut client = node.connected(&alice).await;
     mongod.step_down(Duration::from_secs(3)).await;
     unavailable(&node, &bob).await;
     node.connected(&alice).await;
@@ -254,7 +254,8 @@ async fn it_is_spoken_to_by_tls_and_only_if_its_certificate_is_trusted() {
     let alice = store(&database, "a", "alice").await;
     let uri = mongod.uri("app");
     let uri = uri.replace("mongodb://", "mongodb://tidings:its-password@");
-    let node = beside(&uri).start().await;
+    // Handshake and login take long on a busy machine.
+    let node = beside(&uri).config("mongodb.timeout", "10s").start().await;
     node.connected(&alice).await;
     seen(&node, true).await;
     assert!(!node.log().contains("its-password"));
