@@ -7,6 +7,14 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tidings_tests::{Cluster, RunningCluster, RunningNode, SILENCE, SioClient};
 
+/// A recoverable room for each item.
+pub(crate) const ALERTS: &str = "
+[channels.alerts]
+rooms = ['alert:{item}']
+class = 'recoverable'
+params.item = {}
+";
+
 async fn three() -> RunningCluster {
     Cluster::of(["a", "b", "c"]).start().await
 }
@@ -134,9 +142,7 @@ mod emits {
             .config("channels.prices.class", "conflated")
             .config("channels.prices.interval", "1ms")
             .config("channels.prices.params.item", json!({}))
-            .config("channels.alerts.rooms", json!(["alert:{item}"]))
-            .config("channels.alerts.class", "recoverable")
-            .config("channels.alerts.params.item", json!({}))
+            .tables(ALERTS)
             .start()
             .await;
         let mut clients = [
@@ -189,12 +195,7 @@ mod emits {
     /// A node that has stood still finds both at once, and a live event has the shorter way through it.
     #[tokio::test]
     async fn that_are_live_follow_recoverable_ones_that_were_answered_before() {
-        let cluster = Cluster::of(["a", "b", "c"])
-            .config("channels.alerts.rooms", json!(["alert:{item}"]))
-            .config("channels.alerts.class", "recoverable")
-            .config("channels.alerts.params.item", json!({}))
-            .start()
-            .await;
+        let cluster = Cluster::of(["a", "b", "c"]).tables(ALERTS).start().await;
         let mut carol = cluster["c"].guest("carol").await;
         // A third of them are kept without that node.
         let items: Vec<String> = (0..16).map(|item| item.to_string()).collect();

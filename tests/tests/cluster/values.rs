@@ -5,12 +5,17 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tidings_tests::{Cluster, RunningCluster, SILENCE, SioClient};
 
-async fn two() -> RunningCluster {
+use super::together::ALERTS;
+
+fn with_prices() -> Cluster {
     let cluster = Cluster::of(["a", "b"]);
     let cluster = cluster.config("channels.prices.rooms", json!(["price:{item}"]));
     let cluster = cluster.config("channels.prices.class", "conflated");
-    let cluster = cluster.config("channels.prices.params.item", json!({}));
-    cluster.start().await
+    cluster.config("channels.prices.params.item", json!({}))
+}
+
+async fn two() -> RunningCluster {
+    with_prices().start().await
 }
 
 async fn price(cluster: &RunningCluster, at: &str, value: u64) {
@@ -97,15 +102,7 @@ mod a_later_subscriber {
 /// A live event names the recoverable ones before it, and waits for them at the peer.
 #[tokio::test]
 async fn a_value_waits_for_no_recoverable_event_of_other_requests() {
-    let cluster = Cluster::of(["a", "b"])
-        .config("channels.prices.rooms", json!(["price:{item}"]))
-        .config("channels.prices.class", "conflated")
-        .config("channels.prices.params.item", json!({}))
-        .config("channels.alerts.rooms", json!(["alert:{item}"]))
-        .config("channels.alerts.class", "recoverable")
-        .config("channels.alerts.params.item", json!({}))
-        .start()
-        .await;
+    let cluster = with_prices().tables(ALERTS).start().await;
     let mut bob = cluster["b"].guest("bob").await;
     let item = "x".repeat(60);
     subscribe(&mut bob).await;
