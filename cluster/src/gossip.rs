@@ -74,6 +74,12 @@ impl Socket for Gossip {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         let core = &self.core;
         let is_needed = match &message {
+            // chitchat would dial every dead node that it remembers.
+            ChitchatMessage::Syn { .. }
+                if !core.has_link_to(to) && core.departed().is_retired(to) =>
+            {
+                false
+            }
             // The node with the lesser address always greets.
             ChitchatMessage::Syn { .. } => {
                 to > core.config.advertise
@@ -83,7 +89,11 @@ impl Socket for Gossip {
             _ => true,
         };
         let is_answer = matches!(message, ChitchatMessage::SynAck { .. });
-        let is_sent = is_needed && core.gossip(to, Bytes::from(message.serialize_to_vec()));
+        let is_sent = is_needed && {
+            let bytes = message.serialize_to_vec();
+            let bytes = core.departed().edit_outgoing(to, bytes);
+            core.gossip(to, Bytes::from(bytes))
+        };
         if is_answer && is_sent {
             self.answered.add(to, self.heard_ms);
         }

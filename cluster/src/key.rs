@@ -1,13 +1,15 @@
-//! The cluster's key: a private certificate authority in one file. Whoever holds it is of the
-//! cluster; nothing else is asked.
+//! The cluster's key: a private certificate authority, given in PEM or derived from a random
+//! secret. Whoever holds it is of the cluster; nothing else is asked.
 
 use std::fmt;
 use std::sync::Arc;
 
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, KeyPair, KeyUsagePurpose,
     SerialNumber,
 };
+use ring::hkdf;
 use rustls::RootCertStore;
 
 /// What begins a key in its file.
@@ -15,11 +17,23 @@ const BEGIN: &str = "-----BEGIN PRIVATE KEY-----";
 /// What ends it.
 const END: &str = "-----END PRIVATE KEY-----";
 
-/// Why a key file cannot be used. Nothing changed.
+/// Minimum length of a random secret: 128 bits in hexadecimal.
+const MIN_SECRET_LEN: usize = 32;
+/// HKDF salt for the key of a secret. Changing it changes every such key.
+const SALT: &[u8] = b"tidings cluster key 1";
+/// PKCS #8 encoding of an Ed25519 key up to its 32 bytes (RFC 8410, section 7).
+const ED25519_PREFIX: [u8; 16] = [
+    0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
+];
+
+/// Why a key cannot be used. Nothing changed, and no message quotes the key.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
     /// There is no key in it.
-    #[error("it holds no private key; `tidings cluster key` makes one")]
+    #[error(
+        "it holds no private key (PKCS #8) and no random secret of {MIN_SECRET_LEN} or more \
+         letters and digits; `tidings cluster key` makes one"
+    )]
     Empty,
     /// A key in it cannot be read.
     #[error("key {number} in it cannot be read: {problem}")]
@@ -27,7 +41,7 @@ pub enum KeyError {
         /// Which, from 1.
         number: usize,
         /// What is wrong with it.
-        problem: String,
+        problem: &'static str,
     },
     /// A certificate could not be made.
     #[error("a certificate cannot be made: {0}")]
@@ -58,22 +72,41 @@ impl ClusterKey {
         Ok(key.serialize_pem().replace("\r\n", "\n"))
     }
 
-    /// Reads a key file: one or more private keys in PEM (PKCS #8, ECDSA P-256), text around them
-    /// is ignored.
+    /// Reads private keys in PEM, or else random secrets separated by commas or white space.
+    pub fn parse(text: &str) -> Result<Self, KeyError> {
+        if text.contains("-----") {
+            return Self::from_pem(text);
+        }
+        let secrets = Self::secrets(text).ok_or(KeyError::Empty)?;
+        let authorities: Result<_, _> = secrets.into_iter().map(Authority::derive).collect();
+        Ok(Self(Arc::new(authorities?)))
+    }
+
+    /// Splits a text that consists of random secrets in the alphabet of base64.
+    pub fn secrets(text: &str) -> Option<Vec<&str>> {
+        let words = text.split(|c: char| c == ',' || c.is_whitespace());
+        let secrets: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
+        let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte);
+        let is_secret = |word: &&str| word.len() >= MIN_SECRET_LEN && word.bytes().all(is_legal);
+        (!secrets.is_empty() && secrets.iter().all(is_secret)).then_some(secrets)
+    }
+
+    /// Reads one or more private keys in PEM (PKCS #8); text around them is ignored. Line breaks
+    /// may be missing, or be spaces or `\n`, as variables and `.env` files leave them.
     pub fn from_pem(text: &str) -> Result<Self, KeyError> {
         let mut authorities = Vec::new();
-        let mut rest = text;
-        while let Some(begin) = rest.find(BEGIN) {
-            let number = authorities.len() + 1;
-            let unreadable = |problem: String| KeyError::Unreadable { number, problem };
-            let block = &rest[begin..];
-            let end = block
-                .find(END)
-                .ok_or_else(|| unreadable(format!("{END:?} is missing")))?;
-            let (pem, after) = block.split_at(end + END.len());
-            let key = KeyPair::from_pem(pem).map_err(|error| unreadable(error.to_string()))?;
+        for (index, block) in text.split(BEGIN).skip(1).enumerate() {
+            let number = index + 1;
+            let unreadable = |problem| KeyError::Unreadable { number, problem };
+            let (body, _) = block.split_once(END).ok_or(unreadable("it is cut short"))?;
+            let mut body = body.replace("\\n", "").replace("\\r", "");
+            body.retain(|c| !c.is_whitespace() && c != '\\');
+            // The errors of these two quote their input.
+            let der = BASE64_STANDARD.decode(body);
+            let der = der.map_err(|_| unreadable("it is not base64"))?;
+            let key = KeyPair::try_from(der);
+            let key = key.map_err(|_| unreadable("it is no supported key in PKCS #8"))?;
             authorities.push(Authority::new(key)?);
-            rest = after;
         }
         if authorities.is_empty() {
             return Err(KeyError::Empty);
@@ -103,6 +136,18 @@ impl ClusterKey {
 }
 
 impl Authority {
+    /// Derives an Ed25519 key from a random secret, by HKDF-SHA256 (RFC 5869).
+    fn derive(secret: &str) -> Result<Self, KeyError> {
+        let mut seed = [0; 32];
+        hkdf::Salt::new(hkdf::HKDF_SHA256, SALT)
+            .extract(secret.as_bytes())
+            .expand(&[], hkdf::HKDF_SHA256)
+            .and_then(|output| output.fill(&mut seed))
+            .map_err(KeyError::certificate)?;
+        let der = [&ED25519_PREFIX[..], &seed].concat();
+        Self::new(KeyPair::try_from(der).map_err(KeyError::certificate)?)
+    }
+
     /// The certificate is not kept: all in it but the key is the same everywhere, and what makes
     /// others trust it is the key.
     fn new(key: KeyPair) -> Result<Self, KeyError> {
@@ -148,6 +193,47 @@ mod tests {
             ClusterKey::from_pem(&both).unwrap().roots().unwrap().len(),
             2
         );
+    }
+
+    fn signing_key(text: &str) -> Vec<u8> {
+        let key = ClusterKey::parse(text).unwrap();
+        key.signer().key.serialize_der()
+    }
+
+    #[test]
+    fn mangled_line_breaks_leave_the_key_unchanged() {
+        let text = ClusterKey::generate().unwrap();
+        for line_break in ["\r\n", " ", "", "\\n", "\\r\\n", "\\\\n", "\n    "] {
+            let mangled = text.replace('\n', line_break);
+            assert_eq!(signing_key(&mangled), signing_key(&text), "{line_break:?}");
+        }
+    }
+
+    /// Nodes of all releases must derive the same key. The value is from Python's `hmac`.
+    #[test]
+    fn a_secret_always_gives_the_same_key() {
+        let secret = "0123456789abcdefghijABCDEFGHIJ01";
+        let seed = BASE64_STANDARD.encode(&signing_key(secret)[ED25519_PREFIX.len()..]);
+        assert_eq!(seed, "BdnWTcZxJBe1ONcdulSu8z2U6Xj9MK7PG7WFyOt3HCA=");
+        let both = format!("{secret}, {}\n", secret.to_lowercase());
+        assert_eq!(signing_key(&both), signing_key(secret));
+        assert_eq!(ClusterKey::parse(&both).unwrap().roots().unwrap().len(), 2);
+        assert!(matches!(
+            ClusterKey::parse(&secret[1..]),
+            Err(KeyError::Empty)
+        ));
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn no_error_quotes_a_damaged_key(at in 0..200_usize, damage in "[ -~]{0,3}") {
+            let text = ClusterKey::generate().unwrap();
+            let damaged = format!("{}{damage}{}", &text[..at], &text[at + 1..]);
+            if let Err(error) = ClusterKey::parse(&damaged) {
+                let (error, body) = (error.to_string(), text.lines().nth(2).unwrap());
+                assert!((0..body.len() - 8).all(|at| !error.contains(&body[at..at + 8])));
+            }
+        }
     }
 
     #[test]

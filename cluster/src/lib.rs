@@ -7,6 +7,9 @@
 //! | `net` | links between nodes: QUIC with mutual TLS, dialing, frames, bounded queues |
 //! | `gossip` | chitchat's messages, carried over the links |
 //! | `membership` | gossip's view for the core, and what gossip tells of this node |
+//! | [`address`] | hosts and ports in the settings; the address that a node advertises |
+//! | `seeds` | discovery: seed names, and why a node has not joined |
+//! | `departed` | PURE: nodes that are gone, and how few of them are listed, dialed and gossiped |
 //! | [`extension`] | a protocol of the program's own, which links and gossip carry |
 //! | `identity`, `key` | the certificate of a node, and the cluster's key that mints it |
 //! | `status` | what an operator can see |
@@ -27,7 +30,9 @@
 //! - **A peer delays nobody.** What cannot be sent waits in bounded queues, one per peer.
 
 mod about;
+pub mod address;
 pub mod beat;
+mod departed;
 pub mod extension;
 mod gossip;
 mod identity;
@@ -36,6 +41,7 @@ mod membership;
 pub mod mix;
 mod net;
 pub mod proto;
+mod seeds;
 #[cfg(test)]
 mod sim;
 mod status;
@@ -74,8 +80,13 @@ pub struct Config {
     pub advertise: SocketAddr,
     /// What makes it one of the cluster.
     pub key: ClusterKey,
-    /// Some nodes to begin with, as `host:port`; names are resolved again every minute.
+    /// Some nodes to begin with, as `host` or `host:port`; names are resolved again and again.
     pub seeds: Vec<String>,
+    /// Number of nodes that the cluster is to have. With fewer, seed names are resolved more often.
+    pub size: usize,
+    /// Whether the node's data shows that it was part of a cluster. Such a node becomes ready even
+    /// if no seed answers; a new one only if the settings make it the founder.
+    pub has_had_peers: bool,
     /// How long a room without members is still said to have some.
     pub linger: Duration,
     /// Bytes of forwards that may wait for one peer.
@@ -167,11 +178,13 @@ impl Cluster {
         application: Arc<dyn Application>,
     ) -> Result<Self, StartError> {
         let identity = Identity::new(config.key.clone(), &config.node)?;
-        let endpoint = net::open(config.listen, &identity)?;
-        if config.advertise.port() == 0
-            && let Ok(bound) = endpoint.local_addr()
-        {
-            config.advertise.set_port(bound.port());
+        let endpoint = net::open(
+            address::bind_address(config.listen, config.advertise),
+            &identity,
+        )?;
+        config.listen = endpoint.local_addr().unwrap_or(config.listen);
+        if config.advertise.port() == 0 {
+            config.advertise.set_port(config.listen.port());
         }
         let (gossip_in, incoming) = mpsc::channel(GOSSIP_CAPACITY);
         let core = Core::new(config, application, identity, endpoint, gossip_in);
@@ -182,6 +195,7 @@ impl Cluster {
         core.tasks
             .spawn(membership::run(core.clone(), gossip.clone()));
         core.tasks.spawn(renew(core.clone()));
+        core.tasks.spawn(discover(core.clone(), gossip.clone()));
         tracing::info!(cluster = core.config.cluster, node = %core.config.node,
             listen = %core.config.listen, advertise = %core.config.advertise, "cluster joining");
         Ok(Self { core, gossip })
@@ -197,12 +211,25 @@ impl Cluster {
         &self.core.config.node
     }
 
-    /// Waits until the node knows where the others' listeners are, and they know of its own.
+    /// Waits until the node knows where the others' listeners are, and they know of its own. A new
+    /// node with seeds waits until it has met another, unless the settings make it the founder.
     pub async fn ready(&self) {
         let mut own = self.core.own.subscribe();
         let _ = own
             .wait_for(|own| own.lifecycle != Lifecycle::Joining)
             .await;
+    }
+
+    /// Why the node has not joined yet, one sentence for each seed. Empty for the first seconds.
+    pub fn join_problems(&self) -> Arc<Vec<String>> {
+        self.core.join_problems.borrow().clone()
+    }
+
+    /// Whether a live peer lacks a link to or from this node.
+    pub fn has_unlinked_peer(&self) -> bool {
+        let peers = self.core.node().peers();
+        let mut alive = peers.iter().filter(|peer| peer.alive);
+        alive.any(|peer| !peer.linked_out || !peer.linked_in)
     }
 
     /// How far this node's life in the cluster has come.
@@ -365,6 +392,12 @@ impl Cluster {
         // A dial under way would hold it for as long as a dial may take.
         let _ = tokio::time::timeout(GOODBYE, self.core.endpoint.wait_idle()).await;
     }
+}
+
+/// Looks for other nodes until the cluster stops.
+async fn discover(core: Arc<Core>, gossip: Arc<ChitchatHandle>) {
+    let discovery = seeds::run(&core, &gossip);
+    core.stop.run_until_cancelled(discovery).await;
 }
 
 /// Replaces the node's certificate long before it ends.

@@ -12,6 +12,7 @@ use crate::{
     StartError,
     about::Own,
     beat,
+    departed::Start,
     extension::{FORGOTTEN, ID, LAST_ID, Other, Texts},
     gossip::{INTERVAL, Links},
     net::Core,
@@ -57,7 +58,8 @@ pub(crate) async fn start(core: &Arc<Core>, links: Links) -> Result<ChitchatHand
         cluster_id: config.cluster.clone(),
         gossip_interval: INTERVAL,
         listen_addr: config.listen,
-        seed_nodes: config.seeds.clone(),
+        // See `seeds`.
+        seed_nodes: Vec::new(),
         failure_detector_config: FailureDetectorConfig {
             phi_threshold: 1.0,
             sampling_window_size: 1,
@@ -124,7 +126,12 @@ pub(crate) async fn run(core: Arc<Core>, gossip: Arc<ChitchatHandle>) {
         if !changed {
             continue;
         }
-        let seen = gossip.with_chitchat(|chitchat| all(chitchat)).await;
+        let seen = gossip.with_chitchat(|chitchat| {
+            let seen = all(chitchat);
+            record_departures(&core, chitchat, &seen);
+            seen
+        });
+        let seen = seen.await;
         if seen != last {
             last.clone_from(&seen);
             let random = crate::net::random();
@@ -157,6 +164,23 @@ fn all(chitchat: &Chitchat) -> Vec<Gossiped> {
     others
         .map(|(id, state)| seen(id, state, live.contains(id)))
         .collect()
+}
+
+/// Brings the list of departed nodes up to date.
+fn record_departures(core: &Core, chitchat: &Chitchat, seen: &[Gossiped]) {
+    let starts = seen.iter().map(|it| {
+        let id = ChitchatId::new(&*it.name, it.generation, it.address);
+        let has_left = chitchat.node_state(&id).and_then(|it| it.get(STATE)) == Some(LEFT);
+        let is_arriving = || !has_left && core.node().is_arriving(&it.name, it.generation);
+        Start {
+            is_present: it.alive || is_arriving(),
+            has_left,
+            id,
+        }
+    });
+    let starts: Vec<Start> = starts.collect();
+    let (size, now_ms) = (core.config.size, core.now_ms());
+    core.departed().update(&starts, size, now_ms);
 }
 
 /// What gossip has of the peers, by name and start.

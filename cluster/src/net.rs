@@ -51,6 +51,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::{
     Application, Config,
     about::Own,
+    departed::Departed,
     extension::Other,
     identity::Identity,
     proto::{Hello, LinkId, Node, Settings},
@@ -103,6 +104,14 @@ pub(crate) struct Core {
     pub(crate) extension: watch::Sender<Option<Arc<Attached>>>,
     /// What gossip has for it.
     pub(crate) others: watch::Sender<Arc<Vec<Other>>>,
+    /// Notified when an outbound link is up.
+    pub(crate) linked: Notify,
+    /// Notified when a peer is gone.
+    pub(crate) peer_lost: Notify,
+    /// Why the node has not joined yet.
+    pub(crate) join_problems: watch::Sender<Arc<Vec<String>>>,
+    /// Nodes that are gone.
+    departed: Mutex<Departed>,
     /// What came from each peer since its link came up: frames and bytes of forwards.
     received: Mutex<HashMap<Arc<str>, Received>>,
 }
@@ -164,6 +173,7 @@ impl Core {
             address: config.advertise,
             linger_ms: config.linger.as_millis() as u64,
             has_seeds: !config.seeds.is_empty(),
+            may_be_alone: config.has_had_peers,
         };
         Arc::new(Self {
             node: Mutex::new(Node::new(settings, 0)),
@@ -179,6 +189,10 @@ impl Core {
             figures: Figures::default(),
             extension: watch::Sender::new(None),
             others: watch::Sender::new(Arc::default()),
+            linked: Notify::new(),
+            peer_lost: Notify::new(),
+            join_problems: watch::Sender::default(),
+            departed: Mutex::default(),
             received: Mutex::default(),
             config,
             application,
@@ -223,6 +237,11 @@ impl Core {
 
     fn received(&self) -> MutexGuard<'_, HashMap<Arc<str>, Received>> {
         self.received.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The nodes that are gone. No other lock may be taken while this is held.
+    pub(crate) fn departed(&self) -> MutexGuard<'_, Departed> {
+        self.departed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Has time passed to the core before long: it has something that waits for it.
@@ -291,6 +310,11 @@ impl Core {
     /// Gossip to this address goes out on that link.
     pub(crate) fn set_address(&self, address: SocketAddr, link: Arc<Outbound>) {
         self.write_links().by_address.insert(address, link);
+    }
+
+    /// Whether gossip to this address has a link to go out on.
+    pub(crate) fn has_link_to(&self, address: SocketAddr) -> bool {
+        self.read_links().by_address.contains_key(&address)
     }
 
     /// The link to a peer's slot.

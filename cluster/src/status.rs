@@ -29,7 +29,7 @@ pub struct Status {
     pub seq: u64,
     /// Its latest join that all ready peers know of.
     pub floor: u64,
-    /// The others, by name; those that are gone until gossip forgets them, or an operator says so.
+    /// The others, by name; of those that are gone, only the latest.
     pub peers: Vec<PeerStatus>,
     /// Figures since the start.
     pub totals: Totals,
@@ -120,7 +120,14 @@ pub(crate) async fn look(core: &Core, gossip: &ChitchatHandle) -> Status {
         let told = found.map(|it| it.2.clone()).unwrap_or_default();
         (view, told)
     });
-    let known = views.filter(|(view, told)| view.alive || !told.is_forgotten);
+    let now_ms = core.now_ms();
+    let known = views.filter(|(view, told)| {
+        let is_listed = || {
+            core.departed()
+                .is_listed(&view.name, view.generation, now_ms)
+        };
+        view.alive || (!told.is_forgotten && is_listed())
+    });
     let peers = known.map(|(view, told)| {
         let link = view.slot.and_then(|slot| core.to_slot(slot));
         let link = link.as_ref();

@@ -261,7 +261,7 @@ where
 
     let generation = cluster::next_generation(&store).await?;
     // Peers are answered once there is a node, in a moment.
-    let cluster = match cluster::settings(config, generation)? {
+    let cluster = match cluster::settings(config, &store, generation).await? {
         Some(cluster) => Some(Cluster::start(cluster, relay.clone()).await?),
         None => None,
     };

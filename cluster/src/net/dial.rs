@@ -28,6 +28,7 @@ pub(super) async fn run(core: Arc<Core>, address: SocketAddr) {
             core.decide(|node, now| {
                 node.link_out_up(link.id, address, link.peer.clone(), now);
             });
+            core.linked.notify_one();
             outbound::run(core, link, gossip).await;
         }
         Err(DialError::Hello(HelloError::Refused(refused))) => {
@@ -35,7 +36,8 @@ pub(super) async fn run(core: Arc<Core>, address: SocketAddr) {
         }
         Err(error) => {
             let first = core.decide(|node, now| node.dial_failed(address, now, random));
-            if first {
+            let has_departed = core.departed().recent_addresses().any(|it| it == address);
+            if first && !has_departed {
                 tracing::info!(%address, %error, "a node cannot be reached; trying on");
             }
         }

@@ -68,7 +68,12 @@ fn act(core: &Arc<Core>, action: Action) {
             application.changed(Change::Up(Peer { name, generation }));
         }
         Action::PeerDown { name, slot } => {
-            tracing::info!(peer = %name, "a peer is down");
+            let has_left = core.departed().has_left(&name);
+            match has_left {
+                true => tracing::info!(peer = %name, "a peer has left"),
+                false => tracing::info!(peer = %name, "a peer is down"),
+            }
+            core.peer_lost.notify_one();
             core.set_slot(slot, None);
             core.forget_received(&name);
             application.changed(Change::Down(name));

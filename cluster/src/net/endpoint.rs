@@ -1,7 +1,12 @@
 //! How connections on the UDP socket behave. One socket listens and dials, so that a node
 //! is seen at the address that it listens on.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 
 use quinn::{
     AckFrequencyConfig, ClientConfig, Endpoint, EndpointConfig, IdleTimeout, ServerConfig,
@@ -61,12 +66,17 @@ fn acknowledging() -> AckFrequencyConfig {
     config
 }
 
+/// Binds the socket. `[::]` serves both families, or IPv4 alone where the kernel has no IPv6.
 fn bind(address: SocketAddr) -> io::Result<Socket> {
-    let socket = Socket::new(
-        Domain::for_address(address),
-        Type::DGRAM,
-        Some(Protocol::UDP),
-    )?;
+    let is_dual_stack = address.ip() == Ipv6Addr::UNSPECIFIED;
+    let domain = Domain::for_address(address);
+    let socket = match Socket::new(domain, Type::DGRAM, Some(Protocol::UDP)) {
+        Err(_) if is_dual_stack => return bind((Ipv4Addr::UNSPECIFIED, address.port()).into()),
+        socket => socket?,
+    };
+    if is_dual_stack {
+        socket.set_only_v6(false)?;
+    }
     // Smaller ones only cost speed.
     let _ = socket.set_recv_buffer_size(SOCKET_BUFFER);
     let _ = socket.set_send_buffer_size(SOCKET_BUFFER);

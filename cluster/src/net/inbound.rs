@@ -47,7 +47,7 @@ pub(crate) async fn serve(core: Arc<Core>) {
 }
 
 async fn welcome(core: Arc<Core>, incoming: Incoming) {
-    let from = incoming.remote_address();
+    let from = crate::address::canonical(incoming.remote_address());
     let refuse = |why: &str| {
         core.figures.refused.fetch_add(1, Relaxed);
         tracing::warn!(%from, why, "a node was refused");
@@ -194,6 +194,7 @@ async fn read_forwards(core: &Core, peer: &Peer, mut stream: RecvStream) -> io::
 
 async fn read_gossip(core: &Core, theirs: &Hello, mut stream: RecvStream) -> io::Result<()> {
     let message = stream.read_to_end(MAX_GOSSIP).await.map_err(invalid)?;
+    let message = core.departed().edit_incoming(theirs.address, message);
     let message = ChitchatMessage::deserialize(&mut &message[..]).map_err(invalid)?;
     if core.gossip_in.try_send((theirs.address, message)).is_err() {
         core.figures.gossip_dropped.fetch_add(1, Relaxed);

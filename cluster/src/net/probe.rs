@@ -1,7 +1,7 @@
 //! Whether another node can be reached, by whoever looks after one: as far as the first words, which
 //! ask to be turned away. Nothing of it is remembered on either side.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use rustls::pki_types::CertificateDer;
 
@@ -11,12 +11,16 @@ use super::{
 };
 use crate::{
     ClusterKey, StartError,
+    address::{route_to, wildcard_for},
     identity::{CLUSTER_NAME, Identity},
     proto::{Hello, PROBE, Refused},
 };
 
 /// How long a connection may take; a node that is there answers within milliseconds.
 const CONNECT: Duration = Duration::from_secs(3);
+
+/// UDP payload that every path must carry for QUIC (RFC 9000, section 14).
+const MIN_PAYLOAD: u32 = 1200;
 
 /// The name in the greeting, and in the certificate for it.
 const NAME: &str = "doctor";
@@ -39,6 +43,20 @@ pub enum ProbeError {
     /// The address cannot be one.
     #[error("it cannot be dialed: {0}")]
     Address(String),
+    /// The node's socket cannot send to an address of that family.
+    #[error("its address family (IPv4 or IPv6) is not that of cluster.listen")]
+    AddressFamily,
+    /// The routing table has no way there.
+    #[error("no route: {0}")]
+    NoRoute(io::Error),
+    /// The path cannot carry the packets of a handshake.
+    #[error("the MTU of the path is {mtu} bytes, and QUIC needs {needed}")]
+    Mtu {
+        /// The path's MTU, as far as the kernel knows it.
+        mtu: u32,
+        /// The minimum, with IP and UDP headers.
+        needed: u32,
+    },
     /// No answer.
     #[error("no answer within {} s", CONNECT.as_secs())]
     Late,
@@ -50,6 +68,42 @@ pub enum ProbeError {
     OtherCluster,
 }
 
+impl ProbeError {
+    /// Returns what an operator should check.
+    pub fn advice(&self) -> &'static str {
+        match self {
+            Self::Start(_) | Self::Address(_) => "see cluster.seeds",
+            Self::AddressFamily => "leave cluster.listen at its default, which serves both",
+            Self::NoRoute(_) => {
+                "see ip route, and whether this host has an address of that family (IPv4 or IPv6)"
+            }
+            Self::Mtu { .. } => "raise the MTU of the interface or tunnel to 1280 or more",
+            Self::Late => {
+                "is a node running there? UDP must pass both ways, with an MTU of 1280 or more: \
+                 see firewalls, cluster.listen there"
+            }
+            Self::Handshake(_) => {
+                "all nodes need the same cluster.key, and clocks that differ by less than an hour"
+            }
+            Self::OtherCluster => "cluster.name must be the same on all nodes",
+        }
+    }
+}
+
+/// Checks that the kernel has a route to `target` whose MTU is large enough.
+fn check_route(target: SocketAddr) -> Result<(), ProbeError> {
+    let socket = route_to(target).map_err(ProbeError::NoRoute)?;
+    let (mtu, headers) = match target {
+        SocketAddr::V4(_) => (rustix::net::sockopt::ip_mtu(&socket), 28),
+        SocketAddr::V6(_) => (rustix::net::sockopt::ipv6_mtu(&socket), 48),
+    };
+    let needed = MIN_PAYLOAD + headers;
+    match mtu {
+        Ok(mtu) if mtu < needed => Err(ProbeError::Mtu { mtu, needed }),
+        _ => Ok(()),
+    }
+}
+
 /// Reaches for a node.
 pub async fn probe(
     key: &ClusterKey,
@@ -57,17 +111,16 @@ pub async fn probe(
     target: SocketAddr,
 ) -> Result<Reached, ProbeError> {
     let identity = Identity::new(key.clone(), NAME).map_err(StartError::from)?;
-    let any: SocketAddr = match target {
-        SocketAddr::V4(_) => ([0, 0, 0, 0], 0).into(),
-        SocketAddr::V6(_) => ([0_u16; 8], 0).into(),
-    };
+    check_route(target)?;
+    let any = wildcard_for(target);
     let endpoint = endpoint::open(any, &identity)?;
     let connecting = endpoint
         .connect(target, CLUSTER_NAME)
         .map_err(|error| ProbeError::Address(error.to_string()))?;
     let connection = tokio::time::timeout(CONNECT, connecting)
         .await
-        .map_err(|_| ProbeError::Late)?
+        // A router may have reported a smaller MTU meanwhile.
+        .map_err(|_| check_route(target).err().unwrap_or(ProbeError::Late))?
         .map_err(|error| ProbeError::Handshake(error.to_string()))?;
     let own = Hello {
         cluster: cluster.to_owned(),

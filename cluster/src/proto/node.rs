@@ -24,7 +24,7 @@ const TICK_MS: u64 = 100;
 const STOPPED_MS: u64 = 1000;
 /// How long nothing new must have appeared before a joining node is ready.
 const CALM_MS: u64 = 500;
-/// How long a joining node waits for a seed to answer before it takes itself for the first node.
+/// How long a joining node waits for a seed to answer before it goes on alone, if it may.
 const ALONE_MS: u64 = 3000;
 /// How long a joining node waits for others that are joining and cannot be exchanged with.
 const PATIENCE_MS: u64 = 5000;
@@ -43,6 +43,8 @@ pub(crate) struct Settings {
     pub linger_ms: u64,
     /// Whether the configuration names seeds: if not, the node need not wait for any.
     pub has_seeds: bool,
+    /// Whether it may become ready when no seed answers.
+    pub may_be_alone: bool,
 }
 
 /// Why a link cannot be read further: the edge closes it, and says [`Node::link_in_down`].

@@ -16,6 +16,7 @@ pub(crate) fn settings(name: &str, port: u16, has_seeds: bool) -> Settings {
         address: at(port),
         linger_ms: 100,
         has_seeds,
+        may_be_alone: true,
     }
 }
 

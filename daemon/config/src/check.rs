@@ -7,7 +7,7 @@ use std::path::Path;
 
 use tidings_storage::mongo::{MISSING, read_uri};
 
-use super::{Channel, Config, kind, problem::Problems, warnings::is_loopback};
+use super::{Channel, Config, kind, problem::Problems, secret::redact_path, warnings::is_loopback};
 use crate::tls;
 
 /// The longest path that a Unix socket can have on Linux.
@@ -113,8 +113,9 @@ fn check_tls(config: &Config, problems: &mut Problems) {
         ("tls.cert", &tls.cert, "tls.key"),
         ("tls.key", &tls.key, "tls.cert"),
     ] {
-        let shown = quoted(path.display());
+        let shown = quoted(redact_path(path));
         if path.as_os_str().is_empty() {
+            let shown = quoted("");
             let what = format!("needed together with {partner}: the path of a PEM file");
             problems.conflict(key, shown, &[partner], what);
         } else if path.exists() && !path.is_file() {
@@ -174,8 +175,8 @@ fn check_cluster(config: &Config, problems: &mut Problems) {
         }
         return;
     };
-    if let Err(why) = read_cluster_key(key) {
-        return problems.conflict("cluster.key", quoted(key.display()), &[], why);
+    if let Err(why) = key.read() {
+        return problems.conflict("cluster.key", quoted(key), &[], why);
     }
     let name = &config.node.name;
     if !is_host_name(name) {
@@ -183,20 +184,24 @@ fn check_cluster(config: &Config, problems: &mut Problems) {
             "must be a host name in a cluster: letters, digits, - and ., at most 200 of them";
         problems.conflict("node.name", quoted(name), &["cluster.key"], what);
     }
-    match cluster.address() {
-        None => {
-            let what = format!(
-                "needed, as cluster.listen = {} names no address: where other nodes reach this one",
-                quoted(cluster.listen)
-            );
-            let others = ["cluster.listen"];
-            problems.conflict("cluster.advertise", quoted(""), &others, what);
-        }
-        Some(address) if address.ip().is_unspecified() => {
-            let what = "must be an address that other nodes can reach";
-            problems.conflict("cluster.advertise", quoted(address), &[], what);
-        }
-        Some(_) => {}
+    let (Some(address), Some(written)) = (cluster.address(), &cluster.advertise) else {
+        return;
+    };
+    let listen = cluster.listen.ip().to_canonical();
+    if address.ip().is_unspecified() {
+        let what = "must be an address that other nodes can reach";
+        problems.conflict("cluster.advertise", quoted(written), &[], what);
+    } else if !listen.is_unspecified() && listen.is_ipv4() != address.is_ipv4() {
+        let what = format!(
+            "is of another address family (IPv4 or IPv6) than cluster.listen = {}",
+            quoted(cluster.listen)
+        );
+        problems.conflict(
+            "cluster.advertise",
+            quoted(written),
+            &["cluster.listen"],
+            what,
+        );
     }
 }
 
@@ -262,12 +267,6 @@ fn is_host_name(name: &str) -> bool {
                 .all(|b| b.is_ascii_alphanumeric() || b == b'-')
     };
     name.len() <= 200 && name.split('.').all(label)
-}
-
-/// Reads a cluster's key, or says why it cannot be used.
-pub fn read_cluster_key(path: &Path) -> Result<tidings_cluster::ClusterKey, String> {
-    let text = std::fs::read_to_string(path).map_err(|error| format!("cannot be read: {error}"))?;
-    tidings_cluster::ClusterKey::from_pem(&text).map_err(|error| error.to_string())
 }
 
 fn check_outbox(config: &Config, problems: &mut Problems) {

@@ -60,9 +60,12 @@ fn node(config: &Config) -> [String; 2] {
 
 fn cluster(config: &Config) -> Vec<String> {
     let cluster = &config.cluster;
-    let (Some(key), Some(address)) = (&cluster.key, cluster.address()) else {
+    let Some(key) = &cluster.key else {
         return vec!["none: this node is alone".to_owned()];
     };
+    let address = cluster.address().map(|address| address.to_string());
+    let address = address.or_else(|| cluster.advertise.clone());
+    let address = address.unwrap_or_else(|| "an address that is found at the start".to_owned());
     let seeds = match joined(&cluster.seeds) {
         list if list.is_empty() => "others come to it".to_owned(),
         list => format!("begins with {list}"),
@@ -70,8 +73,7 @@ fn cluster(config: &Config) -> Vec<String> {
     vec![
         format!("{:?}, reached at {address} (UDP); {seeds}", cluster.name),
         format!(
-            "key {}, at most {} wait for one node",
-            key.display(),
+            "key {key}, at most {} wait for one node",
             size_text(cluster.queue).unwrap_or_else(|| format!("{} bytes", cluster.queue))
         ),
     ]

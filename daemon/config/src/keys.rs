@@ -1,11 +1,12 @@
 //! The table of all settings, each declared once: its reason, name, type, default and kind. Its struct, and how it is
 //! read, shown and documented, follow from that.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use tidings_cluster::address::DEFAULT_PORT;
 use tidings_storage::mongo::session::{DocumentId, FieldPath};
 use toml::Value;
 
@@ -13,8 +14,8 @@ use super::defaults::host_name;
 use super::kind::{self, WrongValue};
 use super::source::Raw;
 use super::{
-    AdminUiMode, AuthMode, ClientIpHeader, Config, LogFormat, Origin, Secret, Stream, Transports,
-    Url,
+    AdminUiMode, AuthMode, ClientIpHeader, Config, KeySource, LogFormat, Origin, Secret, Stream,
+    Transports, Url,
 };
 
 const KIB: usize = 1024;
@@ -370,15 +371,18 @@ settings! {
     /// Several nodes that behave as one. All need the same key; nothing else must be told of a node that comes or
     /// goes.
     cluster: Cluster {
-        /// The key file that `tidings cluster key` makes, the same on every node. Without it this node is alone.
-        key: Option<PathBuf> = None, OPTIONAL_FILE;
+        /// The same on every node: the file that `tidings cluster key` makes, its text, or a random secret. Without
+        /// it this node is alone.
+        key: Option<KeySource> = None, CLUSTER_KEY, secret;
         /// The cluster's name. Nodes of a cluster of another name are refused.
         name: String = "tidings".into(), NAME;
-        /// Other nodes connect here, over UDP.
-        listen: SocketAddr = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 7946)), ADDRESS;
-        /// The address that other nodes are told. Needed where cluster.listen names none.
-        advertise: Option<SocketAddr> = None, OPTIONAL_ADDRESS;
-        /// Some nodes to begin with; they tell of the others. Its own address does no harm.
+        /// Other nodes connect here, over UDP. The default serves IPv4 and IPv6.
+        listen: SocketAddr = SocketAddr::from((Ipv6Addr::UNSPECIFIED, DEFAULT_PORT)), ADDRESS;
+        /// Where other nodes reach this one. By default the address of cluster.listen, else the one that leads to
+        /// the seeds, else that of a network interface.
+        advertise: Option<String> = None, OPTIONAL_HOST;
+        /// Some nodes to begin with; they tell of the others. A name may stand for many. Its own address does no
+        /// harm. A new node is not ready until it has met another.
         seeds: Vec<String> = Vec::new(), SEEDS;
         /// How many nodes there are to be. A recoverable event counts as kept if more than half of them know who
         /// holds it; nodes that are away count. Nodes beyond it are counted once they have been ready.

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use toml::Value;
 
-use super::{AdminUiMode, AuthMode, LogFormat, Secret, source::Raw};
+use super::{AdminUiMode, AuthMode, KeySource, LogFormat, Secret, source::Raw};
 use crate::passwords;
 
 /// A kind of lists whose items are read one by one.
@@ -58,7 +58,7 @@ pub(super) use mongo::{
 };
 pub(super) use web::{
     ADDRESS, CLIENT_IP_HEADER, CONTACT, COOKIE, DOMAINS, HOST_NAME, HTTPS_URL, NETWORKS,
-    OPTIONAL_ADDRESS, ORIGINS, SEEDS, TRANSPORTS, URL, URL_PATH,
+    OPTIONAL_ADDRESS, OPTIONAL_HOST, ORIGINS, SEEDS, TRANSPORTS, URL, URL_PATH,
 };
 
 /// A kind of value.
@@ -189,7 +189,7 @@ pub(super) const FOLDER: Kind<PathBuf> = Kind {
 
 pub(super) const FILE: Kind<PathBuf> = Kind {
     allowed: "the path of a PEM file, or \"\" for none",
-    read: |raw| raw.text().map(PathBuf::from).ok_or_default(),
+    read: |raw| Ok(optional_path(raw)?.unwrap_or_default()),
     show: |value| Value::String(value.display().to_string()),
 };
 
@@ -207,6 +207,9 @@ pub(super) const OPTIONAL_FILE: Kind<Option<PathBuf>> = Kind {
 
 fn optional_path(raw: Raw<'_>) -> Result<Option<PathBuf>, WrongValue> {
     let text = raw.text().ok_or_default()?;
+    if text.contains("-----BEGIN") {
+        return Err(WrongValue(Some("not the file's text".to_owned())));
+    }
     Ok((!text.is_empty()).then(|| PathBuf::from(text)))
 }
 
@@ -214,6 +217,11 @@ fn show_optional_path(path: &Option<PathBuf>) -> Value {
     let path = path.as_deref().map(std::path::Path::display);
     Value::String(path.map(|path| path.to_string()).unwrap_or_default())
 }
+
+pub(super) const CLUSTER_KEY: Kind<Option<KeySource>> = optional!(
+    "a key file's path, its text, a secret of 32 or more letters and digits, or \"\" for none",
+    |text| Ok(KeySource::new(text))
+);
 
 pub(super) const SECRETS: Kind<Vec<Secret>> = Kind {
     allowed: "a list of secrets of 16 characters or more",

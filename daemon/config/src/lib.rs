@@ -21,7 +21,7 @@
 //! | `stored` | lists of what users subscribe to |
 //! | `streams` | changes that become events |
 //! | `hooks` | URLs that are told of clients |
-//! | `room`, `param`, `origin`, `secret`, `url` | values with rules of their own |
+//! | `room`, `param`, `origin`, `secret`, `key_source`, `url` | values with rules of their own |
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -32,6 +32,7 @@ use base64::{
     Engine as _, alphabet,
     engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
 };
+use tidings_cluster::address::HostPort;
 
 mod annotate;
 mod channels;
@@ -40,6 +41,7 @@ mod client_ip;
 mod defaults;
 mod describe;
 mod hooks;
+mod key_source;
 mod keys;
 mod kind;
 mod load;
@@ -57,10 +59,10 @@ mod url;
 mod warnings;
 
 pub use annotate::annotated_defaults;
-pub use check::read_cluster_key;
 pub use client_ip::ClientIpHeader;
 pub use describe::describe;
 pub use hooks::Hook;
+pub use key_source::KeySource;
 pub use keys::{
     Acme, AdminUi, Auth, Cluster, Drain, Engine, Http, Limits, Link, Listen, Log, MongoDb, Node,
     Recovery, SharedSession,
@@ -188,10 +190,17 @@ pub struct Transports {
 }
 
 impl Cluster {
-    /// Where other nodes reach this one; none if that is not known.
+    /// `advertise`, parsed. IPv6 without brackets may end in the port of `listen`.
+    pub fn advertised(&self) -> Option<HostPort> {
+        HostPort::parse(self.advertise.as_ref()?, |port| port == self.listen.port())
+    }
+
+    /// Where other nodes reach this one; none if that is found only at the start.
     pub fn address(&self) -> Option<SocketAddr> {
-        let listen = Some(self.listen).filter(|listen| !listen.ip().is_unspecified());
-        self.advertise.or(listen)
+        match self.advertised() {
+            Some(it) => Some((it.ip()?, it.port.unwrap_or(self.listen.port())).into()),
+            None => Some(self.listen).filter(|listen| !listen.ip().is_unspecified()),
+        }
     }
 }
 

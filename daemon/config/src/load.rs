@@ -14,6 +14,7 @@ mod env;
 mod file;
 mod handed;
 mod secrets;
+mod service_links;
 #[cfg(test)]
 mod tests;
 
@@ -240,11 +241,11 @@ fn assign<T>(
         return;
     };
     let value = match raw.text() {
-        _ if key.secret => "***".to_owned(),
+        _ if key.secret || raw.to_string().contains("PRIVATE KEY") => "***".to_owned(),
         Some(text) if text.contains("://") => format!("{:?}", Url::new(text)),
         _ => raw.to_string(),
     };
-    let what = match refusal.0 {
+    let what = match refusal.0.filter(|detail| !detail.contains("PRIVATE KEY")) {
         Some(detail) => format!("must be {} ({detail})", key.allowed),
         None => format!("must be {}", key.allowed),
     };

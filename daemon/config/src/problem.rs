@@ -2,15 +2,16 @@
 
 use std::fmt;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use super::secret::redact_path;
 use super::source::Source;
 
 /// Why there is no [`Config`](super::Config). Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file cannot be read.
-    #[error("cannot read the configuration file {}: {error}", path.display())]
+    #[error("cannot read the configuration file {}: {error}", shown(path))]
     Read {
         /// The file that was asked for.
         path: PathBuf,
@@ -28,6 +29,15 @@ pub enum ConfigError {
     /// Some settings are wrong; all that could be found are here.
     #[error("{}", listed(.0))]
     Problems(Vec<Problem>),
+}
+
+/// A path, unless it is the text of a file, which has secrets.
+fn shown(path: &Path) -> String {
+    let text = path.display().to_string();
+    match text.contains(['=', '\n']) {
+        true => redact_path(path),
+        false => text,
+    }
 }
 
 fn listed(problems: &[Problem]) -> String {

@@ -54,7 +54,7 @@ impl<'a> Raw<'a> {
                 let items = value.as_array()?.iter();
                 items.map(|item| item.as_str().map(Cow::Borrowed)).collect()
             }
-            Self::Env(text) if text.trim_start().starts_with('[') => {
+            Self::Env(text) if is_toml_array(text) => {
                 let table: Table = format!("list = {text}").parse().ok()?;
                 let items = table.get("list")?.as_array()?.iter();
                 items
@@ -70,6 +70,16 @@ impl<'a> Raw<'a> {
             }
         }
     }
+}
+
+/// Whether a text begins with a bracket that is not that of an IPv6 address.
+fn is_toml_array(text: &str) -> bool {
+    let is_ipv6 = |rest: &str| {
+        let address = rest.split([']', '%', '/']).next().unwrap_or_default();
+        address.parse::<std::net::Ipv6Addr>().is_ok()
+    };
+    let rest = text.trim_start().strip_prefix('[');
+    rest.is_some_and(|rest| !is_ipv6(rest))
 }
 
 /// As it would stand in a configuration file.

@@ -2,23 +2,32 @@
 
 use std::time::Duration;
 
-use tidings_cluster::Config as ClusterConfig;
+use tidings_cluster::{Config as ClusterConfig, address::advertised};
+use tidings_history::slots::rows;
 use tidings_storage::{Store, StoreError};
 
 use super::StartError;
 use crate::{clock::now_ms, config::Config};
 
 /// What makes the node one of several, if it is to be.
-pub(super) fn settings(
+pub(super) async fn settings(
     config: &Config,
+    store: &Store,
     generation: u64,
 ) -> Result<Option<ClusterConfig>, StartError> {
     let settings = &config.cluster;
-    let (Some(key), Some(advertise)) = (&settings.key, settings.address()) else {
+    let Some(key) = &settings.key else {
         return Ok(None);
     };
-    let key = crate::config::read_cluster_key(key)
-        .map_err(|why| StartError::Application(format!("cluster.key = {key:?} {why}")))?;
+    let unusable = |why| StartError::Application(format!("cluster.key = {key}: {why}"));
+    let key = key.read().map_err(unusable)?;
+    let advertise = advertised(
+        settings.advertised().as_ref(),
+        settings.listen,
+        &settings.seeds,
+    )
+    .await
+    .map_err(|error| StartError::Application(error.to_string()))?;
     Ok(Some(ClusterConfig {
         cluster: settings.name.clone(),
         node: config.node.name.as_str().into(),
@@ -28,9 +37,19 @@ pub(super) fn settings(
         advertise,
         key,
         seeds: settings.seeds.clone(),
+        size: settings.size,
+        has_had_peers: has_had_peers(store).await,
         linger: LINGER,
         queue: settings.queue,
     }))
+}
+
+/// Whether the stored roster names another node, now or formerly. An unreadable roster does not:
+/// the node then starts as a new one.
+async fn has_had_peers(store: &Store) -> bool {
+    let stored = store.roster().await.ok().flatten();
+    let roster = stored.and_then(|bytes| rows::decode_roster(&bytes).ok());
+    roster.is_some_and(|(counted, removed)| counted.len() > 1 || !removed.is_empty())
 }
 
 /// How long a room without members is still forwarded: a client that comes right back costs the

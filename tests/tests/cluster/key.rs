@@ -1,6 +1,6 @@
 //! Who is let into a cluster: holders of its key, under its name, one of each node's name.
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tidings_tests::cluster::{member, new_key};
 use tidings_tests::{Cluster, RunningCluster, RunningNode, SILENCE, eventually};
 
@@ -27,17 +27,25 @@ async fn nobody_was_let_in(cluster: &RunningCluster) {
     assert!(seen["totals"]["refused"].as_u64() > Some(0), "{seen:#}");
 }
 
+/// Waits until a node blames its key, checks that it has no peers, and returns its status.
+async fn kept_out(node: &RunningNode) -> Value {
+    says(node, "all nodes need the same cluster.key").await;
+    let seen = node.does(&["cluster", "status", "--json"], "");
+    let seen: Value = serde_json::from_str(&seen).expect("it is JSON");
+    assert_eq!(seen["peers"], json!([]), "{seen:#}");
+    assert_eq!(seen["node"]["state"], "joining", "{seen:#}");
+    seen
+}
+
 #[tokio::test]
 async fn a_node_with_another_key_gets_nothing() {
     let cluster = one().await;
     let seed = json!([cluster["a"].cluster_address()]);
     let stranger = member("b", &new_key()).config("cluster.seeds", seed);
-    // It finds nobody whom it can trust, so it is the first of a cluster of its own.
-    let stranger = stranger.start().await;
+    let stranger = stranger.launch();
     says(&cluster["a"], "a node was refused").await;
     nobody_was_let_in(&cluster).await;
-    let seen = stranger.cluster().await;
-    assert_eq!(seen["peers"], json!([]), "{seen:#}");
+    let seen = kept_out(&stranger).await;
     assert_eq!(seen["totals"]["received"], 0, "{seen:#}");
 }
 
@@ -45,7 +53,7 @@ async fn a_node_with_another_key_gets_nothing() {
 async fn a_node_of_another_cluster_is_refused_and_told() {
     let cluster = one().await;
     let other = cluster.newcomer("b").config("cluster.name", "elsewhere");
-    let other = other.start().await;
+    let other = other.launch();
     says(&cluster["a"], "a node was refused").await;
     says(&other, "turned away").await;
     nobody_was_let_in(&cluster).await;
@@ -106,7 +114,5 @@ async fn a_key_takes_anothers_place_while_the_cluster_serves() {
             cluster["b"].cluster_address()
         ]),
     );
-    let stranger = stranger.start().await;
-    let seen = stranger.cluster().await;
-    assert_eq!(seen["peers"], json!([]), "{seen:#}");
+    kept_out(&stranger.launch()).await;
 }

@@ -229,6 +229,8 @@ impl Host {
             advertise: self.address(),
             key: ClusterKey::from_pem(key).unwrap(),
             seeds: seeds.iter().map(SocketAddr::to_string).collect(),
+            size: 1,
+            has_had_peers: true,
             linger: Duration::from_secs(1),
             queue: 1 << 20,
         };

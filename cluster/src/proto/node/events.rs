@@ -64,6 +64,12 @@ impl Node {
             && self.counters.is_empty()
     }
 
+    /// The settings make this node a founder: it may become ready when no seed answers.
+    pub(crate) fn allow_alone(&mut self, now_ms: u64) {
+        self.settings.may_be_alone = true;
+        self.settle(now_ms);
+    }
+
     /// This node is about to leave: it takes no new clients, and never will again.
     pub(crate) fn drain(&mut self, now_ms: u64) {
         if self.lifecycle != Lifecycle::Draining {

@@ -42,6 +42,8 @@ pub(super) struct Inbound {
     pub(super) view: View,
     /// The peer's slot, once it has one.
     pub(super) slot: Option<u8>,
+    /// Whether the peer has lost a slot while this link was up.
+    pub(super) was_peer: bool,
     /// The slot as a bit if the view is in step, else 0.
     pub(super) bit: u64,
     /// Whether it is lost, and kept against the rules.
@@ -110,6 +112,8 @@ impl Node {
         } else {
             self.notice(&hello, now_ms);
             self.dialer.linked(address, &hello.name, now_ms);
+            // Whatever that node had against this one is over.
+            self.conflicts.retain(|it| it.address != address);
             if self.is_linked(&hello.name) {
                 // By another of its addresses.
                 self.actions.push(Action::Hangup(link));
@@ -162,6 +166,7 @@ impl Node {
             hello,
             view: View::new(now_ms, self.rules),
             slot: None,
+            was_peer: false,
             bit: 0,
             is_lost: false,
         });
@@ -204,6 +209,8 @@ impl Node {
             .inbound
             .iter()
             .filter(|it| !it.is_lost)
+            // The link of a dead peer lingers until it times out, and must not hold the name.
+            .filter(|it| !it.was_peer || it.hello.generation >= hello.generation)
             .map(|it| &it.hello);
         let heard = heard.map(|it| (&it.name, it.generation, it.address));
         for (_, generation, address) in peers.chain(heard).filter(|it| *it.0 == hello.name) {

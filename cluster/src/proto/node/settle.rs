@@ -90,6 +90,7 @@ impl Node {
                 peers.find(|(_, it)| it.name == hello.name).map(|it| it.0)
             };
             if slot != inbound.slot {
+                inbound.was_peer |= inbound.slot.is_some();
                 inbound.slot = slot;
                 let peer = slot.and_then(|slot| self.members.peer(slot));
                 if let Some(mark) = peer.and_then(|peer| peer.interest) {
@@ -165,7 +166,8 @@ impl Node {
         if self.outbound.iter().any(|it| it.slot.is_some()) {
             return now_ms >= self.appeared_ms + CALM_MS;
         }
-        let is_alone = now_ms >= self.running_since_ms + ALONE_MS
+        let is_alone = self.settings.may_be_alone
+            && now_ms >= self.running_since_ms + ALONE_MS
             && self.outbound.is_empty()
             && self.dialer.all_in_vain(now_ms, ALONE_MS);
         !self.settings.has_seeds || is_alone

@@ -53,6 +53,20 @@ impl Node {
         nodes
     }
 
+    /// The addresses of the live peers.
+    pub(crate) fn peer_addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        self.members.peers().map(|(_, peer)| peer.address)
+    }
+
+    /// Whether a start of a node has a link to this one, on which it has not been found dead.
+    pub(crate) fn is_arriving(&self, name: &str, generation: u64) -> bool {
+        let mut links = self
+            .inbound
+            .iter()
+            .filter(|it| !it.was_peer && it.slot.is_none());
+        links.any(|it| *it.hello.name == *name && it.hello.generation == generation)
+    }
+
     /// All starts of other nodes, by name and generation.
     fn starts(&self) -> Vec<PeerStatus> {
         let known = self.members.known().iter();

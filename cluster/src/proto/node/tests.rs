@@ -167,16 +167,39 @@ fn who_does_not_belong_is_refused() {
 #[test]
 fn a_name_is_free_when_its_holder_is_gone() {
     let mut node = linked_with_b();
-    node.gossip(Vec::new(), 0, 0);
     let moved = hello("b", 11, 9);
     let taken = Err(Refused::NameTaken { address: at(2) });
-    assert_eq!(
-        node.hello_in(LinkId(9), moved.clone(), 0),
-        taken,
-        "its link is there"
-    );
-    node.link_in_down(LinkId(2), 0);
+    assert_eq!(node.hello_in(LinkId(9), moved.clone(), 0), taken);
+    node.gossip(Vec::new(), 0, 0);
+    let earlier = hello("b", 9, 9);
+    assert_eq!(node.hello_in(LinkId(9), earlier, 0), taken);
     assert_eq!(node.hello_in(LinkId(9), moved, 0), Ok(()));
+    assert!(node.actions().contains(&Action::Hangup(LinkId(2))));
+}
+
+#[test]
+fn a_node_that_was_refused_its_name_is_ready_as_soon_as_it_is_let_in() {
+    let mut node = with_b();
+    node.dial_refused(at(2), Refused::NameTaken { address: at(5) }, 0, 0);
+    node.link_out_up(LinkId(1), at(2), hello("b", 10, 2), 0);
+    node.hello_in(LinkId(2), hello("b", 10, 2), 0).unwrap();
+    node.frame(LinkId(2), snapshot(0, &[]), 0).unwrap();
+    node.frame(LinkId(2), ack(0), 0).unwrap();
+    tick_until(&mut node, 1, 700);
+    assert_eq!(node.lifecycle(), Lifecycle::Ready);
+}
+
+#[test]
+fn a_new_node_that_has_met_nobody_keeps_joining() {
+    let mut settings = settings("a", 1, true);
+    settings.may_be_alone = false;
+    let mut node = Node::new(settings, 0);
+    node.wanted(at(2), 0);
+    node.dial_failed(at(2), 1, 0);
+    tick_until(&mut node, 1, 600_000);
+    assert_eq!(node.lifecycle(), Lifecycle::Joining);
+    node.allow_alone(600_000);
+    assert_eq!(node.lifecycle(), Lifecycle::Ready);
 }
 
 #[test]

@@ -97,6 +97,7 @@ impl World {
             address: it.address,
             linger_ms: LINGER_MS,
             has_seeds: true,
+            may_be_alone: true,
         };
         let own = ((host, it.generation), Heard::new(self.now_ms));
         it.process = Some(Process {

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use ipnet::IpNet;
+use tidings_cluster::address::HostPort;
 use toml::Value;
 
 use super::super::defaults::host_name;
@@ -87,13 +88,20 @@ pub(crate) const OPTIONAL_ADDRESS: Kind<Option<SocketAddr>> = optional!(
     |text| text.parse().ok().ok_or_default()
 );
 
+pub(crate) const OPTIONAL_HOST: Kind<Option<String>> = optional!(
+    "an IP address or a host name, with the port if it is not that of cluster.listen, or \"\"",
+    |text| HostPort::parse_seed(text)
+        .map(|_| text.to_owned())
+        .ok_or_default()
+);
+
 pub(crate) const SEEDS: Kind<Vec<String>> = list!(
-    "a list of hosts and ports such as [\"10.0.0.1:7946\", \"gw-2.internal:7946\"]",
+    "a list of hosts such as [\"10.0.0.1:7946\", \"[fd00::2]:7946\", \"gw.internal\"]; the port \
+     is by default that of cluster.listen",
     |text| {
-        let port = text.rsplit_once(':').filter(|(host, _)| !host.is_empty());
-        port.and_then(|(_, port)| port.parse::<u16>().ok())
+        HostPort::parse_seed(text)
             .map(|_| text.to_owned())
-            .ok_or_else(|| not(text, "a host and a port"))
+            .ok_or_else(|| not(text, "a host, with or without a port"))
     }
 );
 
@@ -154,6 +162,7 @@ fn is_token(byte: u8) -> bool {
 }
 
 fn network(text: &str) -> Option<IpNet> {
+    let text = text.replace(['[', ']'], "");
     let network: Option<IpNet> = text.parse().ok();
     network
         .map(|network| network.trunc())

@@ -5,6 +5,7 @@ use super::super::keys::SECTIONS;
 use super::super::problem::{Problem, nearest};
 use super::super::{Namespace, Secret, Snapshot, Stored, defaults, kind};
 use super::handed::{self, Odd};
+use super::service_links::is_service_link;
 use super::{Loader, Place, Raw, Source, assign};
 
 /// Names the configuration file when the command line does not.
@@ -30,7 +31,7 @@ impl Loader {
         if name == OF_APPLICATIONS {
             return;
         }
-        let is_ours = name.starts_with(PREFIX) && !is_kubernetes_service(name, value);
+        let is_ours = name.starts_with(PREFIX) && !is_service_link(name, value);
         let is_ours = is_ours || ["PORT", "SESSION_SECRET"].contains(&name);
         let is_ours = is_ours || name == "DATABASE_URL" && is_of_mongodb(handed::meant(value));
         if let Some(odd) = Odd::find(value).filter(|_| is_ours) {
@@ -57,7 +58,7 @@ impl Loader {
             "TIDINGS_API_KEY" => self.setting(name, "auth", "api_key", value),
             "TIDINGS_LOG" => self.setting(name, "log", "level", value),
             "DATABASE_URL" if is_of_mongodb(value) => self.setting(name, "mongodb", "uri", value),
-            _ if is_kubernetes_service(name, value) => {}
+            _ if is_service_link(name, value) => {}
             _ => {
                 if let Some(path) = name.strip_prefix(PREFIX) {
                     self.path(name, &path.to_ascii_lowercase(), value);
@@ -255,11 +256,4 @@ fn is_shared_secret(name: &str) -> bool {
 /// Platforms set `DATABASE_URL` for databases of every kind.
 fn is_of_mongodb(url: &str) -> bool {
     url.starts_with("mongodb://") || url.starts_with("mongodb+srv://")
-}
-
-/// Kubernetes describes a service called `tidings` to each pod in variables of its own.
-fn is_kubernetes_service(name: &str, value: &str) -> bool {
-    name.starts_with("TIDINGS_SERVICE_")
-        || name.starts_with("TIDINGS_PORT_")
-        || (name == "TIDINGS_PORT" && value.contains("://"))
 }

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use super::super::kind::{self, Kind};
 use super::super::problem::{Problem, Problems};
+use super::super::secret::redact_path;
 use super::super::{Config, Secret};
 use super::Raw;
 
@@ -40,7 +41,7 @@ fn read(
     let mut refuse = |what: String| {
         problems.add(Problem {
             key: format!("{key}_file"),
-            value: Some(toml::Value::String(path.display().to_string()).to_string()),
+            value: Some(toml::Value::String(redact_path(path)).to_string()),
             source: None,
             what,
         });

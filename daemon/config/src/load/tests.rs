@@ -632,7 +632,8 @@ fn credentials_come_between_the_file_and_the_environment() {
     assert_eq!(config.auth.api_key, key);
     let secrets = ["the first, with a comma", "the second, as old"].map(Secret::new);
     assert_eq!(config.auth.secrets, secrets);
-    assert_eq!(config.cluster.key, Some(folder.path().join("cluster.key")));
+    let key_file = crate::KeySource::File(folder.path().join("cluster.key"));
+    assert_eq!(config.cluster.key, Some(key_file));
     let uri = Some(Secret::new("mongodb://u:p@db/app"));
     assert_eq!(config.mongodb.uri, uri);
     let secret = Some(Secret::new("of the application"));
@@ -921,4 +922,109 @@ fn a_file_that_cannot_be_read_says_of_no_folder() {
         std::fs::write(&file, text).unwrap();
         assert_eq!(data_dir(Some(&file), []), expected, "{text}");
     }
+}
+
+const CLUSTER_SECRET: &str = "q7Lm2Xc9Vb4Nz8Kd1Rf6Tg3Yh5Uj0PwA";
+
+#[test]
+fn a_cluster_needs_only_a_key_which_may_stand_in_the_variable() {
+    let pem = tidings_cluster::ClusterKey::generate().unwrap();
+    let padded = format!("/{CLUSTER_SECRET}+a=");
+    let escaped = format!("\"{}\"", pem.replace('\n', "\\n"));
+    for key in [&pem, &escaped, CLUSTER_SECRET, &padded] {
+        let env = [("TIDINGS_CLUSTER__KEY", key), ("TIDINGS_NODE__NAME", "a")];
+        let config = load("", &env).unwrap();
+        let shown = format!("{config:?} {}", crate::describe(&config));
+        assert!(!shown.contains(&key[key.len() / 2..][..8]), "{shown}");
+        assert_eq!(config.cluster.address(), None);
+    }
+}
+
+#[test]
+fn a_missing_key_file_is_named_and_never_becomes_a_key() {
+    for path in ["/usr/secrets/tidings/production/clusterkey", "cluster.key"] {
+        let found = problems("", &[("TIDINGS_CLUSTER__KEY", path)]).join("\n");
+        assert!(
+            found.contains(&format!("{path}\": cannot be read")),
+            "{found}"
+        );
+    }
+}
+
+#[test]
+fn a_secret_in_the_wrong_form_or_place_is_not_shown() {
+    let pem = tidings_cluster::ClusterKey::generate().unwrap();
+    let line = pem.lines().nth(2).unwrap();
+    let mut cases = vec![
+        ("TIDINGS_CLUSTER__KEY", pem[..180].to_owned(), line),
+        ("TIDINGS_CLUSTER__KEY", pem[30..].to_owned(), line),
+        (
+            "TIDINGS_CLUSTER__KEY",
+            format!("/{CLUSTER_SECRET}"),
+            CLUSTER_SECRET,
+        ),
+        (
+            "TIDINGS_CLUSTER__KEY",
+            CLUSTER_SECRET[..20].to_owned(),
+            CLUSTER_SECRET,
+        ),
+        ("TIDINGS_CLUSTER__SEEDS", pem.clone(), line),
+    ];
+    for name in [
+        "TIDINGS_TLS__KEY",
+        "TIDINGS_SESSION__SECRET_FILE",
+        "TIDINGS_MONGODB__URI_FILE",
+        "TIDINGS_ADMIN_UI__PASSWORD_HASH_FILE",
+    ] {
+        cases.push((name, pem.clone(), line));
+        cases.push((name, CLUSTER_SECRET.to_owned(), CLUSTER_SECRET));
+        cases.push((
+            name,
+            format!("mongodb://u:{CLUSTER_SECRET}@h/a.key"),
+            CLUSTER_SECRET,
+        ));
+    }
+    for (name, value, secret) in cases {
+        let found = problems("", &[(name, &value)]).join("\n");
+        assert!(
+            !found.is_empty() && !found.contains(&secret[..12]),
+            "{name}: {found}"
+        );
+    }
+}
+
+#[test]
+fn lists_in_variables_may_begin_with_ipv6() {
+    let env = [
+        ("TIDINGS_NODE__NAME", "a"),
+        ("TIDINGS_CLUSTER__KEY", CLUSTER_SECRET),
+        ("TIDINGS_CLUSTER__SEEDS", "[::1]:7946, [fd00::2],gw"),
+        ("TIDINGS_HTTP__TRUSTED_PROXIES", "[fd00::]/8,[::1]"),
+    ];
+    let config = load("", &env).unwrap();
+    assert_eq!(config.cluster.seeds, ["[::1]:7946", "[fd00::2]", "gw"]);
+    assert_eq!(config.http.trusted_proxies.len(), 2);
+}
+
+#[test]
+fn the_advertised_address_needs_no_port_but_the_family_of_the_listener() {
+    let with = |listen, advertise| {
+        [
+            ("TIDINGS_NODE__NAME", "a"),
+            ("TIDINGS_CLUSTER__KEY", CLUSTER_SECRET),
+            ("TIDINGS_CLUSTER__LISTEN", listen),
+            ("TIDINGS_CLUSTER__ADVERTISE", advertise),
+        ]
+    };
+    for (advertise, expected) in [
+        ("10.0.0.1", Some("10.0.0.1:7946")),
+        ("fd00::5:12", Some("[fd00::5:12]:7946")),
+        ("fd00::5:7946", Some("[fd00::5]:7946")),
+        ("gw-1.internal", None),
+    ] {
+        let config = load("", &with("0.0.0.0:7946", advertise)).unwrap();
+        assert_eq!(config.cluster.address(), expected.map(address));
+    }
+    let found = problems("", &with("10.0.0.1:7946", "fd00::5"));
+    assert!(found[0].contains("address family"), "{found:?}");
 }

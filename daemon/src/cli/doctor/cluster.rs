@@ -1,17 +1,16 @@
 //! The cluster's key, and the nodes that this one begins with.
 
-use std::{net::SocketAddr, os::unix::fs::MetadataExt, path::Path, time::Duration};
+use std::{net::SocketAddr, os::unix::fs::MetadataExt, path::Path};
 
 use futures_util::future::join_all;
-use tidings_cluster::{ClusterKey, ProbeError, Reached, probe, proto::PROTOCOL};
+use tidings_cluster::{
+    ClusterKey, ProbeError, Reached, address::resolve_seed, probe, proto::PROTOCOL,
+};
 
 use super::{Finding, Patient};
-use crate::config::read_cluster_key;
+use crate::{config::KeySource, gateway::Listening};
 
 const ABOUT: &str = "cluster";
-
-/// How long name servers may take.
-const NAMES: Duration = Duration::from_secs(3);
 
 /// A node's certificate is valid from this long before it was minted, and minted anew after
 /// `RENEWED`; see `identity` of the cluster.
@@ -23,19 +22,23 @@ const SLACK: i64 = 5;
 
 pub(super) async fn examine(patient: &Patient) -> Vec<Finding> {
     let cluster = &patient.config.cluster;
-    let Some(path) = &cluster.key else {
+    let Some(source) = &cluster.key else {
         return vec![Finding::ok(ABOUT, "none is configured: this node is alone")];
     };
-    let key = match read_cluster_key(path) {
+    let key = match source.read() {
         Ok(key) => key,
         Err(why) => {
             return vec![
-                Finding::problem(ABOUT, format!("cluster.key = {}: {why}", path.display()))
+                Finding::problem(ABOUT, format!("cluster.key = {source}: {why}"))
                     .advise("copy it from another node, or make one: tidings cluster key"),
             ];
         }
     };
-    let mut findings = vec![judge_key(path)];
+    let mut findings = vec![match source {
+        KeySource::File(path) => judge_key(path),
+        KeySource::Inline(_) => Finding::ok(ABOUT, "the key in the settings can be used"),
+    }];
+    findings.extend(patient.node.says().into_iter().flat_map(judge_running));
     if cluster.seeds.is_empty() {
         findings.push(Finding::ok(ABOUT, "it has no seeds: others come to it"));
     }
@@ -45,6 +48,40 @@ pub(super) async fn examine(patient: &Patient) -> Vec<Finding> {
         .map(|seed| of_seed(patient, &key, seed));
     findings.extend(join_all(reached).await.into_iter().flatten());
     findings
+}
+
+/// Turns the running node's own report into findings.
+fn judge_running(report: &serde_json::Value) -> Vec<Finding> {
+    let texts = |key: &str| {
+        let items = report[key].as_array().into_iter().flatten();
+        items.filter_map(serde_json::Value::as_str)
+    };
+    let not_joined = texts("joinProblems").map(|cause| {
+        Finding::problem(ABOUT, format!("the node has not joined: {cause}"))
+            .advise("it keeps trying, and is ready once it has met another node")
+    });
+    let faults = texts("reasons").filter_map(|reason| match reason {
+        "no_quorum" => Some(
+            Finding::problem(
+                ABOUT,
+                "the node is cut off from the majority of its cluster",
+            )
+            .advise("start or replace the missing nodes, or repair the network between them"),
+        ),
+        "events_not_kept" => Some(
+            Finding::problem(ABOUT, "recoverable events are not kept")
+                .advise("tidings cluster slots shows which nodes are away; see the disk, too"),
+        ),
+        "peer_unreachable" => Some(
+            Finding::problem(
+                ABOUT,
+                "a peer is alive, but has no link to or from this node",
+            )
+            .advise("tidings cluster status shows which; UDP must pass both ways"),
+        ),
+        _ => None,
+    });
+    not_joined.chain(faults).collect()
 }
 
 fn judge_key(path: &Path) -> Finding {
@@ -63,14 +100,14 @@ fn judge_key(path: &Path) -> Finding {
 }
 
 async fn of_seed(patient: &Patient, key: &ClusterKey, seed: &str) -> Vec<Finding> {
-    let looked = tokio::time::timeout(NAMES, tokio::net::lookup_host(seed)).await;
-    let addresses: Vec<SocketAddr> = match looked {
-        Ok(Ok(addresses)) => addresses.collect(),
-        Ok(Err(error)) => return vec![unknown(seed, &error.to_string())],
-        Err(_) => return vec![unknown(seed, &format!("no answer within {NAMES:?}"))],
-    };
     let cluster = &patient.config.cluster;
-    let is_other = |address: &SocketAddr| Some(*address) != cluster.address();
+    let addresses = match resolve_seed(seed, cluster.listen).await {
+        Ok(addresses) => addresses,
+        Err(error) => return vec![unknown(seed, &error.to_string())],
+    };
+    let listening = Listening::read(&patient.config.node.data_dir).unwrap_or_default();
+    let own = cluster.address().or(listening.and_then(|it| it.cluster));
+    let is_other = |address: &SocketAddr| Some(*address) != own;
     let others: Vec<_> = addresses.into_iter().filter(is_other).collect();
     if others.is_empty() {
         return vec![Finding::ok(ABOUT, format!("{seed} is this node itself"))];
@@ -83,7 +120,7 @@ async fn of_seed(patient: &Patient, key: &ClusterKey, seed: &str) -> Vec<Finding
 }
 
 fn unknown(seed: &str, why: &str) -> Finding {
-    Finding::problem(ABOUT, format!("{seed} is not known: {why}"))
+    Finding::problem(ABOUT, format!("{seed} does not resolve: {why}"))
         .advise("see cluster.seeds and this machine's name servers")
 }
 
@@ -97,7 +134,6 @@ fn judge(
         true => seed.to_owned(),
         false => format!("{seed} ({address})"),
     };
-    let problem = |error: &ProbeError| Finding::problem(ABOUT, format!("{shown}: {error}"));
     match reached {
         Ok(reached) if reached.protocol != PROTOCOL => Finding::problem(
             ABOUT,
@@ -118,16 +154,7 @@ fn judge(
                 .advise("keep the clocks of all nodes right: timedatectl set-ntp true, or chrony"),
             }
         }
-        Err(error @ ProbeError::Late) => problem(error).advise(
-            "is a node running there? UDP must pass both ways: see firewalls, cluster.listen there",
-        ),
-        Err(error @ ProbeError::OtherCluster) => {
-            problem(error).advise("cluster.name must be the same on all nodes")
-        }
-        Err(error @ ProbeError::Handshake(_)) => problem(error).advise(
-            "all nodes need the same cluster.key, and clocks that differ by less than an hour",
-        ),
-        Err(error) => problem(error).advise("see cluster.seeds"),
+        Err(error) => Finding::problem(ABOUT, format!("{shown}: {error}")).advise(error.advice()),
     }
 }
 

@@ -43,8 +43,14 @@ pub(super) fn examine(patient: &Patient) -> Vec<Finding> {
         };
         // What it says of the cluster is where others reach it.
         let cluster = wanted.iter_mut().find(|(_, name, _)| *name == "cluster");
-        if let (Some(at), Some(wanted)) = (config.cluster.advertise, cluster) {
-            *wanted = ("cluster.advertise", "cluster", at);
+        if let Some(wanted) = cluster {
+            let key = match config.cluster.advertise {
+                Some(_) => "cluster.advertise",
+                None => "cluster.listen",
+            };
+            // An address that the settings leave open is right, whichever was found.
+            let at = config.cluster.address().or(listening.cluster);
+            *wanted = (key, "cluster", at.unwrap_or(wanted.2));
         }
         let ours = |(key, name, address): &(&'static str, &str, SocketAddr)| {
             judge_own(key, *address, in_use(&listening, name))
@@ -54,6 +60,13 @@ pub(super) fn examine(patient: &Patient) -> Vec<Finding> {
     let free = |(key, name, address): (&'static str, &str, SocketAddr)| {
         // As the node does: TCP may be bound while connections of an earlier run linger.
         let bound = match name {
+            // The node falls back to IPv4 where the kernel has no IPv6.
+            "cluster" if address.ip().is_unspecified() => match UdpSocket::bind(address) {
+                Err(error) if error.kind() != io::ErrorKind::AddrInUse => {
+                    UdpSocket::bind((std::net::Ipv4Addr::UNSPECIFIED, address.port())).map(drop)
+                }
+                bound => bound.map(drop),
+            },
             "cluster" | "quic" => UdpSocket::bind(address).map(drop),
             _ => TcpListener::bind(address).map(drop),
         };

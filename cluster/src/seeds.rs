@@ -1,0 +1,232 @@
+//! Discovery: resolves the seeds, contacts those that are no peers, and reports why none answers.
+//!
+//! chitchat is given no seeds, as it resolves names only once a minute.
+
+use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
+
+use chitchat::ChitchatHandle;
+use futures_util::future::join_all;
+use tokio::{sync::watch, time::sleep};
+
+use crate::{
+    Config,
+    address::{HostPort, has_family_of, resolve_seed, route_to},
+    beat,
+    net::{Core, ProbeError, probe},
+    proto::Lifecycle,
+};
+
+/// Delay before the second lookup, and after a peer was lost. It doubles with each lookup.
+const MIN_LOOKUP_DELAY: Duration = Duration::from_millis(250);
+/// Maximum delay while there are fewer nodes than `cluster.size`.
+const MAX_LOOKUP_DELAY_INCOMPLETE: Duration = Duration::from_secs(2);
+/// Maximum delay otherwise: a complete group may still be one half of a split cluster.
+const MAX_LOOKUP_DELAY: Duration = Duration::from_secs(10);
+
+/// Time that a node may be joining before the causes are looked for.
+const FIRST_DIAGNOSIS_DELAY: Duration = Duration::from_secs(2);
+/// Interval at which they are looked for again.
+const DIAGNOSIS_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Runs until it is dropped.
+pub(crate) async fn run(core: &Core, gossip: &ChitchatHandle) {
+    let resolved = watch::Sender::new(BTreeSet::new());
+    tokio::join!(
+        resolve(core, &resolved),
+        contact(core, gossip, resolved.subscribe()),
+        report(core),
+    );
+}
+
+/// Keeps `resolved` up to date with the addresses of the seeds.
+async fn resolve(core: &Core, resolved: &watch::Sender<BTreeSet<SocketAddr>>) {
+    let config = &core.config;
+    let mut delay = MIN_LOOKUP_DELAY;
+    loop {
+        let lookups = config.seeds.iter();
+        let found = join_all(lookups.map(|seed| resolve_seed(seed, config.listen))).await;
+        let addresses: BTreeSet<_> = found.into_iter().flatten().flatten().collect();
+        if is_founder(config, &addresses) {
+            core.decide(|node, now| node.allow_alone(now));
+        }
+        resolved.send_replace(addresses);
+        if config.seeds.iter().all(|seed| is_literal(seed)) {
+            return;
+        }
+        // Both are cancel-safe.
+        tokio::select! {
+            () = sleep(delay) => {}
+            () = core.peer_lost.notified() => {
+                delay = MIN_LOOKUP_DELAY / 2;
+                continue;
+            }
+        }
+        let nodes = 1 + core.node().peer_addresses().count();
+        delay = next_delay(delay, nodes < config.size.max(2));
+    }
+}
+
+fn next_delay(delay: Duration, is_incomplete: bool) -> Duration {
+    let max = match is_incomplete {
+        true => MAX_LOOKUP_DELAY_INCOMPLETE,
+        false => MAX_LOOKUP_DELAY,
+    };
+    (delay * 2).min(max)
+}
+
+fn is_literal(seed: &str) -> bool {
+    HostPort::parse_seed(seed).is_some_and(|seed| seed.ip().is_some())
+}
+
+/// Whether the settings allow a new node to begin a cluster by itself. A name that resolves to this
+/// node alone is not enough, as the other replicas may not be listed yet.
+fn is_founder(config: &Config, seeds: &BTreeSet<SocketAddr>) -> bool {
+    let is_own = |address: &SocketAddr| is_own(config, *address);
+    let are_literal = config.seeds.iter().all(|seed| is_literal(seed));
+    (are_literal && seeds.iter().all(is_own)) || (config.size == 1 && seeds.iter().any(is_own))
+}
+
+/// Whether a seed's address leads to this node.
+fn is_own(config: &Config, address: SocketAddr) -> bool {
+    // The route to a local address has that address as its source.
+    let is_local = || {
+        let source = route_to(address).and_then(|socket| socket.local_addr());
+        address.ip().is_loopback() || source.is_ok_and(|source| source.ip() == address.ip())
+    };
+    let listen = config.listen;
+    address == config.advertise
+        || address == listen
+        || (listen.ip().is_unspecified() && listen.port() == address.port() && is_local())
+}
+
+/// Gossips with the seeds and recently departed nodes that are no peers, so that groups merge.
+async fn contact(
+    core: &Core,
+    gossip: &ChitchatHandle,
+    mut resolved: watch::Receiver<BTreeSet<SocketAddr>>,
+) {
+    let mut ticks = beat::every(beat::BEAT);
+    loop {
+        // All are cancel-safe.
+        tokio::select! {
+            _ = ticks.tick() => {}
+            _ = resolved.changed() => {}
+            () = core.linked.notified() => {}
+        }
+        let mut targets = resolved.borrow_and_update().clone();
+        targets.extend(core.departed().recent_addresses());
+        targets.remove(&core.config.advertise);
+        for address in core.node().peer_addresses() {
+            targets.remove(&address);
+        }
+        for address in targets {
+            match core.has_link_to(address) {
+                // It fails only once gossip has ended, which `membership` logs.
+                true => drop(gossip.gossip(address)),
+                false => core.decide(|node, now| node.wanted(address, now)),
+            }
+        }
+    }
+}
+
+/// Logs and publishes why the node has not joined, for as long as it has not.
+async fn report(core: &Core) {
+    let diagnose_repeatedly = async {
+        sleep(FIRST_DIAGNOSIS_DELAY).await;
+        loop {
+            let problems = diagnose(&core.config).await;
+            let before = core.join_problems.send_replace(Arc::new(problems.clone()));
+            for cause in problems.iter().filter(|it| !before.contains(it)) {
+                tracing::warn!(%cause, "not ready: this node has not joined its cluster");
+            }
+            sleep(DIAGNOSIS_INTERVAL).await;
+        }
+    };
+    let mut own = core.own.subscribe();
+    // Both are cancel-safe.
+    tokio::select! {
+        () = diagnose_repeatedly => {}
+        _ = own.wait_for(|own| own.lifecycle != Lifecycle::Joining) => {}
+    }
+    core.join_problems.send_replace(Arc::default());
+}
+
+/// Returns one sentence for each seed or address on why it has not become a peer.
+async fn diagnose(config: &Config) -> Vec<String> {
+    let of_seed = async |seed: &String| match resolve_seed(seed, config.listen).await {
+        Ok(mut addresses) => {
+            addresses.retain(|address| !is_own(config, *address));
+            join_all(addresses.iter().map(|it| diagnose_address(config, *it))).await
+        }
+        Err(error) => vec![format!("the seed name {seed} does not resolve: {error}")],
+    };
+    let problems = join_all(config.seeds.iter().map(of_seed)).await.concat();
+    match problems.is_empty() {
+        true => vec!["the seeds name only this node so far; waiting for another one".to_owned()],
+        false => problems,
+    }
+}
+
+async fn diagnose_address(config: &Config, address: SocketAddr) -> String {
+    let own = config.advertise;
+    let probed = match has_family_of(config.listen, own, address) {
+        true => probe(&config.key, &config.cluster, address).await,
+        false => Err(ProbeError::AddressFamily),
+    };
+    match probed {
+        Ok(_) => format!(
+            "{address} answers, but the nodes are not linked both ways; every node must reach this \
+             one at {own} (cluster.advertise), and no other may have its node.name"
+        ),
+        Err(error) => format!("{address}: {error}; {}", error.advice()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ClusterKey;
+
+    #[test]
+    fn lookups_back_off_further_once_the_cluster_is_complete() {
+        let delays = |is_incomplete| {
+            let next = |delay: &Duration| Some(next_delay(*delay, is_incomplete));
+            let delays = std::iter::successors(Some(MIN_LOOKUP_DELAY), next);
+            delays.take(7).map(|it| it.as_millis()).collect::<Vec<_>>()
+        };
+        assert_eq!(delays(true), [250, 500, 1000, 2000, 2000, 2000, 2000]);
+        assert_eq!(delays(false), [250, 500, 1000, 2000, 4000, 8000, 10_000]);
+    }
+
+    #[test]
+    fn only_the_settings_make_a_founder() {
+        let (own, other) = ("127.0.0.1:1", "127.0.0.1:2");
+        for (size, seeds, resolved, expected) in [
+            (3, &[own][..], &[own][..], true),
+            (3, &[own, other], &[own, other], false),
+            (3, &["name"], &[own], false),
+            (3, &["name"], &[], false),
+            (1, &["name"], &[own], true),
+            (1, &["name"], &[], false),
+            (1, &[own, other], &[own, other], true),
+            (1, &[other], &[other], false),
+        ] {
+            let config = Config {
+                cluster: "test".into(),
+                node: "a".into(),
+                generation: 1,
+                version: String::new(),
+                listen: own.parse().unwrap(),
+                advertise: own.parse().unwrap(),
+                key: ClusterKey::parse(&"a".repeat(32)).unwrap(),
+                seeds: seeds.iter().map(|it| (*it).to_owned()).collect(),
+                size,
+                has_had_peers: false,
+                linger: Duration::ZERO,
+                queue: 1,
+            };
+            let resolved = resolved.iter().map(|it| it.parse().unwrap()).collect();
+            assert_eq!(is_founder(&config, &resolved), expected, "{size} {seeds:?}");
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! The cluster's key as a setting: a path, or the key itself.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use tidings_cluster::ClusterKey;
+
+use super::Secret;
+use super::secret::redact_path;
+
+/// Where the cluster's key comes from. Prints nothing that may be a key.
+#[derive(Clone, PartialEq, Eq)]
+pub enum KeySource {
+    /// A file that holds it.
+    File(PathBuf),
+    /// The setting itself.
+    Inline(Secret),
+}
+
+impl KeySource {
+    /// Tells a key from a path. A mistyped path must never become a key that can be guessed, so a
+    /// secret with a slash counts only with the padding of base64.
+    pub(super) fn new(text: &str) -> Self {
+        let is_no_path = |secret: &&str| !secret.contains('/') || secret.ends_with('=');
+        let is_secret = ClusterKey::secrets(text).is_some_and(|all| all.iter().all(is_no_path));
+        match (is_secret || text.contains("-----")) && !Path::new(text).exists() {
+            true => Self::Inline(Secret::new(text)),
+            false => Self::File(text.into()),
+        }
+    }
+
+    /// Reads the key, or says why it cannot be used.
+    pub fn read(&self) -> Result<ClusterKey, String> {
+        let key = match self {
+            Self::Inline(text) => ClusterKey::parse(text.expose()),
+            Self::File(path) => ClusterKey::parse(&std::fs::read_to_string(path).map_err(|error| {
+                format!(
+                    "cannot be read: {error}; it must be a key file's path, that file's text, or a \
+                     random secret of 32 or more letters and digits"
+                )
+            })?),
+        };
+        key.map_err(|error| error.to_string())
+    }
+}
+
+impl fmt::Display for KeySource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::File(path) => f.write_str(&redact_path(path)),
+            Self::Inline(secret) => secret.fmt(f),
+        }
+    }
+}
+
+impl fmt::Debug for KeySource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
