@@ -316,6 +316,7 @@ where
         hooks: application.hooks.clone(),
         streams: crate::streams::of(&config.mongodb.streams),
         public: OnceLock::new(),
+        cluster_health: Default::default(),
     });
     let access = Live::new(access(config));
     let front = Front::new(
@@ -345,6 +346,10 @@ where
     let kept = (node.clone(), limits.clone(), store.clone());
     tasks.spawn(boxed(tasks::keep_up(kept.0, kept.1, kept.2, stop.clone())));
     tasks.spawn(ending(stop.clone(), tasks::settle(node.clone())));
+    if cluster.is_some() || config.cluster.size > 1 {
+        let monitor = crate::http::health::monitor(node.clone(), cluster.clone());
+        tasks.spawn(ending(stop.clone(), monitor));
+    }
     if let Some(mongo) = mongo {
         tasks.spawn(ending(stop.clone(), async move {
             mongo.watch_health().await;

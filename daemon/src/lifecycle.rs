@@ -7,6 +7,7 @@
 //! | `directives` | PURE: what the log is to tell |
 //! | `ending` | why a node ends: it is told to, or only a restart helps its storage |
 //! | `handed` | sockets that systemd has opened |
+//! | `joining` | the wait for the cluster, as health checks and systemd see it |
 //! | `lines` | the log on standard error |
 //! | `reload` | SIGHUP: what can change while the node runs |
 //! | `watchdog` | whether all parts still answer |
@@ -16,6 +17,7 @@ mod control;
 mod directives;
 mod ending;
 mod handed;
+mod joining;
 mod lines;
 pub(crate) mod reload;
 mod watchdog;
@@ -151,15 +153,29 @@ async fn live(config: Config, purpose: Purpose, handed: Handed) -> Result<bool, 
             .map_err(StartError::Application)?;
     }
     let mut listening = bound.listening.clone();
-    let (public, redis, quic) = bound.serve_operators(&gateway, &api);
-    // Cancel-safe: a node that is told to stop joins no more.
-    let joined = tokio::select! {
-        () = gateway.joined() => true,
-        () = stop.first() => false,
-    };
-    if !joined {
-        return Ok(gateway.drain().await.is_clean());
+    let (mut public, redis, quic) = bound.serve_operators(&gateway, &api);
+    if let Some(file) = served {
+        let reloader = Reloader {
+            config: config.clone(),
+            file,
+            node: gateway.node().clone(),
+            limits: gateway.limits().clone(),
+            accounts: accounts.clone(),
+            channels: gateway.channels().clone(),
+            access: gateway.access().clone(),
+            files: Default::default(),
+        };
+        gateway.spawn(reloader.run(hangup, reloads));
     }
+    // Cancel-safe: a node that is told to stop joins no more.
+    let is_watched = tokio::select! {
+        joined = joining::wait(&gateway, &mut public) => Some(joined.map_err(StartError::Thread)?),
+        () = stop.first() => None,
+    };
+    let Some(is_watched) = is_watched else {
+        return Ok(gateway.drain().await.is_clean());
+    };
+    gateway.ready();
     for listener in public {
         gateway.accept(listener).map_err(StartError::Thread)?;
     }
@@ -176,21 +192,7 @@ async fn live(config: Config, purpose: Purpose, handed: Handed) -> Result<bool, 
         );
         gateway.track(Arc::new(emitters).serve(redis, gateway.closing()));
     }
-    gateway.ready();
     gateway.node().certificate.warn_if_bare();
-    if let Some(file) = served {
-        let reloader = Reloader {
-            config: config.clone(),
-            file,
-            node: gateway.node().clone(),
-            limits: gateway.limits().clone(),
-            accounts,
-            channels: gateway.channels().clone(),
-            access: gateway.access().clone(),
-            files: Default::default(),
-        };
-        gateway.spawn(reloader.run(hangup, reloads));
-    }
     read_streams(&config, &gateway);
     // The CA comes to the public listener.
     if let Some(acme) = gateway.node().acme.clone() {
@@ -199,7 +201,9 @@ async fn live(config: Config, purpose: Purpose, handed: Handed) -> Result<bool, 
     let cluster = gateway.node().relay().cluster();
     listening.cluster = cluster.map(tidings_cluster::Cluster::address);
     tell_ready(&config, &listening, demo)?;
-    gateway.spawn(watchdog::run(gateway.node().clone()));
+    if !is_watched {
+        gateway.spawn(watchdog::run(gateway.node().clone()));
+    }
     let cause = ending::cause(&mut stop, gateway.node()).await;
     tracing::info!(deadline = ?config.drain.deadline, "draining");
     let mongo = gateway.node().mongo.clone();

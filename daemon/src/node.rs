@@ -4,7 +4,7 @@
 use std::{
     net::SocketAddr,
     ops::Deref,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::AtomicBool},
 };
 
 use tidings_storage::mongo::Mongo;
@@ -39,6 +39,19 @@ pub struct Node {
     pub(crate) public: OnceLock<SocketAddr>,
     /// What was done with each stream of the configuration.
     pub(crate) streams: Vec<Arc<StreamFigures>>,
+    /// The latest findings about the cluster, for health checks that must not wait.
+    pub(crate) cluster_health: ClusterHealth,
+}
+
+/// Faults of the cluster as one node sees them.
+#[derive(Debug, Default)]
+pub(crate) struct ClusterHealth {
+    /// Fewer nodes than a quorum are alive.
+    pub(crate) has_no_quorum: AtomicBool,
+    /// Recoverable events have not been kept for some seconds.
+    pub(crate) keeps_no_events: AtomicBool,
+    /// A live peer has lacked a link for some seconds.
+    pub(crate) has_unlinked_peer: AtomicBool,
 }
 
 impl Node {

@@ -114,13 +114,36 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has asked the CA for a certificate {{ $value }} times in vain"
           action: "The log and `certificate` in detailed health say why. Then: tidings reload."
+      - alert: TidingsNoQuorum
+        expr: tidings_health_reason{reason="no_quorum"} == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} is cut off from the majority of its cluster: events are not kept"
+          action: "tidings cluster status: start or replace the missing nodes, or repair the network. A restart does not help."
+      - alert: TidingsEventsNotKept
+        expr: |
+          tidings_health_reason{reason="events_not_kept"} == 1
+            unless ignoring (reason) tidings_health_reason{reason="no_quorum"} == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} cannot keep recoverable events"
+          action: "tidings cluster slots shows which nodes are away; tidings doctor checks the disk."
+      - alert: TidingsNotJoined
+        expr: tidings_health_reason{reason="not_joined"} == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has not joined its cluster, and serves nobody"
+          action: "Its log and tidings doctor name the cause: seeds, network, key or MTU."
       - alert: TidingsUnderCopied
         expr: tidings_history_under_copied_slots > 0
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} slots of {{ $labels.instance }} have too few copies: one more loss may cost events"
-          action: "tidings cluster slots: bring the missing nodes back, or forget those that will not come."
+          action: "tidings cluster slots: bring the missing nodes back, or start new ones in their place."
       - alert: TidingsHistoryCut
         expr: increase(tidings_history_cuts_total[15m]) > 0 and tidings_uptime_seconds > 900
         labels: { severity: critical }

@@ -163,7 +163,7 @@ pub(super) enum Cluster {
     Status(Target),
     /// Show who holds the recoverable rooms, and which nodes are counted
     Slots(Target),
-    /// Count a node no more that will not come back; it is never heard again
+    /// Remove a node from the quorum at once, in an emergency; normally that is automatic
     Forget {
         /// Its id, of 16 digits, as `slots` shows it
         #[arg(value_name = "ID")]

@@ -250,7 +250,7 @@ fn advice(said: &Value, in_cluster: bool) -> String {
     };
     if let (true, Some(id)) = (in_cluster, said["formerId"].as_str()) {
         advice += &format!(
-            "To the other nodes this is a new node. Once it is ready: tidings cluster forget {id}\n"
+            "To the other nodes this is a new node. They remove its former id {id} by themselves.\n"
         );
     }
     advice

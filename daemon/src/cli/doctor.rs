@@ -165,11 +165,14 @@ async fn node(socket: &Path) -> (Seen, Finding) {
     const ABOUT: &str = "node";
     match admin::look(socket).await {
         Ok(Some(said)) => {
-            let status = said["status"].as_str().unwrap_or_default().to_owned();
-            let finding = match status.as_str() {
+            let status = super::health::summary(&said);
+            let finding = match said["status"].as_str().unwrap_or_default() {
                 "ok" => Finding::ok(ABOUT, "it runs and is well"),
-                "degraded" => Finding::warning(ABOUT, "it runs, and something that it needs fails")
-                    .advise("see the findings below, and the log"),
+                "degraded" => Finding::warning(
+                    ABOUT,
+                    format!("it runs, and something that it needs fails ({status})"),
+                )
+                .advise("see the findings below, and the log"),
                 _ => Finding::problem(ABOUT, format!("it runs and does not serve: {status}"))
                     .advise("see the log; docs/operations.md, Health"),
             };

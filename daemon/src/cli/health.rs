@@ -12,17 +12,27 @@ pub(super) struct Unhealthy(String);
 
 /// Asks the node, and answers what to print if it serves.
 pub(super) fn run(target: &Target) -> Result<String, CliError> {
-    let mut status = String::new();
+    let mut report = Value::Null;
     let said = admin::running(target, "GET", console::HEALTH, |said| {
-        status = said["status"].as_str().unwrap_or_default().to_owned();
-        format!("{status}\n")
+        report = said.clone();
+        format!("{}\n", summary(said))
     })?;
     if target.json {
-        let said: Value = serde_json::from_str(&said).unwrap_or_default();
-        status = said["status"].as_str().unwrap_or_default().to_owned();
+        report = serde_json::from_str(&said).unwrap_or_default();
     }
-    match status.as_str() {
-        "ok" | "degraded" => Ok(said),
-        _ => Err(Unhealthy(status).into()),
+    match report["status"].as_str() {
+        Some("ok" | "degraded") => Ok(said),
+        _ => Err(Unhealthy(summary(&report)).into()),
+    }
+}
+
+/// Returns the status of a health report with its reasons, as in `degraded: no_quorum`.
+pub(super) fn summary(report: &Value) -> String {
+    let status = report["status"].as_str().unwrap_or_default();
+    let reasons = report["reasons"].as_array().into_iter().flatten();
+    let reasons: Vec<&str> = reasons.filter_map(Value::as_str).collect();
+    match reasons.is_empty() {
+        true => status.to_owned(),
+        false => format!("{status}: {}", reasons.join(", ")),
     }
 }

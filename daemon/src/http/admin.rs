@@ -24,7 +24,7 @@ pub(super) async fn answer(api: &Api, method: &str, path: &str, body: &[u8]) -> 
     let done = match (method, path) {
         ("GET", CLUSTER) => Ok(cluster::view(&api.node).await),
         ("GET", SLOTS) => Ok(slots::view(&api.node).await),
-        ("GET", HEALTH) => Ok(json!({ "status": health::status(&api.node) })),
+        ("GET", HEALTH) => Ok(json!(health::report(&api.node))),
         ("GET", DETAILED) => Ok(detailed(api).await.0),
         ("POST", RELOAD) => match api.reload().await {
             Ok(reloaded) => Ok(json!(reloaded)),

@@ -1,13 +1,21 @@
-//! `GET /health`, on both listeners.
+//! `GET /health`, `/health/ready` and `/health/live`, on both listeners.
+
+mod monitor;
+
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Response, StatusCode};
 use serde::Serialize;
-use tidings_storage::mongo::Mongo;
+use tidings_storage::{Health, mongo::MongoHealth};
 
 use super::public::json;
 use crate::{node::Node, shard::plane::Phase};
+pub(crate) use monitor::run as monitor;
+
+/// Time for which a fault that every failover causes briefly must last to be reported.
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// How a node is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -27,37 +35,101 @@ pub enum Status {
     Failed,
 }
 
-/// How the node is now.
-pub fn status(node: &Node) -> Status {
-    use tidings_storage::{Health, mongo::MongoHealth};
-    let mongo = node.mongo.as_ref().map(Mongo::health);
-    let bare = node.certificate.is_bare();
-    match (node.phase(), node.recovery.store().health()) {
-        (Phase::Starting, _) => Status::Starting,
-        (Phase::Draining | Phase::Closed, _) => Status::Draining,
-        (Phase::Ready, _) if node.is_stuck() => Status::Stuck,
-        (Phase::Ready, Health::Ok) if node.streams.iter().any(|it| it.lost_lately().is_some()) => {
-            Status::Degraded
-        }
-        (Phase::Ready, Health::Ok) if matches!(mongo, Some(MongoHealth::Degraded { .. })) => {
-            Status::Degraded
-        }
-        (Phase::Ready, Health::Ok) if bare => Status::Degraded,
-        (Phase::Ready, Health::Ok) => Status::Ok,
-        (Phase::Ready, Health::Degraded(_)) => Status::Degraded,
-        (Phase::Ready, Health::Stuck(_)) => Status::Stuck,
-        (Phase::Ready, Health::Failed(_)) => Status::Failed,
-    }
+/// The question that a health route answers with its status code.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Probe {
+    /// Whether the node should get traffic.
+    Readiness,
+    /// Whether the node should be left running, as a restart would not help.
+    Liveness,
 }
 
-/// The answer to `GET /health`.
-pub(crate) fn answer(node: &Node) -> Response<Full<Bytes>> {
-    let status = status(node);
-    let code = match status {
-        Status::Ok | Status::Degraded => StatusCode::OK,
-        Status::Stuck | Status::Starting | Status::Draining | Status::Failed => {
+/// A status with its reasons: the body of all health routes.
+#[derive(Debug, Serialize)]
+pub(crate) struct Report {
+    pub(crate) status: Status,
+    /// Why the node is degraded, or still starting.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) reasons: Vec<&'static str>,
+}
+
+/// The name of a reason, and whether it applies.
+type Reason = (&'static str, fn(&Node) -> bool);
+
+/// The reason of a node that waits for its cluster.
+const NOT_JOINED: &str = "not_joined";
+
+/// Why a node that serves may be degraded.
+const DEGRADATIONS: [Reason; 7] = [
+    ("no_quorum", |node| {
+        node.cluster_health.has_no_quorum.load(Relaxed)
+    }),
+    ("events_not_kept", |node| {
+        let failing = node.recovery.history().is_failing();
+        let is_failing = failing.is_some_and(|it| it.since.elapsed() >= GRACE_PERIOD);
+        node.recovery.is_on() && (is_failing || node.cluster_health.keeps_no_events.load(Relaxed))
+    }),
+    ("peer_unreachable", |node| {
+        node.cluster_health.has_unlinked_peer.load(Relaxed)
+    }),
+    ("storage", |node| {
+        matches!(node.recovery.store().health(), Health::Degraded(_))
+    }),
+    ("mongodb", |node| {
+        let health = node.mongo.as_ref().map(|mongo| mongo.health());
+        matches!(health, Some(MongoHealth::Degraded { .. }))
+    }),
+    ("missed_changes", |node| {
+        node.streams.iter().any(|it| it.lost_lately().is_some())
+    }),
+    ("no_certificate", |node| node.certificate.is_bare()),
+];
+
+/// Returns the names of all reasons that a [`Report`] can have.
+pub(crate) fn all_reasons() -> impl Iterator<Item = &'static str> {
+    let names = DEGRADATIONS.into_iter().map(|(name, _)| name);
+    names.chain([NOT_JOINED])
+}
+
+/// How the node is now.
+pub fn status(node: &Node) -> Status {
+    report(node).status
+}
+
+/// Returns the node's status, and the reasons for it.
+pub(crate) fn report(node: &Node) -> Report {
+    let mut reasons = Vec::new();
+    let status = match (node.phase(), node.recovery.store().health()) {
+        (Phase::Starting, _) => {
+            reasons.extend(node.relay().cluster().map(|_| NOT_JOINED));
+            Status::Starting
+        }
+        (Phase::Draining | Phase::Closed, _) => Status::Draining,
+        (Phase::Ready, _) if node.is_stuck() => Status::Stuck,
+        (Phase::Ready, Health::Stuck(_)) => Status::Stuck,
+        (Phase::Ready, Health::Failed(_)) => Status::Failed,
+        (Phase::Ready, Health::Ok | Health::Degraded(_)) => {
+            let applying = DEGRADATIONS.iter().filter(|(_, applies)| applies(node));
+            reasons.extend(applying.map(|(name, _)| *name));
+            match reasons.is_empty() {
+                true => Status::Ok,
+                false => Status::Degraded,
+            }
+        }
+    };
+    Report { status, reasons }
+}
+
+/// The response of a health route.
+pub(crate) fn answer(node: &Node, probe: Probe) -> Response<Full<Bytes>> {
+    let report = report(node);
+    let code = match (report.status, probe) {
+        (Status::Ok | Status::Degraded, _)
+        | (Status::Starting | Status::Draining, Probe::Liveness) => StatusCode::OK,
+        (Status::Stuck | Status::Failed, _)
+        | (Status::Starting | Status::Draining, Probe::Readiness) => {
             StatusCode::SERVICE_UNAVAILABLE
         }
     };
-    json(code, serde_json::json!({ "status": status }).to_string())
+    json(code, serde_json::json!(report).to_string())
 }

@@ -81,6 +81,7 @@ use crate::{
     },
     clock::now_ms,
     config::{Channel, Config},
+    http::health,
     live::Live,
     node::Node,
     scrape,
@@ -281,8 +282,12 @@ async fn perform(
 ) -> Result<Response, ApiRefusal> {
     let param = |index: usize| params.get(index).map(String::as_str).unwrap_or_default();
     let answer = match call {
-        Call::Health => {
-            return Ok(crate::http::health::answer(&api.node).map(http_body_util::Either::Left));
+        Call::Health | Call::HealthReady | Call::HealthLive => {
+            let probe = match call {
+                Call::HealthLive => health::Probe::Liveness,
+                _ => health::Probe::Readiness,
+            };
+            return Ok(health::answer(&api.node, probe).map(http_body_util::Either::Left));
         }
         Call::Metrics => {
             return Ok(status::metrics(api).await.response_as(scrape::TYPE));

@@ -14,13 +14,14 @@ use tokio::sync::oneshot;
 use super::{
     client_ip, engine,
     front::{Entrance, Front},
+    health::Probe,
     origin::Page,
     serve::Peer,
     upgrade::Purpose,
 };
 use crate::{
     handler::BoxFuture,
-    node::Node,
+    node::{Node, Phase},
     refusals::{self, Cause},
 };
 
@@ -69,7 +70,11 @@ pub(crate) async fn answer(
 ) -> Response<Full<Bytes>> {
     let (front, headers) = (&at.front, request.headers());
     let engine = match route(front, request.uri().path()) {
-        Route::Health => return super::health::answer(&front.node),
+        Route::Health(probe) => return super::health::answer(&front.node, probe),
+        Route::Starting => {
+            let message = "this node has not joined its cluster yet";
+            return error(StatusCode::SERVICE_UNAVAILABLE, "unavailable", message);
+        }
         Route::Nothing => {
             tell_of_path(front, peer, &request);
             return not_found();
@@ -128,7 +133,9 @@ pub(crate) async fn upgrade(
 
 /// Whose a path is.
 enum Route {
-    Health,
+    Health(Probe),
+    /// Any other path, while the node is not ready.
+    Starting,
     /// Socket.IO's, or raw Engine.IO's.
     Engine {
         raw: bool,
@@ -142,8 +149,12 @@ fn route(front: &Front, path: &str) -> Route {
     let settings = &front.settings;
     let raw = settings.raw_path.as_deref();
     let raw = raw.is_some_and(|raw| is_below(path, raw));
-    if path == "/health" {
-        Route::Health
+    if path == "/health" || path == "/health/ready" {
+        Route::Health(Probe::Readiness)
+    } else if path == "/health/live" {
+        Route::Health(Probe::Liveness)
+    } else if front.node.phase() == Phase::Starting {
+        Route::Starting
     } else if raw || is_below(path, &settings.path) {
         Route::Engine { raw }
     } else if front.routes.has(path) {

@@ -3,7 +3,9 @@
 mod admin_ui;
 mod barrier;
 mod carried;
+mod discovery;
 mod faults;
+mod health;
 mod key;
 mod kit;
 mod limits;

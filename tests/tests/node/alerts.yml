@@ -364,7 +364,67 @@ tests:
           - exp_labels: { instance: a, severity: warning }
             exp_annotations:
               summary: "4 slots of a have too few copies: one more loss may cost events"
-              action: "tidings cluster slots: bring the missing nodes back, or forget those that will not come."
+              action: "tidings cluster slots: bring the missing nodes back, or start new ones in their place."
+  - name: a node without a quorum
+    interval: 1m
+    input_series:
+      - { series: 'tidings_health_reason{instance="a", reason="no_quorum"}', values: '0 1x10' }
+      - { series: 'tidings_health_reason{instance="a", reason="events_not_kept"}', values: '0 1x10' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples: [{ labels: '{alertname="TidingsNoQuorum"}', value: 1 }]
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: TidingsNoQuorum
+        exp_alerts:
+          - exp_labels: { instance: a, reason: no_quorum, severity: critical }
+            exp_annotations:
+              summary: "a is cut off from the majority of its cluster: events are not kept"
+              action: "tidings cluster status: start or replace the missing nodes, or repair the network. A restart does not help."
+  - name: a node that keeps no events
+    interval: 1m
+    input_series:
+      - { series: 'tidings_health_reason{instance="a", reason="events_not_kept"}', values: '0 1x10' }
+      - { series: 'tidings_health_reason{instance="a", reason="no_quorum"}', values: '0x11' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples: [{ labels: '{alertname="TidingsEventsNotKept"}', value: 1 }]
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: TidingsEventsNotKept
+        exp_alerts:
+          - exp_labels: { instance: a, reason: events_not_kept, severity: critical }
+            exp_annotations:
+              summary: "a cannot keep recoverable events"
+              action: "tidings cluster slots shows which nodes are away; tidings doctor checks the disk."
+  - name: a node that has not joined
+    interval: 1m
+    input_series:
+      - { series: 'tidings_health_reason{instance="a", reason="not_joined"}', values: '0 1x10' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples: [{ labels: '{alertname="TidingsNotJoined"}', value: 1 }]
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: TidingsNotJoined
+        exp_alerts:
+          - exp_labels: { instance: a, reason: not_joined, severity: warning }
+            exp_annotations:
+              summary: "a has not joined its cluster, and serves nobody"
+              action: "Its log and tidings doctor name the cause: seeds, network, key or MTU."
+  - name: the brief faults of a rolling replacement
+    interval: 1m
+    input_series:
+      - { series: 'tidings_health_reason{instance="a", reason="not_joined"}', values: '1 1 0x8' }
+      - { series: 'tidings_health_reason{instance="a", reason="no_quorum"}', values: '0 0 1 0 1 0x5' }
+      - { series: 'tidings_health_reason{instance="a", reason="events_not_kept"}', values: '0 0 1 0 1 0 1 0x3' }
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertstate="firing"}[10m])
+        eval_time: 9m
+        exp_samples: []
   - name: a history that was cut
     interval: 1m
     input_series:

@@ -41,6 +41,8 @@ async fn feeds_its_watchdog_only_while_every_shard_answers() {
         (health.status, health.json()),
         (503, json!({"status": "stuck"}))
     );
+    let live = RawHttp::get(node.private(), "/health/live").await;
+    assert_eq!(live.status, 503);
     let (status, _, said) = node.command(&["health"], "");
     assert_eq!(status.code(), Some(1), "{said}");
     assert!(said.contains("stuck"), "{said}");

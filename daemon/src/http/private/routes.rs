@@ -39,6 +39,8 @@ pub(super) enum Call {
     User,
     DisconnectUser,
     Health,
+    HealthReady,
+    HealthLive,
     HealthDetailed,
     Metrics,
     Description,

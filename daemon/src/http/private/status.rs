@@ -110,7 +110,8 @@ pub(super) async fn detailed(api: &Api) -> Outcome {
 /// Everything about the node, and how it is in one word.
 pub(in crate::http) async fn view(api: &Api) -> (Value, health::Status) {
     let node = &api.node;
-    let status = health::status(node);
+    let health::Report { status, reasons } = health::report(node);
+    let join_problems = node.relay().cluster().map(|it| it.join_problems());
     let store = node.recovery.store();
     let shards: Vec<Value> = node
         .shards
@@ -120,6 +121,8 @@ pub(in crate::http) async fn view(api: &Api) -> (Value, health::Status) {
     let (entries, bytes) = super::slots::held(node).await;
     let body = json!({
         "status": status,
+        "reasons": reasons,
+        "joinProblems": join_problems.unwrap_or_default(),
         "node": node.name(),
         "version": env!("CARGO_PKG_VERSION"),
         "uptimeSeconds": node.uptime().as_secs(),
@@ -221,6 +224,10 @@ fn expose_node(node: &Node, page: &mut Page) {
     let jobs = node.jobs.max_capacity() - node.jobs.capacity();
     let help = "Jobs of shards that wait for the control plane, at most 4096.";
     page.one("jobs", help, jobs as f64);
+    let reasons = health::report(node).reasons;
+    let samples = health::all_reasons().map(|it| ([it], f64::from(reasons.contains(&it))));
+    let help = "1 for each reason why the node is degraded or not ready, as in /health, else 0.";
+    page.family("health_reason", help, ["reason"], samples);
     let uptime = node.uptime().as_secs();
     page.one("uptime_seconds", "Seconds since the start.", uptime as f64);
     let rooms = node.board.registry.len();

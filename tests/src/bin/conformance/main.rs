@@ -75,8 +75,8 @@ async fn run(arguments: Arguments) -> Result<(), Box<dyn std::error::Error>> {
     let listener = gateway::bind("--listen", arguments.listen).await?;
     let address = listener.local_addr()?;
     gateway.joined().await;
-    gateway.accept(listener)?;
     gateway.ready();
+    gateway.accept(listener)?;
     let mut stdout = std::io::stdout();
     if let Some(cluster) = gateway.node().relay().cluster() {
         writeln!(stdout, "cluster at {}", cluster.address())?;

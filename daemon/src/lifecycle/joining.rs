@@ -1,0 +1,47 @@
+//! The wait for the cluster, which has no end if no other node is ever started.
+
+use std::{io, pin::pin, time::Duration};
+
+use sd_notify::NotifyState;
+use tokio::{net::TcpListener, time::timeout};
+
+use super::{notify, watchdog};
+use crate::gateway::Gateway;
+
+/// Time for which clients wait in the listeners' backlog. A normal join is over by then.
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval at which a node that still waits looks for the causes.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Waits until the node has joined, and returns whether the watchdog was started meanwhile.
+///
+/// If that takes long, the `public` listeners are taken and answer health checks. A node that
+/// cannot reach its seeds tells systemd that it has started, and why it waits. Otherwise systemd
+/// would kill it after `TimeoutStartSec`, and an operator's `systemctl start` on the first node
+/// would wait for the second one, which is started only afterwards.
+pub(super) async fn wait(gateway: &Gateway, public: &mut Vec<TcpListener>) -> io::Result<bool> {
+    let mut joined = pin!(gateway.joined());
+    if timeout(BACKLOG_TIMEOUT, &mut joined).await.is_ok() {
+        return Ok(false);
+    }
+    for listener in public.drain(..) {
+        gateway.accept(listener)?;
+    }
+    let mut reported = None;
+    while timeout(POLL_INTERVAL, &mut joined).await.is_err() {
+        let cluster = gateway.node().relay().cluster();
+        let cause = cluster.and_then(|cluster| cluster.join_problems().first().cloned());
+        let Some(cause) = cause.filter(|it| Some(it) != reported.as_ref()) else {
+            continue;
+        };
+        let status = format!("waiting for the cluster: {cause}");
+        notify(&[NotifyState::Ready, NotifyState::Status(&status)]);
+        if reported.replace(cause).is_none() {
+            gateway.spawn(watchdog::run(gateway.node().clone()));
+        }
+    }
+    if reported.is_some() {
+        notify(&[NotifyState::Status("")]);
+    }
+    Ok(reported.is_some())
+}

@@ -1,0 +1,251 @@
+//! How nodes find each other: identical settings, seed names, changing addresses, departures.
+
+use std::fs;
+use std::process::Command;
+
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use tempfile::NamedTempFile;
+use tidings_tests::cluster::{member, new_key};
+use tidings_tests::netns::Network;
+use tidings_tests::{Cluster, Node, RunningNode, cases, eventually, port};
+
+const SECRET: &str = "q7Lm2Xc9Vb4Nz8Kd1Rf6Tg3Yh5Uj0PwA";
+
+/// Hosts in network namespaces, whose only name service is a file of the test.
+struct Hosts {
+    network: Network,
+    names: NamedTempFile,
+    nsswitch: NamedTempFile,
+}
+
+impl Hosts {
+    fn new(count: usize) -> Self {
+        let file = || NamedTempFile::new().expect("a temporary file can be made");
+        let nsswitch = file();
+        fs::write(&nsswitch, "hosts: files\n").expect("it can be written");
+        Self {
+            network: Network::of(count),
+            names: file(),
+            nsswitch,
+        }
+    }
+
+    /// Runs `ip` on a host.
+    fn ip(&self, host: usize, arguments: &str) {
+        let mut ip = Command::new("ip");
+        ip.args(["-n", self.network.namespace(host)]);
+        let status = ip.args(arguments.split(' ')).status();
+        assert!(status.expect("ip runs").success(), "ip {arguments}");
+    }
+
+    /// Gives a host one address in place of all others.
+    fn readdress(&self, host: usize, address: &str) {
+        self.ip(host, "address flush dev eth0 scope global");
+        let rest = match address.contains(':') {
+            true => "64 dev eth0 nodad",
+            false => "24 dev eth0",
+        };
+        self.ip(host, &format!("address add {address}/{rest}"));
+    }
+
+    /// Makes `gateway.test` resolve to these addresses.
+    fn publish(&self, addresses: &[String]) {
+        let lines: Vec<_> = addresses
+            .iter()
+            .map(|it| format!("{it} gateway.test\n"))
+            .collect();
+        fs::write(&self.names, lines.concat()).expect("it can be written");
+    }
+
+    /// A replica on a host: all have the same settings, and differ only in their host names.
+    fn replica(&self, host: usize, size: usize) -> Node {
+        let enter = format!(
+            "mount --bind {} /etc/hosts && mount --bind {} /etc/nsswitch.conf && \
+             echo pod-{host} > /proc/sys/kernel/hostname && exec \"$@\"",
+            self.names.path().display(),
+            self.nsswitch.path().display(),
+        );
+        let namespace = self.network.namespace(host);
+        Node::new()
+            .env("TIDINGS_CLUSTER__KEY", SECRET)
+            .env("TIDINGS_CLUSTER__SEEDS", "gateway.test")
+            .env("TIDINGS_CLUSTER__SIZE", &size.to_string())
+            .through(&[
+                "ip", "netns", "exec", namespace, "unshare", "-mu", "sh", "-c", &enter, "sh",
+            ])
+    }
+}
+
+/// The peers in a node's list, asked by its admin socket.
+fn peers(node: &RunningNode) -> Vec<Value> {
+    let status = node.command(&["cluster", "status", "--json"], "").1;
+    let status: Value = serde_json::from_str(&status).unwrap_or_default();
+    status["peers"].as_array().cloned().unwrap_or_default()
+}
+
+async fn all_meet(nodes: &[RunningNode]) {
+    let is_up = |peer: &&Value| peer["alive"] == true && peer["state"] == "ready";
+    for node in nodes {
+        eventually("all nodes are ready peers", async || {
+            peers(node).iter().filter(is_up).count() == nodes.len() - 1
+        })
+        .await;
+    }
+}
+
+async fn logs(node: &RunningNode, text: &str) {
+    let what = format!("the log has {text:?}");
+    eventually(&what, async || node.log().contains(text)).await;
+}
+
+/// A cold start while the seed name is still empty, then a restart of all at new addresses.
+async fn identical_replicas_meet(prefix: &str) {
+    let hosts = Hosts::new(2);
+    let move_to = |first: usize| -> Vec<String> {
+        let addresses = [0, 1].map(|host| format!("{prefix}{}", first + host));
+        for (host, address) in addresses.iter().enumerate() {
+            hosts.readdress(host, address);
+        }
+        addresses.into()
+    };
+    let addresses = move_to(1);
+    let mut nodes = [0, 1].map(|host| hosts.replica(host, 2).launch());
+    for node in &nodes {
+        logs(node, "the seed name gateway.test does not resolve").await;
+        let (status, _, error) = node.command(&["health"], "");
+        assert!(!status.success() && error.contains("not_joined"), "{error}");
+    }
+    hosts.publish(&addresses);
+    all_meet(&nodes).await;
+    assert_eq!(peers(&nodes[0])[0]["name"], "pod-1");
+
+    for node in &mut nodes {
+        node.wait_until_listening().await;
+        assert!(!node.log().contains(SECRET));
+        node.kill9();
+    }
+    hosts.publish(&move_to(11));
+    join_all(nodes.iter_mut().map(RunningNode::start_again)).await;
+    all_meet(&nodes).await;
+}
+
+cases! {
+    identical_replicas_meet_over_ipv4: identical_replicas_meet("10.9.9."),
+    identical_replicas_meet_over_ipv6_only: identical_replicas_meet("fd00:9::"),
+}
+
+#[tokio::test]
+async fn founders_merge_once_the_seed_name_lists_both() {
+    let hosts = Hosts::new(2);
+    let addresses = [0, 1].map(|host| hosts.network.address(host).to_string());
+    let mut nodes = Vec::new();
+    for host in [0, 1] {
+        hosts.publish(&addresses[host..=host]);
+        let node = hosts.replica(host, 1);
+        hosts.network.isolate(host);
+        nodes.push(node.start().await);
+    }
+    assert!(nodes.iter().all(|node| peers(node).is_empty()));
+    hosts.network.heal();
+    hosts.publish(&addresses);
+    all_meet(&nodes).await;
+}
+
+#[tokio::test]
+async fn log_and_doctor_name_why_a_seed_is_out_of_reach() {
+    let hosts = Hosts::new(2);
+    hosts.ip(0, "route add 10.9.8.0/24 dev eth0 mtu 1000");
+    let silent = hosts.network.address(1);
+    let seeds = format!("10.9.8.1,10.9.7.1,[fd00:9::1],{silent}");
+    let node = hosts.replica(0, 3).env("TIDINGS_CLUSTER__SEEDS", &seeds);
+    let node = node.config("cluster.listen", "0.0.0.0:7946").launch();
+    let causes = [
+        "10.9.8.1:7946: the MTU of the path is 1000 bytes",
+        "10.9.7.1:7946: no route",
+        "[fd00:9::1]:7946: its address family",
+        &format!("{silent}:7946: no answer"),
+    ];
+    for cause in causes {
+        logs(&node, cause).await;
+    }
+    // `doctor` runs outside the namespace, so it is given no seeds to probe from there.
+    let mut doctor = Command::new(tidings_tests::node::binary());
+    doctor.env_clear().env("TIDINGS_CLUSTER__KEY", SECRET);
+    doctor.env("TIDINGS_NODE__NAME", "pod-0");
+    let output = doctor
+        .args(["doctor", "--data-dir"])
+        .arg(node.data_dir())
+        .output();
+    let findings = String::from_utf8(output.expect("it runs").stdout).expect("it is UTF-8");
+    assert!(causes.iter().all(|it| findings.contains(it)), "{findings}");
+    assert!(!findings.contains(SECRET), "{findings}");
+}
+
+#[tokio::test]
+async fn a_node_that_its_peers_cannot_reach_says_so() {
+    let key = new_key();
+    let first = member("a", &key).start().await;
+    let wrong = port::address();
+    let node = member("b", &key).config("cluster.seeds", json!([first.cluster_address()]));
+    let node = node.config("cluster.advertise", wrong.as_str()).launch();
+    logs(&node, &format!("must reach this one at {wrong}")).await;
+}
+
+#[tokio::test]
+async fn a_killed_node_comes_back_at_another_address() {
+    let mut cluster = Cluster::of(["a", "b"]).start().await;
+    let moved = port::address();
+    cluster["b"].kill9();
+    cluster["b"].reconfigure("cluster.listen", moved.as_str());
+    cluster["b"].start_again().await;
+    cluster.in_step().await;
+    assert_eq!(cluster["a"].sees("b").await["address"], moved);
+}
+
+/// Replaces the older of two nodes again and again, each time under a new name.
+async fn replace(count: usize) {
+    let key = new_key();
+    let witness = member("witness", &key).start().await;
+    let start = async |number: usize| {
+        let node = member(&format!("pod-{number}"), &key);
+        let seeds = json!([witness.cluster_address()]);
+        node.config("cluster.seeds", seeds).start().await
+    };
+    let mut node = start(0).await;
+    for number in 1..=count {
+        let next = start(number).await;
+        assert!(node.term().await.success());
+        logs(
+            &witness,
+            &format!("a peer has left peer=pod-{}", number - 1),
+        )
+        .await;
+        node = next;
+    }
+    let newcomer = start(count + 1).await;
+    let names: Vec<_> = peers(&newcomer)
+        .iter()
+        .map(|it| it["name"].clone())
+        .collect();
+    assert_eq!(names, [format!("pod-{count}"), "witness".to_owned()]);
+    let series = witness.metrics().await;
+    let series = series.matches("tidings_cluster_peer_alive{").count();
+    assert!(series <= 2 + 8, "{series} peers have metrics");
+    assert!(
+        !witness.log().contains("a peer is down"),
+        "{}",
+        witness.log()
+    );
+}
+
+#[tokio::test]
+async fn a_new_node_does_not_inherit_departed_ones() {
+    replace(1).await;
+}
+
+#[tokio::test]
+#[ignore = "three minutes; tests/run --long runs it"]
+async fn more_replacements_than_peer_slots_leave_few_traces() {
+    replace(70).await;
+}
