@@ -178,7 +178,7 @@ impl Cluster {
         application: Arc<dyn Application>,
     ) -> Result<Self, StartError> {
         let identity = Identity::new(config.key.clone(), &config.node)?;
-        let endpoint = net::open(
+        let (endpoint, socket) = net::open(
             address::bind_address(config.listen, config.advertise),
             &identity,
         )?;
@@ -187,11 +187,12 @@ impl Cluster {
             config.advertise.set_port(config.listen.port());
         }
         let (gossip_in, incoming) = mpsc::channel(GOSSIP_CAPACITY);
-        let core = Core::new(config, application, identity, endpoint, gossip_in);
+        let core = Core::new(config, application, identity, endpoint, socket, gossip_in);
         let links = Links::new(core.clone(), incoming);
         let gossip = Arc::new(membership::start(&core, links).await?);
         core.tasks.spawn(net::serve(core.clone()));
         core.tasks.spawn(net::drive(core.clone()));
+        core.tasks.spawn(net::select_paths(core.clone()));
         core.tasks
             .spawn(membership::run(core.clone(), gossip.clone()));
         core.tasks.spawn(renew(core.clone()));

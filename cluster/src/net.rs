@@ -13,6 +13,7 @@
 //! | `inbound` | a link from a peer, read only |
 //! | `lane` | what waits for one peer, bounded in bytes |
 //! | `carried`, `flow` | a client's bytes, and how many of them may be on their way |
+//! | `relay`, `tunnel` | packets that go through a third node: on the links, and at the socket |
 //! | `driver` | carries out what the core decides, in order |
 //!
 //! **Invariant:** the core's lock is held for decisions only, never across an await, and what it
@@ -31,7 +32,9 @@ mod inbound;
 mod lane;
 mod outbound;
 mod probe;
+mod relay;
 mod stream;
+mod tunnel;
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -65,6 +68,8 @@ pub(crate) use inbound::serve;
 pub use outbound::AskError;
 pub(crate) use outbound::Outbound;
 pub use probe::{ProbeError, Reached, probe};
+use relay::Relay;
+pub(crate) use relay::select_paths;
 pub use stream::framed;
 
 /// Gossip messages that wait to be read; further ones are dropped, as on a network.
@@ -83,6 +88,8 @@ pub(crate) struct Core {
     pub(crate) application: Arc<dyn Application>,
     pub(crate) identity: Arc<Identity>,
     pub(crate) endpoint: quinn::Endpoint,
+    /// The paths to peers, direct or through a third node.
+    pub(crate) relay: Relay,
     /// The decisions.
     node: Mutex<Node>,
     /// Notified when the core has decided something.
@@ -164,6 +171,7 @@ impl Core {
         application: Arc<dyn Application>,
         identity: Arc<Identity>,
         endpoint: quinn::Endpoint,
+        socket: Arc<datagrams::Datagrams>,
         gossip_in: mpsc::Sender<(SocketAddr, ChitchatMessage)>,
     ) -> Arc<Self> {
         let settings = Settings {
@@ -198,6 +206,7 @@ impl Core {
             application,
             identity,
             endpoint,
+            relay: Relay::new(socket),
         })
     }
 

@@ -15,6 +15,8 @@
 //! | `counters` | sums over all nodes: a key's owner adds up what the others report |
 //! | `wire` | frames of the control lane as bytes |
 //! | `node` | all of it together |
+//! | `paths` | beside `node`: whether a peer is reached directly or through a relay |
+//! | `path_probe`, `relay_frame` | probes of a direct path, and frames of the relay stream, as bytes |
 //!
 //! # What the edge owes
 //!
@@ -57,6 +59,9 @@ mod hello;
 mod interest;
 mod members;
 mod node;
+pub(crate) mod path_probe;
+mod paths;
+mod relay_frame;
 mod room;
 mod rules;
 #[cfg(test)]
@@ -71,6 +76,8 @@ pub(crate) use interest::{Change, Mark};
 pub(crate) use members::Gossiped;
 pub use members::Lifecycle;
 pub(crate) use node::{Node, Settings};
+pub(crate) use paths::{LinkSample, PathAction, Paths, PeerSample};
+pub(crate) use relay_frame::{Hop, RelayBody, RelayFrame};
 pub use room::RoomKey;
 pub(crate) use wire::Frame;
 

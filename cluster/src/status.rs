@@ -56,6 +56,8 @@ pub struct PeerStatus {
     pub linked: bool,
     /// Whether there is a link from it.
     pub heard: bool,
+    /// The node through which packets for it go, if the direct path is down.
+    pub relayed_via: Option<Arc<str>>,
     /// Connections of clients that it has.
     pub load: usize,
     /// Whether its rooms are known exactly; else it is sent everything.
@@ -95,6 +97,8 @@ pub struct Totals {
     pub gossip_dropped: u64,
     /// Connections of nodes that were refused.
     pub refused: u64,
+    /// Bytes of packets passed on between nodes that cannot reach each other.
+    pub relayed_bytes: u64,
 }
 
 fn totals(core: &Core) -> Totals {
@@ -105,6 +109,7 @@ fn totals(core: &Core) -> Totals {
         received: figures.received.load(Relaxed),
         gossip_dropped: figures.gossip_dropped.load(Relaxed),
         refused: figures.refused.load(Relaxed),
+        relayed_bytes: core.relay.forwarded_bytes(),
     }
 }
 
@@ -143,6 +148,7 @@ pub(crate) async fn look(core: &Core, gossip: &ChitchatHandle) -> Status {
             forwarded_bytes: link.map_or(0, |link| link.bytes.load(Relaxed)),
             forwarded_pieces: link.map_or(0, |link| link.pieces.load(Relaxed)),
             waiting_bytes: link.map_or(0, |link| link.lane.bytes()),
+            relayed_via: core.relay.via(&view.name).filter(|_| view.alive),
             name: view.name,
             generation: view.generation,
             address: view.address,

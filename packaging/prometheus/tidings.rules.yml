@@ -177,6 +177,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} and {{ $labels.peer }} are there but not in step"
           action: "tidings cluster status on both: UDP between them may be blocked one way."
+      - alert: TidingsPeerRelayed
+        expr: tidings_cluster_peer_relayed == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} reaches {{ $labels.peer }} only through another node"
+          action: "Allow UDP both ways between their cluster addresses: see firewalls and network policies. Losing the relay may separate them."
       - alert: TidingsPeerDrops
         expr: increase(tidings_cluster_dropped_total[5m]) > 0
         labels: { severity: warning }

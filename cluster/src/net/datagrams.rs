@@ -22,13 +22,18 @@ use quinn::{
 };
 use tokio::io::{Interest, unix::AsyncFd};
 
+use super::tunnel::Tunnel;
+
 /// A socket that wakes whoever reads from it.
 #[derive(Debug)]
-pub(super) struct Datagrams {
+pub(crate) struct Datagrams {
     socket: AsyncFd<UdpSocket>,
     state: UdpSocketState,
     /// Whether the kernel has taken no more.
     is_full: AtomicBool,
+    is_ipv6: bool,
+    /// Packets that go through a relay instead.
+    pub(super) tunnel: Tunnel,
 }
 
 impl Datagrams {
@@ -36,10 +41,33 @@ impl Datagrams {
     pub(super) fn new(socket: UdpSocket) -> io::Result<Arc<Self>> {
         let state = UdpSocketState::new((&socket).into())?;
         Ok(Arc::new(Self {
+            is_ipv6: socket.local_addr()?.is_ipv6(),
             socket: watched(socket, Interest::READABLE)?,
             state,
             is_full: AtomicBool::new(false),
+            tunnel: Tunnel::default(),
         }))
+    }
+
+    /// Returns an address as QUIC writes it for this socket, or `None` if that lacks its family.
+    pub(super) fn native(&self, address: SocketAddr) -> Option<SocketAddr> {
+        match (address, self.is_ipv6) {
+            (SocketAddr::V4(v4), true) => Some((v4.ip().to_ipv6_mapped(), v4.port()).into()),
+            (SocketAddr::V6(_), false) => None,
+            _ => Some(address),
+        }
+    }
+
+    /// Sends one packet past any relay. A failure counts as its loss.
+    pub(super) fn send_direct(&self, destination: SocketAddr, contents: &[u8]) {
+        let transmit = Transmit {
+            destination,
+            ecn: None,
+            contents,
+            segment_size: None,
+            src_ip: None,
+        };
+        let _ = self.state.try_send(self.socket.get_ref().into(), &transmit);
     }
 }
 
@@ -64,6 +92,9 @@ impl AsyncUdpSocket for Datagrams {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        if self.tunnel.divert(transmit) {
+            return Ok(());
+        }
         let sent = self.state.send(self.socket.get_ref().into(), transmit);
         if let Err(error) = &sent
             && error.kind() == io::ErrorKind::WouldBlock
@@ -79,8 +110,14 @@ impl AsyncUdpSocket for Datagrams {
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
+        if let Some(count) = self.tunnel.receive(buffers, meta) {
+            return Poll::Ready(Ok(count));
+        }
         loop {
-            let mut ready = ready!(self.socket.poll_read_ready(cx))?;
+            let Poll::Ready(ready) = self.socket.poll_read_ready(cx) else {
+                return self.tunnel.poll_receive(cx, buffers, meta).map(Ok);
+            };
+            let mut ready = ready?;
             let socket = self.socket.get_ref().into();
             match self.state.recv(socket, buffers, meta) {
                 Ok(count) => {
@@ -88,6 +125,7 @@ impl AsyncUdpSocket for Datagrams {
                     if cfg!(target_os = "linux") && count < buffers.len() {
                         ready.clear_ready();
                     }
+                    self.tunnel.inspect(buffers, &meta[..count]);
                     return Poll::Ready(Ok(count));
                 }
                 Err(error) => {

@@ -22,7 +22,7 @@ use crate::{StartError, identity::Identity, key::KeyError};
 const IDLE: VarInt = VarInt::from_u32(10_000);
 /// How often a link with nothing to say shows that it is there.
 const KEEP_ALIVE: Duration = Duration::from_secs(3);
-/// Streams that a peer may have open: gossip messages, one each, and three lanes.
+/// Streams that a peer may have open: gossip messages, one each, and four lanes.
 const UNI_STREAMS: VarInt = VarInt::from_u32(256);
 /// Questions and carried clients that a peer may have open at first, and at most: each costs a
 /// little memory from when it is allowed.
@@ -35,8 +35,11 @@ const LINK_WINDOW: VarInt = VarInt::from_u32(16 << 20);
 /// Bytes of buffer that are asked of the kernel for the socket, which gives as much as it allows.
 pub const SOCKET_BUFFER: usize = 4 << 20;
 
-/// Opens the endpoint at `address`.
-pub(crate) fn open(address: SocketAddr, identity: &Arc<Identity>) -> Result<Endpoint, StartError> {
+/// Opens the endpoint at `address`. Returns it with its socket.
+pub(crate) fn open(
+    address: SocketAddr,
+    identity: &Arc<Identity>,
+) -> Result<(Endpoint, Arc<Datagrams>), StartError> {
     let socket = bind(address).map_err(|source| StartError::Bind { address, source })?;
     let transport = Arc::new(transport());
     let server = QuicServerConfig::try_from(identity.server_config()?);
@@ -49,13 +52,13 @@ pub(crate) fn open(address: SocketAddr, identity: &Arc<Identity>) -> Result<Endp
     client.transport_config(transport);
     let runtime = Arc::new(WithAlarms::new());
     let config = EndpointConfig::default();
-    let mut endpoint = Datagrams::new(socket.into())
-        .and_then(|socket| {
-            Endpoint::new_with_abstract_socket(config, Some(server), socket, runtime)
-        })
-        .map_err(|source| StartError::Bind { address, source })?;
+    let failed = |source| StartError::Bind { address, source };
+    let socket = Datagrams::new(socket.into()).map_err(failed)?;
+    let endpoint =
+        Endpoint::new_with_abstract_socket(config, Some(server), socket.clone(), runtime);
+    let mut endpoint = endpoint.map_err(failed)?;
     endpoint.set_default_client_config(client);
-    Ok(endpoint)
+    Ok((endpoint, socket))
 }
 
 /// How often a peer shall acknowledge: for one packet in two it would be a third of all that a node

@@ -14,9 +14,10 @@ use quinn::{Connection, Incoming, RecvStream, SendStream};
 use super::{
     Carried, Core, Link,
     endpoint::{BI_STREAMS, MAX_BI_STREAMS},
-    extension, hello,
+    extension, hello, relay,
     stream::{
         CARRIED, CONTROL, EXTENSION, FORWARDS, Frames, GOSSIP, MAX_GOSSIP, MAX_QUESTION, QUESTION,
+        RELAY,
     },
 };
 use crate::{
@@ -150,6 +151,7 @@ async fn read_uni(
         FORWARDS => read_forwards(core, &peer, stream).await,
         GOSSIP => read_gossip(core, theirs, stream).await,
         EXTENSION => extension::read(core, &peer.name, stream).await,
+        RELAY => relay::read(core, id, &peer.name, stream).await,
         // Of a later version.
         _ => Ok(()),
     }

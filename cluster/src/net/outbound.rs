@@ -21,6 +21,7 @@ use super::{
     endpoint::MAX_BI_STREAMS,
     extension,
     lane::Lane,
+    relay,
     stream::{CONTROL, FORWARDS, GOSSIP, MAX_ANSWER, QUESTION, framed},
 };
 use crate::proto::{Hello, LinkId};
@@ -46,6 +47,8 @@ pub(crate) struct Outbound {
     pub(crate) lane: Lane,
     /// Frames of the extension that wait.
     pub(crate) extension: Lane,
+    /// Frames that wait for the relay stream.
+    pub(crate) relay_queue: Arc<Lane>,
     /// Gossip that waits.
     pub(crate) gossip: mpsc::Sender<Bytes>,
     /// What may be carried yet.
@@ -89,6 +92,7 @@ impl Outbound {
             connection,
             lane: Lane::new(limit),
             extension: Lane::new(extension::QUEUE),
+            relay_queue: Arc::new(Lane::new(relay::QUEUE_CAPACITY)),
             gossip,
             carried: Arc::new(Semaphore::new(MAX_CARRIED)),
             wake: Notify::new(),
@@ -148,6 +152,7 @@ pub(super) async fn run(core: Arc<Core>, link: Arc<Outbound>, gossip: mpsc::Rece
     writers.spawn(write_forwards(link.clone()));
     writers.spawn(write_gossip(link.clone(), gossip));
     writers.spawn(extension::write(core.clone(), link.clone()));
+    writers.spawn(relay::write(link.clone()));
     let ended = tokio::select! {
         error = link.connection.closed() => Some(error.to_string()),
         Some(ended) = writers.join_next() => match ended {

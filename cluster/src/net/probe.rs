@@ -113,7 +113,7 @@ pub async fn probe(
     let identity = Identity::new(key.clone(), NAME).map_err(StartError::from)?;
     check_route(target)?;
     let any = wildcard_for(target);
-    let endpoint = endpoint::open(any, &identity)?;
+    let (endpoint, _) = endpoint::open(any, &identity)?;
     let connecting = endpoint
         .connect(target, CLUSTER_NAME)
         .map_err(|error| ProbeError::Address(error.to_string()))?;

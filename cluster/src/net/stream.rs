@@ -10,6 +10,8 @@ pub(super) const FORWARDS: u8 = 2;
 pub(super) const GOSSIP: u8 = 3;
 /// First byte of a one-way stream: frames of the extension, in order.
 pub(super) const EXTENSION: u8 = 4;
+/// First byte of a one-way stream: frames that go through a relay.
+pub(super) const RELAY: u8 = 5;
 /// First byte of a two-way stream: a question, then its answer.
 pub(super) const QUESTION: u8 = 1;
 /// First byte of a two-way stream: a head with its length, the answer to it, then a client's bytes

@@ -137,6 +137,10 @@ fn words(said: &Value) -> String {
             (false, true) => "back only".to_owned(),
             (false, false) => "none".to_owned(),
         };
+        let link = match peer["relayedVia"].as_str() {
+            Some(via) => format!("{link} via {via}"),
+            None => link,
+        };
         // What was last known of a node that is gone does not hold any more.
         let if_alive = |cell: String| match peer["alive"] == true {
             true => cell,

@@ -17,6 +17,7 @@ mod online;
 mod order;
 mod presence;
 mod recovery;
+mod relayed;
 mod repeats;
 mod restored;
 mod sessions;

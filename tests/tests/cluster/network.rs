@@ -3,19 +3,13 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use tidings_tests::{
-    Cluster, Network, Relay, RunningCluster, SioClient, Traffic, cases, eventually,
-};
+use tidings_tests::{Cluster, Network, Relay, RunningCluster, SioClient, Traffic, cases};
 
 /// How soon nothing is routed any more to a node that is cut off.
 const NOTICED: Duration = Duration::from_secs(3);
 
 /// How soon the nodes are in step after what kept them apart is gone.
 const CONVERGED: Duration = Duration::from_secs(5);
-
-/// How soon a node notices that the other end of a link has given the link up while nothing of what
-/// it sent arrived: QUIC tries again ever more seldom, until the link's own time is over.
-const GIVEN_UP: Duration = Duration::from_secs(12);
 
 async fn three(network: &Network) -> RunningCluster {
     Cluster::of(["a", "b", "c"]).on(network).start().await
@@ -84,59 +78,6 @@ async fn cut_off_for(time: Duration) {
     steady.stop().await.assert_whole();
 }
 
-/// a and b do not hear each other, c hears both: gossip has everybody alive all the while.
-#[tokio::test]
-async fn a_link_that_is_cut_between_two_is_mended_when_it_can_be() {
-    let network = Network::of(3);
-    let cluster = three(&network).await;
-    let mut clients = readers(&cluster).await;
-    network.cut(0, 1);
-    // Longer than a link lives that hears nothing.
-    for (by, peer) in [("a", "b"), ("b", "a")] {
-        eventually("the link is lost", async || {
-            cluster[by].sees(peer).await["linked"] == false
-        })
-        .await;
-        assert_eq!(cluster[by].sees(peer).await["alive"], true);
-    }
-    // The third sees both; each of the two still reaches it.
-    for (from, at) in [("a", 2), ("b", 2), ("c", 0), ("c", 1)] {
-        cluster[from].tell("news:x", "e", from).await;
-        let event = loop {
-            let event = clients[at].next_event().await;
-            if event.args[0] == from {
-                break event;
-            }
-        };
-        assert_eq!(event.name, "e");
-    }
-    network.heal();
-    let took = cluster.in_step().await;
-    eprintln!("in step {took:?} after the link was mended");
-    assert!(took < CONVERGED, "{took:?}");
-    all_reach_all(&cluster, &mut clients).await;
-}
-
-#[tokio::test]
-#[ignore = "half a minute; tests/run --long runs it"]
-async fn a_link_that_is_cut_one_way_is_mended_when_it_can_be() {
-    let network = Network::of(3);
-    let cluster = three(&network).await;
-    let mut clients = readers(&cluster).await;
-    network.cut_one_way(0, 2);
-    // What a says to c is lost, so that c loses a's link, of which a learns nothing.
-    eventually("c does not hear a", async || {
-        cluster["c"].sees("a").await["heard"] == false
-    })
-    .await;
-    assert_eq!(cluster["a"].sees("c").await["heard"], true);
-    network.heal();
-    let took = cluster.in_step().await;
-    eprintln!("in step {took:?} after the link was mended");
-    assert!(took < GIVEN_UP, "{took:?}");
-    all_reach_all(&cluster, &mut clients).await;
-}
-
 #[tokio::test]
 async fn loss_and_delay_lose_and_double_nothing() {
     const DELAY: Duration = Duration::from_millis(20);
@@ -168,5 +109,6 @@ async fn loss_and_delay_lose_and_double_nothing() {
     for name in all {
         let seen = cluster[name].cluster().await;
         assert_eq!(seen["totals"]["dropped"], 0, "{seen:#}");
+        assert_eq!(seen["totals"]["relayedBytes"], 0, "{seen:#}");
     }
 }

@@ -477,6 +477,23 @@ tests:
             exp_annotations:
               summary: "a and b are there but not in step"
               action: "tidings cluster status on both: UDP between them may be blocked one way."
+  - name: a peer behind a relay
+    interval: 1m
+    input_series:
+      - { series: 'tidings_cluster_peer_relayed{instance="a", peer="b"}', values: '1x10' }
+      - { series: 'tidings_cluster_peer_relayed{instance="a", peer="c"}', values: '0x10' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples: [{ labels: '{alertname="TidingsPeerRelayed"}', value: 1 }]
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: TidingsPeerRelayed
+        exp_alerts:
+          - exp_labels: { instance: a, peer: b, severity: warning }
+            exp_annotations:
+              summary: "a reaches b only through another node"
+              action: "Allow UDP both ways between their cluster addresses: see firewalls and network policies. Losing the relay may separate them."
   - name: a peer that is too slow
     interval: 1m
     input_series:

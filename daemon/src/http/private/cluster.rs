@@ -65,20 +65,24 @@ pub(crate) async fn view(node: &Node) -> Value {
 const LEFT: &str = "left";
 
 /// A figure of the cluster since the start.
-const TOTALS: [Figure<Totals>; 5] = figures! {
+const TOTALS: [Figure<Totals>; 6] = figures! {
     "cluster_forwarded_total" = |it| it.forwarded as f64, "Emits given to links to peers.";
     "cluster_dropped_total" = |it| it.dropped as f64,
         "Emits dropped for peers that did not keep up.";
     "cluster_received_total" = |it| it.received as f64, "Emits that came from peers.";
     "cluster_gossip_dropped_total" = |it| it.gossip_dropped as f64, "Gossip messages dropped.";
     "cluster_refused_total" = |it| it.refused as f64, "Refused connections of nodes.";
+    "cluster_relayed_bytes_total" = |it| it.relayed_bytes as f64,
+        "Bytes passed on between nodes that cannot reach each other.";
 };
 
-const PEERS: [Figure<PeerStatus>; 5] = figures! {
+const PEERS: [Figure<PeerStatus>; 6] = figures! {
     "cluster_peer_alive" = |it| f64::from(it.alive),
         "1 if gossip says that the peer is alive, else 0.";
     "cluster_peer_linked" = |it| f64::from(it.linked && it.heard),
         "1 if there are links to and from the peer, else 0.";
+    "cluster_peer_relayed" = |it| f64::from(it.relayed_via.is_some()),
+        "1 if the peer is reached only through another node, else 0.";
     "cluster_peer_in_step" = |it| f64::from(it.in_step),
         "1 if the peer's rooms are known exactly. If 0, it is sent everything.";
     "cluster_peer_waiting_bytes" = |it| it.waiting_bytes as f64,
@@ -130,6 +134,7 @@ fn of_peer(peer: &PeerStatus, status: &Status) -> Value {
         "alive": peer.alive,
         "linked": peer.linked,
         "heard": peer.heard,
+        "relayedVia": peer.relayed_via,
         "connections": peer.load,
         "inStep": peer.in_step,
         "rooms": peer.rooms,
@@ -153,5 +158,6 @@ fn of_totals(totals: &Totals) -> Value {
         "received": totals.received,
         "gossipDropped": totals.gossip_dropped,
         "refused": totals.refused,
+        "relayedBytes": totals.relayed_bytes,
     })
 }

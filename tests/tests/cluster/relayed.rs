@@ -1,0 +1,196 @@
+//! Two nodes that cannot reach each other go on through a third. Needs root.
+
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use tidings_tests::{
+    Cluster, EnginePolling, Network, RunningCluster, RunningNode, Traffic, assert_within, cases,
+    eventually,
+};
+
+/// Time within which service is back after a link has failed.
+const RESTORED: Duration = Duration::from_secs(10);
+
+/// Time within which a node that nobody reaches counts as dead.
+const NOTICED: Duration = Duration::from_secs(3);
+
+/// Number of recoverable rooms in use: enough that every node owns some.
+const ROOMS: usize = 24;
+
+const STARTED: &str = "relaying started";
+const STOPPED: &str = "relaying stopped";
+
+const CHANNELS: &str = "[channels.chat]\nrooms = ['chat']\npresence = true\n\
+                        [channels.trades]\nrooms = ['trades:{user}']\nclass = 'recoverable'\n";
+
+async fn start(cluster: Cluster, network: &Network) -> RunningCluster {
+    let cluster = cluster.tables(CHANNELS).on(network).start().await;
+    cluster.owned_by(&cluster.names()).await;
+    cluster
+}
+
+/// Waits until `a` and `b` reach each other through one of `relays`, or directly if it is empty.
+async fn wait_for_path(cluster: &RunningCluster, relays: &[&str]) {
+    for (node, peer) in [("a", "b"), ("b", "a")] {
+        let what = format!("{node} reaches {peer} via {relays:?}");
+        eventually(&what, async || {
+            let seen = cluster[node].sees(peer).await;
+            let is_right = match seen["relayedVia"].as_str() {
+                Some(via) => relays.contains(&via),
+                None => relays.is_empty(),
+            };
+            is_right && seen["linked"] == true
+        })
+        .await;
+    }
+}
+
+/// Emits event `id` to each recoverable room at `a` and at `b`, retrying until all are kept.
+async fn emit_recoverable(cluster: &RunningCluster, id: &str) {
+    let emit = async |node: &str, room: usize| {
+        let (room, id) = (format!("trades:u{room}"), format!("{id} {node} {room}"));
+        let emit = json!({"room": room, "event": "trade", "data": id, "id": id});
+        eventually("the emit is kept", async || {
+            let response = cluster[node].api("POST", "/api/v1/emit", emit.clone());
+            let (status, body) = response.await;
+            status == 202 && body["kept"] == true
+        })
+        .await;
+    };
+    for node in ["a", "b"] {
+        join_all((0..ROOMS).map(|room| emit(node, room))).await;
+    }
+}
+
+/// Uses subscribes, live emits, presence, queries, sessions and proxied polling across two nodes.
+async fn assert_service(here: &RunningNode, there: &RunningNode, user: &str) {
+    let mut client = there.reader(user, user).await;
+    here.tell(&format!("news:{user}"), "live", 1).await;
+    client.expect("live").await;
+
+    client.subscribe("chat", json!({})).await;
+    eventually("the user is present", async || {
+        let presence = here.get("/api/v1/rooms/chat/presence").await;
+        presence["users"].to_string().contains(user)
+    })
+    .await;
+    let sockets = here.get("/api/v1/sockets").await;
+    assert!(sockets["sockets"].to_string().contains(user), "{sockets}");
+
+    let session = there.session(user).await;
+    let path = format!("/api/v1/sessions/{}", session.session_id);
+    eventually("the session is known", async || {
+        here.api("GET", &path, Value::Null).await.0 == 200
+    })
+    .await;
+
+    let (polling, _) = EnginePolling::open(there.public(), "/socket.io/").await;
+    let polling = polling.at(here.public());
+    polling.send(&[r#"40{"userId":"polling"}"#]).await;
+    assert!(polling.poll().await[0].starts_with("40{"));
+}
+
+cases! {
+    a_link_that_is_cut_is_relayed_until_it_heals: relayed_until_healed(Network::cut),
+    a_link_that_is_cut_one_way_is_relayed_until_it_heals:
+        relayed_until_healed(Network::cut_one_way),
+}
+
+async fn relayed_until_healed(cut: fn(&Network, usize, usize)) {
+    let network = Network::of(3);
+    let cluster = start(Cluster::of(["a", "b", "c"]), &network).await;
+    let mut trader = cluster["b"].guest("u0").await;
+    trader.subscribe("trades", Value::Null).await;
+    let traffic = Traffic::start(&cluster, &["a", "b"], &["a", "b"], 100).await;
+
+    cut(&network, 0, 1);
+    let cut_at = Instant::now();
+    emit_recoverable(&cluster, "cut").await;
+    assert_service(&cluster["a"], &cluster["b"], "at-b").await;
+    assert_service(&cluster["b"], &cluster["a"], "at-a").await;
+    eprintln!("service was back after {:?}", cut_at.elapsed());
+    assert_within(RESTORED, cut_at);
+    for id in ["cut a 0", "cut b 0"] {
+        assert_eq!(trader.expect("trade").await.args[0], id);
+    }
+
+    wait_for_path(&cluster, &["c"]).await;
+    assert!(
+        cluster["a"]
+            .does(&["cluster", "status"], "")
+            .contains(" ms via c")
+    );
+    let metrics = cluster["a"].metrics().await;
+    assert!(metrics.contains("tidings_cluster_peer_relayed{peer=\"b\"} 1\n"));
+    assert!(metrics.contains("tidings_cluster_peer_relayed{peer=\"c\"} 0\n"));
+    assert!(cluster["c"].cluster().await["totals"]["relayedBytes"].as_u64() > Some(0));
+
+    network.heal();
+    wait_for_path(&cluster, &[]).await;
+    emit_recoverable(&cluster, "healed").await;
+    traffic.stop().await.assert_whole();
+    for (node, times) in [("a", 1), ("b", 1), ("c", 0)] {
+        let log = cluster[node].log();
+        let counts = [STARTED, STOPPED].map(|text| log.matches(text).count());
+        assert_eq!(counts, [times; 2], "{log}");
+    }
+}
+
+#[tokio::test]
+async fn a_node_joins_although_one_of_its_links_has_never_worked() {
+    let network = Network::of(3);
+    network.cut(1, 2);
+    let cluster = start(Cluster::of(["c", "a", "b"]), &network).await;
+    wait_for_path(&cluster, &["c"]).await;
+    emit_recoverable(&cluster, "joined").await;
+    assert_service(&cluster["a"], &cluster["b"], "at-b").await;
+
+    // A relay does not keep a node alive that nobody reaches.
+    network.isolate(2);
+    let noticed = cluster.seen("a", "b", false).await;
+    assert!(noticed < NOTICED, "{noticed:?}");
+    assert_eq!(cluster["a"].sees("b").await["relayedVia"], Value::Null);
+}
+
+cases! {
+    a_relay_that_dies_is_replaced: relay_replaced(RunningNode::kill9),
+    #[ignore = "takes as long as the case above; tests/run --long runs it"]
+    a_relay_that_drains_is_replaced: relay_replaced(|node| node.signal_term()),
+}
+
+async fn relay_replaced(stop: fn(&mut RunningNode)) {
+    let network = Network::of(4);
+    let mut cluster = start(Cluster::of(["a", "b", "c", "d"]), &network).await;
+    let traffic = Traffic::start(&cluster, &["a", "b"], &["a", "b"], 100).await;
+    network.cut(0, 1);
+    wait_for_path(&cluster, &["c", "d"]).await;
+    let (relay, other) = match cluster["a"].sees("b").await["relayedVia"] == "c" {
+        true => ("c", "d"),
+        false => ("d", "c"),
+    };
+
+    stop(&mut cluster[relay]);
+    let stopped_at = Instant::now();
+    wait_for_path(&cluster, &[other]).await;
+    emit_recoverable(&cluster, "replaced").await;
+    assert_service(&cluster["a"], &cluster["b"], "at-b").await;
+    eprintln!("service was back after {:?}", stopped_at.elapsed());
+    assert_within(RESTORED, stopped_at);
+    traffic.stop().await.assert_whole();
+}
+
+#[tokio::test]
+async fn a_node_that_stalls_is_not_relayed() {
+    let cluster = Cluster::of(["a", "b", "c"]).start().await;
+    for stall_ms in [700, 1200, 2500] {
+        cluster["b"].freeze();
+        tokio::time::sleep(Duration::from_millis(stall_ms)).await;
+        cluster["b"].thaw();
+        cluster.in_step().await;
+    }
+    for name in cluster.names() {
+        let log = cluster[name].log();
+        assert!(!log.contains(STARTED), "{log}");
+    }
+}
