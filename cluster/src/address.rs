@@ -180,7 +180,7 @@ pub(crate) fn bind_address(listen: SocketAddr, advertise: SocketAddr) -> SocketA
 }
 
 /// Whether a node with these addresses can send to `target`.
-pub(crate) fn has_family_of(listen: SocketAddr, advertise: SocketAddr, target: SocketAddr) -> bool {
+pub fn has_family_of(listen: SocketAddr, advertise: SocketAddr, target: SocketAddr) -> bool {
     let bound = bind_address(listen, advertise).ip();
     bound == Ipv6Addr::UNSPECIFIED || bound.to_canonical().is_ipv4() == target.is_ipv4()
 }

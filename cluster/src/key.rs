@@ -77,9 +77,22 @@ impl ClusterKey {
         if text.contains("-----") {
             return Self::from_pem(text);
         }
+        if let Some(key) = Self::from_base64(text) {
+            return Ok(key);
+        }
         let secrets = Self::secrets(text).ok_or(KeyError::Empty)?;
         let authorities: Result<_, _> = secrets.into_iter().map(Authority::derive).collect();
         Ok(Self(Arc::new(authorities?)))
+    }
+
+    /// Reads a key file that was encoded in base64 to fit on one line, or that has lost its `BEGIN`
+    /// and `END` lines. Taken for random secrets, either would give another key than the file.
+    pub fn from_base64(text: &str) -> Option<Self> {
+        let bytes = decode(text)?;
+        match KeyPair::try_from(&bytes[..]) {
+            Ok(key) => Some(Self(Arc::new(vec![Authority::new(key).ok()?]))),
+            Err(_) => Self::from_pem(str::from_utf8(&bytes).ok()?).ok(),
+        }
     }
 
     /// Splits a text that consists of random secrets in the alphabet of base64.
@@ -99,11 +112,8 @@ impl ClusterKey {
             let number = index + 1;
             let unreadable = |problem| KeyError::Unreadable { number, problem };
             let (body, _) = block.split_once(END).ok_or(unreadable("it is cut short"))?;
-            let mut body = body.replace("\\n", "").replace("\\r", "");
-            body.retain(|c| !c.is_whitespace() && c != '\\');
-            // The errors of these two quote their input.
-            let der = BASE64_STANDARD.decode(body);
-            let der = der.map_err(|_| unreadable("it is not base64"))?;
+            // The libraries' errors may quote their input, so they are dropped.
+            let der = decode(body).ok_or(unreadable("it is not base64"))?;
             let key = KeyPair::try_from(der);
             let key = key.map_err(|_| unreadable("it is no supported key in PKCS #8"))?;
             authorities.push(Authority::new(key)?);
@@ -133,6 +143,13 @@ impl ClusterKey {
         }
         Ok(roots)
     }
+}
+
+/// Decodes base64 with line breaks, which may be written as `\n`.
+fn decode(text: &str) -> Option<Vec<u8>> {
+    let mut text = text.replace("\\n", "").replace("\\r", "");
+    text.retain(|c| !c.is_whitespace() && c != '\\');
+    BASE64_STANDARD.decode(text).ok()
 }
 
 impl Authority {
@@ -206,6 +223,15 @@ mod tests {
         for line_break in ["\r\n", " ", "", "\\n", "\\r\\n", "\\\\n", "\n    "] {
             let mangled = text.replace('\n', line_break);
             assert_eq!(signing_key(&mangled), signing_key(&text), "{line_break:?}");
+        }
+    }
+
+    #[test]
+    fn a_file_in_base64_or_without_its_boundaries_is_the_same_key() {
+        let text = ClusterKey::generate().unwrap();
+        let body = text.replace(BEGIN, "").replace(END, "");
+        for form in [body, BASE64_STANDARD.encode(&text)] {
+            assert_eq!(signing_key(&form), signing_key(&text));
         }
     }
 

@@ -92,7 +92,7 @@ fn act(core: &Arc<Core>, action: Action) {
         Action::Others { key, parts } => application.changed(Change::Others { key, parts }),
         Action::Conflict { address, refused } => {
             tracing::error!(node = %core.config.node, by = %address, why = %refused,
-                "this node was turned away; a configuration must change");
+                "this node was turned away; if that lasts, a configuration must change");
         }
     }
 }

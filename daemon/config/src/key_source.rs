@@ -23,7 +23,8 @@ impl KeySource {
     pub(super) fn new(text: &str) -> Self {
         let is_no_path = |secret: &&str| !secret.contains('/') || secret.ends_with('=');
         let is_secret = ClusterKey::secrets(text).is_some_and(|all| all.iter().all(is_no_path));
-        match (is_secret || text.contains("-----")) && !Path::new(text).exists() {
+        let is_pem = text.contains("-----") || ClusterKey::from_base64(text).is_some();
+        match (is_secret || is_pem) && !Path::new(text).exists() {
             true => Self::Inline(Secret::new(text)),
             false => Self::File(text.into()),
         }

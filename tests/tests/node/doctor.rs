@@ -312,6 +312,8 @@ async fn reaches_for_the_other_nodes_of_its_cluster_and_leaves_no_trace() {
         &found,
         &format!("problem cluster … {address} … another cluster … cluster.name"),
     );
+    let found = doctor(&asking(&key).config("cluster.seeds", json!(["[::1]:1"]))).1;
+    expect(&found, "problem cluster [::1]:1 … address family");
     let found = doctor(&asking(&new_key())).1;
     expect(
         &found,

@@ -4,7 +4,10 @@ use std::{net::SocketAddr, os::unix::fs::MetadataExt, path::Path};
 
 use futures_util::future::join_all;
 use tidings_cluster::{
-    ClusterKey, ProbeError, Reached, address::resolve_seed, probe, proto::PROTOCOL,
+    ClusterKey, ProbeError, Reached,
+    address::{has_family_of, resolve_seed},
+    probe,
+    proto::PROTOCOL,
 };
 
 use super::{Finding, Patient};
@@ -113,7 +116,10 @@ async fn of_seed(patient: &Patient, key: &ClusterKey, seed: &str) -> Vec<Finding
         return vec![Finding::ok(ABOUT, format!("{seed} is this node itself"))];
     }
     let reached = others.into_iter().map(async |address| {
-        let reached = probe(key, &cluster.name, address).await;
+        let reached = match own.is_none_or(|own| has_family_of(cluster.listen, own, address)) {
+            true => probe(key, &cluster.name, address).await,
+            false => Err(ProbeError::AddressFamily),
+        };
         judge(seed, address, &reached, patient.now)
     });
     join_all(reached).await
