@@ -26,7 +26,9 @@ const MAX_LOOKUP_DELAY: Duration = Duration::from_secs(10);
 /// Time that a node may be joining before the causes are looked for.
 const FIRST_DIAGNOSIS_DELAY: Duration = Duration::from_secs(2);
 /// Interval at which they are looked for again.
-const DIAGNOSIS_INTERVAL: Duration = Duration::from_secs(10);
+const DIAGNOSIS_INTERVAL: Duration = Duration::from_secs(5);
+/// Time for which a seed that answers is no problem: the join is probably under way.
+const JOIN_GRACE_PERIOD_MS: u64 = 6000;
 
 /// Runs until it is dropped.
 pub(crate) async fn run(core: &Core, gossip: &ChitchatHandle) {
@@ -134,7 +136,8 @@ async fn report(core: &Core) {
     let diagnose_repeatedly = async {
         sleep(FIRST_DIAGNOSIS_DELAY).await;
         loop {
-            let problems = diagnose(&core.config).await;
+            let is_overdue = core.now_ms() >= JOIN_GRACE_PERIOD_MS;
+            let problems = diagnose(&core.config, is_overdue).await;
             let before = core.join_problems.send_replace(Arc::new(problems.clone()));
             for cause in problems.iter().filter(|it| !before.contains(it)) {
                 tracing::warn!(%cause, "not ready: this node has not joined its cluster");
@@ -151,35 +154,43 @@ async fn report(core: &Core) {
     core.join_problems.send_replace(Arc::default());
 }
 
-/// Returns one sentence for each seed or address on why it has not become a peer.
-async fn diagnose(config: &Config) -> Vec<String> {
-    let of_seed = async |seed: &String| match resolve_seed(seed, config.listen).await {
-        Ok(mut addresses) => {
-            addresses.retain(|address| !is_own(config, *address));
-            join_all(addresses.iter().map(|it| diagnose_address(config, *it))).await
-        }
-        Err(error) => vec![format!("the seed name {seed} does not resolve: {error}")],
-    };
-    let problems = join_all(config.seeds.iter().map(of_seed)).await.concat();
-    match problems.is_empty() {
-        true => vec!["the seeds name only this node so far; waiting for another one".to_owned()],
-        false => problems,
-    }
-}
-
-async fn diagnose_address(config: &Config, address: SocketAddr) -> String {
+/// Returns one sentence for each seed or address on why it has not become a peer. Returns none if
+/// a seed answers and the join is not overdue yet.
+async fn diagnose(config: &Config, is_overdue: bool) -> Vec<String> {
     let own = config.advertise;
-    let probed = match has_family_of(config.listen, own, address) {
-        true => probe(&config.key, &config.cluster, address).await,
-        false => Err(ProbeError::AddressFamily),
-    };
-    match probed {
-        Ok(_) => format!(
-            "{address} answers, but the nodes are not linked both ways; every node must reach this \
-             one at {own} (cluster.advertise), and no other may have its node.name"
-        ),
-        Err(error) => format!("{address}: {error}; {}", error.advice()),
+    let mut problems = Vec::new();
+    let mut addresses = BTreeSet::new();
+    let lookups = config
+        .seeds
+        .iter()
+        .map(|seed| resolve_seed(seed, config.listen));
+    for (seed, found) in config.seeds.iter().zip(join_all(lookups).await) {
+        match found {
+            Ok(found) => addresses.extend(found.into_iter().filter(|it| !is_own(config, *it))),
+            Err(error) => problems.push(format!("the seed name {seed} does not resolve: {error}")),
+        }
     }
+    let probes =
+        addresses.iter().map(
+            async |address| match has_family_of(config.listen, own, *address) {
+                true => probe(&config.key, &config.cluster, *address).await,
+                false => Err(ProbeError::AddressFamily),
+            },
+        );
+    for (address, probed) in addresses.iter().zip(join_all(probes).await) {
+        problems.push(match probed {
+            Ok(_) if !is_overdue => return Vec::new(),
+            Ok(_) => format!(
+                "{address} answers, but the nodes are not linked both ways; every node must reach \
+                 this one at {own} (cluster.advertise), and no other may have its node.name"
+            ),
+            Err(error) => format!("{address}: {error}; {}", error.advice()),
+        });
+    }
+    if problems.is_empty() {
+        problems.push("the seeds name only this node so far; waiting for another one".to_owned());
+    }
+    problems
 }
 
 #[cfg(test)]

@@ -203,7 +203,7 @@ async fn a_killed_node_comes_back_at_another_address() {
     assert_eq!(cluster["a"].sees("b").await["address"], moved);
 }
 
-/// Replaces the older of two nodes again and again, each time under a new name.
+/// Replaces the peer of a node again and again, each time under a new name.
 async fn replace(count: usize) {
     let key = new_key();
     let witness = member("witness", &key).start().await;
@@ -245,7 +245,7 @@ async fn a_new_node_does_not_inherit_departed_ones() {
 }
 
 #[tokio::test]
-#[ignore = "three minutes; tests/run --long runs it"]
+#[ignore = "five minutes; tests/run --long runs it"]
 async fn more_replacements_than_peer_slots_leave_few_traces() {
     replace(70).await;
 }

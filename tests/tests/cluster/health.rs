@@ -130,3 +130,19 @@ async fn a_draining_node_is_alive_but_not_ready() {
     assert_eq!(codes(node.public()).await, [503, 503, 200]);
     node.kill9();
 }
+
+#[tokio::test]
+#[ignore = "half a minute; tests/run --long runs it"]
+async fn a_broken_link_is_reported_until_it_is_repaired() {
+    let network = Network::of(3);
+    let cluster = Cluster::of(["a", "b", "c"]).on(&network).start().await;
+    network.cut(0, 1);
+    eventually("the link has timed out", async || {
+        cluster["a"].sees("b").await["linked"] == false
+    })
+    .await;
+    let expected = json!({"status": "degraded", "reasons": ["peer_unreachable"]});
+    becomes(&cluster["a"], &expected).await;
+    network.heal();
+    becomes(&cluster["a"], &json!({"status": "ok"})).await;
+}
