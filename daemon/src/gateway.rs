@@ -246,6 +246,7 @@ where
     let peers = Arc::new(Peers::default());
     let relay = Relay::new(peers.clone());
     relay.keep_sessions(store.clone());
+    relay.expect_nodes(config.cluster.size);
     let channels = Live::new(config.channels.clone());
     let mongo = open_mongo(config)?;
     let shared = shared_sessions(config, mongo.as_ref(), &store);
@@ -445,10 +446,12 @@ impl Gateway {
     }
 
     /// Waits until the node is one of its cluster, if it is to be: before, peers would not forward
-    /// to it, and what it takes in would not reach them.
+    /// to it, and what it takes in would not reach them. Then waits until it has the cluster's sessions,
+    /// users and keys.
     pub async fn joined(&self) {
         if let Some(cluster) = self.node.relay.cluster() {
             cluster.ready().await;
+            self.node.relay.synchronize().await;
         }
     }
 

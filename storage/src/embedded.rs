@@ -8,6 +8,8 @@
 //! | `stays`, `counters` | the caller's | expiry envelope: the caller's |
 //! | `users`, `admins` | name | how they log in |
 //! | `keys` | id | API key |
+//! | `cookie_secrets` | fingerprint | a generated secret that signs cookies |
+//! | `versions` | number of a table, key | when a user, admin or key was last changed or deleted |
 //! | `meta` | the caller's | the caller's |
 //! | `store` | `format` | the format of all of these |
 //! | `log` | slot, sequence number | entry |
@@ -20,13 +22,17 @@
 //! | `kinds` | the kinds of rows |
 //! | `table` | one table in memory |
 //! | `runs` | PURE: which rows share one of sled's |
+//! | `digests` | PURE: summaries of the replicated tables |
+//! | `accounts`, `replication` | the rules by which a peer's rows are merged |
 //! | `persisted` | the tables, and what of them is still to be written |
 //! | `writer` | the thread that writes to sled, and why it must be one |
 //! | `trees` | all of this, as the storage thread has it |
 //!
 //! Every value starts with a byte that says its version.
 
+pub(crate) mod accounts;
 pub(crate) mod changed_rows;
+pub(crate) mod digests;
 pub(crate) mod expiry;
 pub(crate) mod keys;
 pub(crate) mod kinds;
@@ -34,6 +40,7 @@ pub(crate) mod log;
 pub(crate) mod meta;
 pub(crate) mod opaque;
 pub(crate) mod persisted;
+pub(crate) mod replication;
 pub(crate) mod revocations;
 mod runs;
 pub(crate) mod sessions;

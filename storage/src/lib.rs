@@ -58,10 +58,13 @@ mod store;
 pub use backup::{
     About, Backup, BackupError, Choice, Contents, RestoreError, Restored, check_backup, restore,
 };
+pub use embedded::accounts::{AccountChange, AccountRecord, AccountTable};
+pub use embedded::digests::{Digest, ReplicatedTable, group_of, window_of};
 pub use embedded::expiry::Swept;
 pub use embedded::keys::ApiKey;
 pub use embedded::log::{LogBatch, LogDump};
 pub use embedded::opaque::{Counter, Pair, Stay, StayChange};
+pub use embedded::replication::{Merged, Record, RecordPage, Scan, ScanPosition};
 pub use embedded::revocations::{Revocation, RevocationPage};
 pub use embedded::sessions::{SESSION_KEPT_MS, Session};
 pub use embedded::shared::SharedSession;
@@ -69,4 +72,4 @@ pub use embedded::users::User;
 pub use error::{OpenError, StoreError};
 pub use look::{Look, look};
 pub use open::{OpenReport, StoreConfig};
-pub use store::{Health, Stats, Store};
+pub use store::{Health, Stats, Store, replication::SYNCHRONIZED};

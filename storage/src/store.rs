@@ -4,6 +4,7 @@ mod calls;
 mod disk;
 mod logins;
 mod recent;
+pub(crate) mod replication;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod thread;

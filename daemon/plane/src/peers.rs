@@ -163,11 +163,6 @@ impl Peers {
         self.listening_to(namespace, room) != 0
     }
 
-    /// Whether there is a live peer of that name.
-    pub(crate) fn has(&self, name: &str) -> bool {
-        self.live().by_name.contains_key(name)
-    }
-
     /// The peer that holds the connections of a boot.
     pub(crate) fn holder(&self, boot: BootTag) -> Option<Arc<str>> {
         self.live().by_boot.get(&boot).cloned()

@@ -1,5 +1,5 @@
 //! What comes from the other nodes, and what they are asked. What a peer sends is applied here and never
-//! forwarded again. A node that is alone has a relay without a cluster, which does nothing.
+//! forwarded again, except replicated rows for a node that it cannot reach. A node that is alone has a relay without a cluster, which does nothing.
 //!
 //! | module | what it is |
 //! |---|---|
@@ -9,7 +9,8 @@
 //! | `latest` | the last values of conflated rooms, asked for when a first member comes |
 //! | `question` | what nodes ask each other, and how it is answered |
 //! | `presence` | which users are in a room, told to peers and clients |
-//! | `sessions` | sessions that were made on another node |
+//! | `replication` | sessions, users, admins, keys and cookie secrets, in every node's store |
+//! | `sessions` | sessions that have not been replicated to this node yet |
 //! | `revoking` | sessions that end, on all nodes |
 //! | `request` | PURE: a client's request on its way between nodes, as bytes |
 //! | `carry` | clients that reached another node than the one that holds their connection |
@@ -24,6 +25,7 @@ mod latest;
 mod presence;
 mod query;
 mod question;
+mod replication;
 mod request;
 mod revoking;
 mod sessions;
@@ -41,6 +43,8 @@ pub use carry::CarryFigures;
 use carry::Carrying;
 pub use carry::Tunnel;
 pub use query::Found;
+use replication::Replication;
+pub use replication::{AccountObserver, ReplicationMetrics};
 use request::Request;
 pub use revoking::Ended;
 pub use sessions::LookError;
@@ -59,6 +63,7 @@ pub struct Relay {
     shows: OnceLock<Weak<dyn Shows>>,
     calls: Calls,
     sessions: Sessions,
+    replication: Replication,
     carrying: Carrying,
 }
 
@@ -72,6 +77,7 @@ impl Relay {
             shows: OnceLock::new(),
             calls: Calls::default(),
             sessions: Sessions::default(),
+            replication: Replication::default(),
             carrying: Carrying::default(),
         })
     }
@@ -102,7 +108,7 @@ impl Application for Relay {
             let answer = self.peers.during(from, self.answer_request(question));
             return Box::pin(async { answer.await.unwrap_or_default() });
         }
-        Box::pin(self.answer_question(question))
+        Box::pin(self.answer_question(from, question))
     }
 
     fn carry<'a>(&'a self, from: &'a Peer, head: Bytes, carried: Carried) -> BoxFuture<'a, ()> {
@@ -115,11 +121,11 @@ impl Application for Relay {
             Change::Up(peer) => {
                 let name = peer.name.clone();
                 self.peers.up(peer);
-                self.debtor_up(&name);
+                self.replica_up(name);
             }
             Change::Down(name) => {
                 self.peers.down(&name);
-                self.debtor_down(&name);
+                self.replica_down(&name);
                 self.sockets_gone();
                 if let Some(local) = self.local() {
                     let recovery = &local.recovery;

@@ -1,19 +1,22 @@
-//! Users, their sessions, the admins and the API keys of this node, over the embedded store.
+//! Users, their sessions, the admins and the API keys, over the embedded store.
 //!
 //! The caller brings the time, in unix milliseconds.
 //!
-//! Users, admins and keys are this node's. Sessions are the cluster's: one is also found if another node
-//! made it, and remembered as ended until no other node could take it for a good one.
+//! In a cluster each change is stored here first and then replicated (`relay/replication.rs`).
 //!
 //! | module | what it does |
 //! |---|---|
 //! | `sessions` | makes sessions, looks at them, ends them |
 //! | `changes` | the one way in which they come and go: kept here, and told to the sockets and the other nodes |
+//! | `secrets` | the generated secrets that sign cookies |
+//! | `replicated` | the effects of other nodes' changes |
 //!
 //! **Invariant:** no session that a login made outlives its user or its password: whoever changes
 //! either holds `changes` until the sessions are gone, and a login looks again once it holds it.
 
 mod changes;
+mod replicated;
+mod secrets;
 mod sessions;
 
 use super::{admins::Admins, cookie::Keyring, keys::Keys};
@@ -21,8 +24,7 @@ use crate::{
     config::Secret,
     live::Live,
     passwords::{PasswordError, Passwords},
-    random,
-    relay::{LookError, Relay},
+    relay::{AccountObserver, LookError, Relay},
 };
 pub use changes::Gone;
 use changes::finished;
@@ -30,11 +32,9 @@ use serde::Serialize;
 pub use sessions::SessionView;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
-use tidings_storage::{Session, Store, StoreError, User};
+use tidings_storage::{AccountTable, SYNCHRONIZED, Session, Store, StoreError, User};
 use tokio::sync::Mutex;
 
-/// Where the store keeps the secret that signs cookies when none is configured.
-const COOKIE_SECRET: &str = "cookie-secret";
 /// The end of the year 9999, which is as far as RFC 3339 goes.
 pub(crate) const LAST_TIME_MS: u64 = 253_402_300_799_999;
 const MAX_NAME: usize = 128;
@@ -117,26 +117,40 @@ struct Inner {
 }
 
 impl Accounts {
-    /// Takes up the accounts in `store`. Makes the secret that signs cookies if there is none.
+    /// Takes up the accounts in `store`. Makes the secret that signs cookies if there is none; a node of a
+    /// cluster does so once it has synchronized.
     pub async fn open(store: Store, options: AccountOptions) -> Result<Self, AccountError> {
         let passwords = Passwords::default();
-        let keyring = keyring(&store, &options.cookie_secrets).await?;
-        Ok(Self(Arc::new(Inner {
+        secrets::migrate(&store).await?;
+        let keyring = match configured_keyring(&options.cookie_secrets) {
+            Some(keyring) => keyring,
+            None if options.is_shared => secrets::stored(&store).await?,
+            None => secrets::generated(&store, None).await?,
+        };
+        // A store that has been in a cluster may return to it.
+        let is_shared = options.is_shared || store.meta(SYNCHRONIZED).await?.is_some();
+        let inner = Arc::new(Inner {
             // Whoever floods the public login keeps neither backends nor admins waiting.
-            admins: Admins::new(store.clone(), Passwords::apart()),
+            admins: Admins::new(store.clone(), Passwords::apart(), options.relay.clone()),
             keys: Keys::new(
                 store.clone(),
                 Passwords::apart(),
                 options.api_key.as_ref().map(Secret::expose),
+                options.relay.clone(),
             ),
             store,
             passwords,
             keyring: Live::new(keyring),
             session_ttl: options.session_ttl,
-            is_shared: options.is_shared,
+            is_shared,
             relay: options.relay,
             changes: Mutex::new(()),
-        })))
+        });
+        if let Some(relay) = &inner.relay {
+            let observer: Arc<dyn AccountObserver> = inner.clone();
+            relay.observe_accounts(Arc::downgrade(&observer));
+        }
+        Ok(Self(inner))
     }
 
     /// The API keys.
@@ -154,10 +168,13 @@ impl Accounts {
         &self.0.keyring
     }
 
-    /// The ring of these secrets, for [`Accounts::keyring`] to go by; of the node's own secret, if
+    /// The ring of these secrets, for [`Accounts::keyring`] to go by; of the generated secrets, if
     /// there are none.
     pub async fn ring_of(&self, secrets: &[Secret]) -> Result<Keyring, AccountError> {
-        Ok(keyring(&self.0.store, secrets).await?)
+        match configured_keyring(secrets) {
+            Some(keyring) => Ok(keyring),
+            None => Ok(secrets::generated(&self.0.store, self.0.relay.as_ref()).await?),
+        }
     }
 
     /// Adds a user.
@@ -169,7 +186,7 @@ impl Accounts {
     ) -> Result<UserView, AccountError> {
         check_user(name)?;
         let password_hash = self.0.passwords.hash(password).await?;
-        let _changes = self.0.changes.lock().await;
+        let changes = self.0.changes.lock().await;
         if self.0.store.user(name).await?.is_some() {
             return Err(AccountError::Conflict("user"));
         }
@@ -178,7 +195,9 @@ impl Accounts {
             password_hash,
             created_ms: now_ms,
         };
-        self.0.store.put_user(user.clone()).await?;
+        self.0.store.put_user(user.clone(), now_ms).await?;
+        drop(changes);
+        self.replicate_user(name).await;
         Ok(UserView::from(user))
     }
 
@@ -199,10 +218,10 @@ impl Accounts {
                     password_hash,
                     ..user
                 };
-                this.0.store.put_user(user).await?;
+                this.0.store.put_user(user, now_ms).await?;
                 this.end_all(&name, now_ms).await?
             };
-            Ok(this.tell_ended(ended).await)
+            Ok(tokio::join!(this.replicate_user(&name), this.tell_ended(ended)).1)
         })
         .await
     }
@@ -217,10 +236,10 @@ impl Accounts {
                 // The user last: if the store fails in between, there is still a user to be removed
                 // again.
                 let ended = this.end_all(&name, now_ms).await?;
-                this.0.store.delete_user(&name).await?;
+                this.0.store.delete_user(&name, now_ms).await?;
                 ended
             };
-            Ok(this.tell_ended(ended).await)
+            Ok(tokio::join!(this.replicate_user(&name), this.tell_ended(ended)).1)
         })
         .await
     }
@@ -250,7 +269,7 @@ impl Accounts {
         }
         let session = self.new_session(name, self.0.session_ttl, None, now_ms)?;
         // Nobody who logs in waits for a peer that hangs: what it was not told it asks for.
-        let (session, _told) = self.begin(session).await?;
+        let (session, _told) = self.begin(session, None).await?;
         Ok(session)
     }
 
@@ -259,9 +278,16 @@ impl Accounts {
         user.ok_or(AccountError::NotFound("user"))
     }
 
-    /// Whether the node is one of several, which have users, admins and keys of their own.
-    pub fn is_shared(&self) -> bool {
-        self.0.is_shared
+    /// Whether a live node is of a release that has users, admins and keys of its own.
+    pub fn has_legacy_peers(&self) -> bool {
+        let relay = self.0.relay.as_ref();
+        relay.is_some_and(|relay| relay.replication_metrics().legacy_peers > 0)
+    }
+
+    async fn replicate_user(&self, name: &str) {
+        if let Some(relay) = &self.0.relay {
+            relay.replicate_account(AccountTable::Users, name).await;
+        }
     }
 
     /// An illegal name is that of nobody.
@@ -312,24 +338,8 @@ pub(in crate::app) fn invalid<T>(
     Err(AccountError::Invalid { what, allowed })
 }
 
-async fn keyring(store: &Store, secrets: &[Secret]) -> Result<Keyring, StoreError> {
-    match Keyring::new(secrets.iter().map(Secret::expose)) {
-        Some(keyring) => Ok(keyring),
-        None => own_keyring(store).await,
-    }
-}
-
-/// The secret of a node that was given none, so that its cookies outlive a restart.
-async fn own_keyring(store: &Store) -> Result<Keyring, StoreError> {
-    let secret = match store.meta(COOKIE_SECRET).await? {
-        Some(secret) => secret,
-        None => {
-            let secret = random::bytes::<32>().to_vec();
-            store.put_meta(COOKIE_SECRET, secret.clone()).await?;
-            secret
-        }
-    };
-    Ok(Keyring::new([secret]).expect("one secret makes a ring"))
+fn configured_keyring(secrets: &[Secret]) -> Option<Keyring> {
+    Keyring::new(secrets.iter().map(Secret::expose))
 }
 
 impl AccountError {

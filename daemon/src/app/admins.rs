@@ -1,9 +1,8 @@
 //! The people who may use the admin page: accounts with a password, sessions in memory, and locks
 //! against guessing.
 //!
-//! Accounts are this node's, as users and keys are: whoever may reach one node's private listener
-//! need not be let in by another's. Sessions and locks are in memory, so a restart ends all of
-//! them. A name that nobody has costs the same work, is locked in the same way and is answered in
+//! Accounts are replicated, as users and keys are. Sessions and locks are in this node's memory, so a restart
+//! ends all of them. A name that nobody has costs the same work, is locked in the same way and is answered in
 //! the same words as one that somebody has.
 //!
 //! **Invariant:** no session outlives its account or the password it was opened with: a change ends
@@ -15,23 +14,27 @@ mod sessions;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
-use tidings_storage::{Store, StoreError, User};
+use tidings_storage::{AccountTable, Store, StoreError, User};
 
 use super::accounts::{AccountError, UserView, check_user, invalid, is_user};
+use crate::clock::now_ms;
 use crate::locks::lock;
 use crate::passwords::{LONG, Passwords};
+use crate::relay::Relay;
 pub use locks::Locked;
 use locks::Locks;
 use sessions::Sessions;
 pub use sessions::{ABSOLUTE_MS, Opened, Signed};
 
-/// The admins of this node; a cheap handle.
+/// The admins; a cheap handle.
 #[derive(Clone)]
 pub struct Admins(Arc<Inner>);
 
 struct Inner {
     store: Store,
     passwords: Passwords,
+    /// The way to the other nodes; none where no node runs.
+    relay: Option<Arc<Relay>>,
     sessions: Mutex<Sessions>,
     locks: Mutex<Locks>,
     /// Makes read-then-write one step.
@@ -51,10 +54,11 @@ pub enum LoginError {
 
 impl Admins {
     /// The admins in `store`.
-    pub fn new(store: Store, passwords: Passwords) -> Self {
+    pub fn new(store: Store, passwords: Passwords, relay: Option<Arc<Relay>>) -> Self {
         Self(Arc::new(Inner {
             store,
             passwords,
+            relay,
             sessions: Mutex::default(),
             locks: Mutex::default(),
             changes: tokio::sync::Mutex::new(()),
@@ -79,8 +83,9 @@ impl Admins {
             password_hash,
             created_ms: now_ms,
         };
-        self.0.store.put_admin(admin.clone()).await?;
+        self.0.store.put_admin(admin.clone(), now_ms).await?;
         tracing::info!(target: "tidings::audit", admin = ?name, "an admin was added");
+        self.replicate(name).await;
         Ok(UserView::from(admin))
     }
 
@@ -94,21 +99,36 @@ impl Admins {
             password_hash,
             ..admin
         };
-        self.0.store.put_admin(admin).await?;
-        // Whoever tried to guess the old one shall not keep its owner out.
-        lock(&self.0.locks).forget(name);
+        self.0.store.put_admin(admin, now_ms()).await?;
         tracing::info!(target: "tidings::audit", admin = ?name, "an admin has another password");
-        Ok(lock(&self.0.sessions).end_all(name))
+        let ended = self.invalidate(name);
+        self.replicate(name).await;
+        Ok(ended)
     }
 
     /// Removes an admin; says how many sessions ended.
     pub async fn remove(&self, name: &str) -> Result<usize, AccountError> {
         let _changes = self.0.changes.lock().await;
-        if !(is_user(name) && self.0.store.delete_admin(name).await?) {
+        if !(is_user(name) && self.0.store.delete_admin(name, now_ms()).await?) {
             return Err(AccountError::NotFound("admin"));
         }
         tracing::info!(target: "tidings::audit", admin = ?name, "an admin was removed");
-        Ok(lock(&self.0.sessions).end_all(name))
+        let ended = self.invalidate(name);
+        self.replicate(name).await;
+        Ok(ended)
+    }
+
+    /// Ends the sessions of an admin whose account has changed, here or on another node; returns their number.
+    pub(super) fn invalidate(&self, name: &str) -> usize {
+        // Whoever tried to guess the old password shall not keep its owner out.
+        lock(&self.0.locks).forget(name);
+        lock(&self.0.sessions).end_all(name)
+    }
+
+    async fn replicate(&self, name: &str) {
+        if let Some(relay) = &self.0.relay {
+            relay.replicate_account(AccountTable::Admins, name).await;
+        }
     }
 
     /// All admins, ordered by name.

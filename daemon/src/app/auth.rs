@@ -142,7 +142,7 @@ impl Authenticator {
             return Some(Ok(anyone(&credentials.unwrap_or_default())));
         };
         let found = credentials.and_then(|credentials| {
-            let id = credentials.session(&sources.cookie, &sources.keyring.now())?;
+            let id = sources.session_id(&credentials)?;
             Ok((id, credentials.user_id))
         });
         match found {
@@ -165,6 +165,7 @@ impl Authenticator {
                 }
                 Some(judge(Some(session), user.as_deref(), now_ms))
             }
+            Err(AuthRefusal::Unavailable(_)) => None,
             Err(refusal) => Some(Err(refusal)),
         }
     }
@@ -178,7 +179,7 @@ impl Authenticator {
         let Mode::Sessions(sources) = &*self.0 else {
             return Ok(anyone(credentials));
         };
-        let id = credentials.session(&sources.cookie, &sources.keyring.now())?;
+        let id = sources.session_id(credentials)?;
         let session = match &sources.shared {
             None => elsewhere(sources, &id).await,
             Some(shared) => match sources.store.session(&id).await {
@@ -195,6 +196,28 @@ impl Authenticator {
         };
         let session = session.map_err(AuthRefusal::Unavailable)?;
         judge(session, credentials.user_id.as_deref(), now_ms)
+    }
+}
+
+impl Sources {
+    /// Returns the id of the session that a client presents.
+    fn session_id(&self, credentials: &Credentials) -> Result<String, AuthRefusal> {
+        let keyring = self.keyring.now();
+        let id = credentials.session(&self.cookie, &keyring);
+        let is_unsigned = credentials.session_id.is_none()
+            && matches!(
+                id,
+                Err(AuthRefusal::Final {
+                    code: FinalCode::InvalidSession,
+                    ..
+                })
+            );
+        // A node out of reach may have generated the secret that signed it.
+        let is_isolated = || self.relay.as_ref().is_some_and(|it| !it.is_authoritative());
+        if is_unsigned && keyring.is_generated() && is_isolated() {
+            return Err(AuthRefusal::Unavailable(LookError::Isolated));
+        }
+        id
     }
 }
 

@@ -31,6 +31,8 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
 pub struct Keyring {
     signer: Hmac<Sha256>,
     others: Vec<Hmac<Sha256>>,
+    /// Whether nodes generated the secrets, so that another node may have more.
+    is_generated: bool,
 }
 
 impl Keyring {
@@ -42,7 +44,21 @@ impl Keyring {
         Some(Self {
             signer: keys.next()?,
             others: keys.collect(),
+            is_generated: false,
         })
+    }
+
+    /// Returns a ring of secrets that nodes have generated, or `None` if there are none.
+    pub fn generated(secrets: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Option<Self> {
+        Self::new(secrets).map(|ring| Self {
+            is_generated: true,
+            ..ring
+        })
+    }
+
+    /// Whether the secrets were generated rather than configured.
+    pub fn is_generated(&self) -> bool {
+        self.is_generated
     }
 
     /// The cookie's value for a session id.

@@ -10,6 +10,7 @@ mod scopes;
 
 use super::accounts::{AccountError, check_name, invalid, rfc3339};
 use crate::{
+    clock::now_ms,
     limits::{
         RetryAfter,
         window::{SlidingWindow, Verdict},
@@ -18,6 +19,7 @@ use crate::{
     locks::lock,
     passwords::Passwords,
     random,
+    relay::{LookError, Relay},
 };
 pub use scopes::{Scope, Scopes};
 use serde::Serialize;
@@ -25,7 +27,7 @@ use sha2::{Digest, Sha256};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock};
 use subtle::ConstantTimeEq;
-use tidings_storage::{ApiKey, Store};
+use tidings_storage::{AccountTable, ApiKey, Store};
 
 const PREFIX: &str = "tk_";
 /// 59 random bits: keys do not meet by chance.
@@ -37,13 +39,15 @@ const CHECKS_PER_MINUTE: u32 = 10;
 /// The id of the key that the configuration brings.
 const CONFIGURED: &str = "configured";
 
-/// The API keys of this node; a cheap handle.
+/// The API keys; a cheap handle.
 #[derive(Clone)]
 pub struct Keys(Arc<Inner>);
 
 struct Inner {
     store: Store,
     passwords: Passwords,
+    /// The way to the other nodes; none where no node runs.
+    relay: Option<Arc<Relay>>,
     /// The configured key, if there is one.
     configured: Live<Option<Fingerprint>>,
     /// The one that is in a file.
@@ -115,10 +119,16 @@ pub struct NewKey {
 
 impl Keys {
     /// The keys in `store`, and one that the configuration brings, which has all scopes.
-    pub fn new(store: Store, passwords: Passwords, configured: Option<&str>) -> Self {
+    pub fn new(
+        store: Store,
+        passwords: Passwords,
+        configured: Option<&str>,
+        relay: Option<Arc<Relay>>,
+    ) -> Self {
         Self(Arc::new(Inner {
             store,
             passwords,
+            relay,
             configured: Live::new(configured.map(fingerprint)),
             of_machine: OnceLock::new(),
             known: Mutex::default(),
@@ -184,6 +194,7 @@ impl Keys {
         let token = format!("{PREFIX}{}_{secret}", key.id);
         let view = KeyView::from(&key);
         self.0.store.put_key(key).await?;
+        self.replicate(&view.id).await;
         Ok(NewKey { token, view })
     }
 
@@ -195,9 +206,19 @@ impl Keys {
 
     /// Ends a key: once this returns, it lets nobody in.
     pub async fn revoke(&self, id: &str) -> Result<(), AccountError> {
-        let deleted = is_id(id) && self.0.store.delete_key(id).await?;
+        let deleted = is_id(id) && self.0.store.delete_key(id, now_ms()).await?;
         self.forget(id);
-        deleted.then_some(()).ok_or(AccountError::NotFound("key"))
+        if !deleted {
+            return Err(AccountError::NotFound("key"));
+        }
+        self.replicate(id).await;
+        Ok(())
+    }
+
+    async fn replicate(&self, id: &str) {
+        if let Some(relay) = &self.0.relay {
+            relay.replicate_account(AccountTable::Keys, id).await;
+        }
     }
 
     /// What is known without hashing; nothing of a key that has not been used.
@@ -230,9 +251,13 @@ impl Keys {
     }
 
     async fn stored(&self, id: &str) -> Result<ApiKey, KeyRefusal> {
+        let is_synchronized = self.0.relay.as_ref().is_none_or(|it| it.is_synchronized());
         let stored = self.0.store.key(id).await;
         let stored = stored.map_err(|error| KeyRefusal::Unavailable(error.into()))?;
-        stored.ok_or(KeyRefusal::Unauthorized)
+        stored.ok_or(match is_synchronized {
+            true => KeyRefusal::Unauthorized,
+            false => KeyRefusal::Unavailable(AccountError::Look(LookError::Isolated)),
+        })
     }
 
     fn count_check(&self, id: &str, now_ms: u64) -> Result<(), KeyRefusal> {
@@ -252,7 +277,8 @@ impl Keys {
             .insert(id.to_owned(), (fingerprint(secret), caller));
     }
 
-    fn forget(&self, id: &str) {
+    /// Drops what is cached of a key.
+    pub(super) fn forget(&self, id: &str) {
         let mut known = lock(&self.0.known);
         known.checks.remove(id);
         known.verified.remove(id);

@@ -360,7 +360,9 @@ fn ended(done: &str, said: &Value, of: People) -> String {
 /// What is to be known of a change where there are other nodes.
 fn here_only(said: &Value, what: &str) -> String {
     match said[HERE_ONLY] == true {
-        true => format!("This node only: each node of the cluster has {what} of its own.\n"),
+        true => {
+            format!("Not on all nodes: those of an earlier release have {what} of their own.\n")
+        }
         false => String::new(),
     }
 }

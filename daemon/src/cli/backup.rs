@@ -238,9 +238,14 @@ fn words(said: &Value) -> String {
 /// What follows from a restore that nobody else can do.
 fn advice(said: &Value, in_cluster: bool) -> String {
     let mut advice = "The history of recoverable rooms begins anew: clients are told \
-                      `recovered: false` once.\nKeys and users that were removed since are there \
-                      again: see `tidings key list` and `tidings user list`.\n"
+                      `recovered: false` once.\n"
         .to_owned();
+    if in_cluster {
+        advice += "What follows holds only until the node meets another one, whose later changes \
+                   win.\n";
+    }
+    advice += "Keys and users that were removed since are there again: see `tidings key list` and \
+               `tidings user list`.\n";
     advice += match said["sessionsKept"] == true {
         true => {
             "Sessions that were ended since are alive again: end them, or restore with \

@@ -25,6 +25,8 @@ pub struct Drained {
     pub work: bool,
     /// The log of recoverable rooms was handed over and stored.
     pub history: bool,
+    /// A peer has this node's sessions, users and keys, or there was none to wait for.
+    pub state: bool,
     /// The store was closed.
     pub store: bool,
 }
@@ -32,7 +34,7 @@ pub struct Drained {
 impl Drained {
     /// Whether nothing was cut.
     pub fn is_clean(self) -> bool {
-        self.clients && self.work && self.history && self.store
+        self.clients && self.work && self.history && self.state && self.store
     }
 }
 
@@ -69,11 +71,14 @@ impl Gateway {
         stop.cancel();
         tasks.close();
         let finished = timeout_at(deadline, tasks.wait()).await;
+        let relay = node.relay.clone();
+        let state = tokio::spawn(async move { relay.hand_over_state(deadline).await });
         if let Err(error) = limits.save(&store, now_ms()).await {
             tracing::warn!(%error, "counters could not be saved");
         }
         let fed = timeout_at(deadline, close_history(&node, &store, feed)).await;
         // The peers had until now to ask for what they lack.
+        let state = state.await.unwrap_or(false);
         if let Some(cluster) = &cluster {
             cluster.stop().await;
         }
@@ -88,6 +93,7 @@ impl Gateway {
             clients: moved.is_ok(),
             work: finished.is_ok(),
             history: fed.unwrap_or(false),
+            state,
             store: closed.is_ok(),
         }
     }

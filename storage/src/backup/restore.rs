@@ -28,6 +28,7 @@ use crate::{
     error::StoreError,
     files::{Files, State, free_bytes, sync_folder_of},
     open::{begin_store, sync_sled},
+    store::replication::SYNCHRONIZED,
 };
 
 /// Tables that stores of format 1 had besides. What was in them follows from the others.
@@ -213,9 +214,10 @@ fn write(path: &Path, files: &Files, choice: Choice<'_>) -> Result<Restored, Res
                 let Some(table) = table else { continue };
                 for (key, value) in rows {
                     let is_left = choice.leave.iter().any(|it| it.as_bytes() == key);
-                    if table == TableName::Persisted(Kind::Meta) && is_left {
+                    let is_meta = table == TableName::Persisted(Kind::Meta);
+                    if is_meta && is_left {
                         leave(&mut left, &key, value.as_deref())?;
-                    } else {
+                    } else if !(is_meta && key == SYNCHRONIZED.as_bytes()) {
                         trees.set(table, &key, value.as_deref())?;
                     }
                 }

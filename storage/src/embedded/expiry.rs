@@ -41,7 +41,7 @@ impl Swept {
             Kind::Shared => self.shared += 1,
             Kind::Stay => self.stays += 1,
             // They do not end.
-            Kind::User | Kind::Admin | Kind::Key | Kind::Meta => {}
+            Kind::User | Kind::Admin | Kind::Key | Kind::Meta | Kind::Secret | Kind::Version => {}
         }
     }
 }

@@ -16,10 +16,12 @@ pub(crate) enum Kind {
     Admin = 7,
     Key = 8,
     Meta = 9,
+    Secret = 10,
+    Version = 11,
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 11] = [
         Self::Revocation,
         Self::Session,
         Self::Shared,
@@ -29,6 +31,8 @@ impl Kind {
         Self::Admin,
         Self::Key,
         Self::Meta,
+        Self::Secret,
+        Self::Version,
     ];
 
     /// The kind with this number.
@@ -48,6 +52,8 @@ impl Kind {
             Self::Admin => "admins",
             Self::Key => "keys",
             Self::Meta => "meta",
+            Self::Secret => "cookie_secrets",
+            Self::Version => "versions",
         }
     }
 
@@ -55,7 +61,12 @@ impl Kind {
     pub(crate) fn form(self) -> Form {
         Form {
             due: match self {
-                Self::User | Self::Admin | Self::Key | Self::Meta => |_| None,
+                Self::User
+                | Self::Admin
+                | Self::Key
+                | Self::Meta
+                | Self::Secret
+                | Self::Version => |_| None,
                 _ => expiry::due,
             },
             owner: match self {

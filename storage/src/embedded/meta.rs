@@ -12,7 +12,10 @@ use crate::{
 };
 
 /// The newest format of a store that this program reads, and the one it writes.
-pub(crate) const FORMAT: u32 = 3;
+pub(crate) const FORMAT: u32 = 4;
+
+/// The oldest format that is opened in place: later ones have only added tables.
+pub(crate) const OLDEST_IN_PLACE: u64 = 3;
 
 /// sled's tree with the format alone: all formats have it, so that any program can tell.
 const TREE: &str = "store";

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use sled::Db;
 
 use super::{
+    digests::Digests,
     kinds::Kind,
     runs::{self, Change, Runs, Start},
     table::{Row, Table},
@@ -41,6 +42,8 @@ const READS: usize = 4;
 pub(crate) struct PersistedTables {
     /// In the order of [`Kind::ALL`].
     tables: Vec<Table>,
+    /// Summaries of the replicated tables, updated by every write.
+    digests: Digests,
     runs: Runs,
     /// Runs that changed: those that are waited for, and the others.
     urgent: BTreeSet<Start>,
@@ -65,6 +68,7 @@ impl PersistedTables {
         moves: &dyn Fn(),
     ) -> Result<Self, Flaw> {
         let mut rows = Kind::ALL.map(|_| Vec::new());
+        let mut digests = Digests::default();
         let mut all = Runs::new();
         let mut urgent = BTreeSet::new();
         let tree = db.open_tree(ROWS).map_err(flaw)?;
@@ -86,6 +90,7 @@ impl PersistedTables {
             let read = runs::each(&run, |key, value| {
                 if end.is_none_or(|(end, _)| key < &end[1..]) {
                     rows.push(Row::new(key, value));
+                    digests.add(kind, key, value);
                 } else {
                     // Its writer was stopped when it cut the run. It must not come back when the next one
                     // goes, so this one is written anew before.
@@ -102,6 +107,7 @@ impl PersistedTables {
         });
         Ok(Self {
             tables: tables.collect(),
+            digests,
             runs: all,
             urgent,
             later: BTreeSet::new(),
@@ -119,6 +125,11 @@ impl PersistedTables {
         &self.tables[kind as usize - 1]
     }
 
+    /// Returns the digests of the replicated tables.
+    pub(crate) fn digests(&self) -> &Digests {
+        &self.digests
+    }
+
     /// Says whether somebody waits until what is written from now on survives the death of the process.
     pub(crate) fn begin(&mut self, lasts: bool) {
         (self.lasts, self.is_touched) = (lasts, false);
@@ -133,8 +144,11 @@ impl PersistedTables {
     pub(crate) fn write(&mut self, kind: Kind, key: &[u8], value: Option<&[u8]>) {
         self.is_touched = true;
         let table = &mut self.tables[kind as usize - 1];
-        let is_new = table.get(key) != value;
+        let old = table.get(key);
+        let is_new = old != value;
         if is_new {
+            old.inspect(|old| self.digests.remove(kind, key, old));
+            value.inspect(|new| self.digests.add(kind, key, new));
             table.put(key, value);
         }
         let run = self.runs.of(kind, key);

@@ -43,6 +43,18 @@ pub struct RevocationPage {
     pub next: Option<Vec<u8>>,
 }
 
+impl Revocation {
+    /// Returns the revocation that ends this version of a session and all earlier ones.
+    pub fn of(session: &Session) -> Self {
+        Self {
+            session: Some(session.id.clone()),
+            user: session.user.clone(),
+            revoked_ms: session.created_ms,
+            expires_ms: session.expires_ms,
+        }
+    }
+}
+
 impl fmt::Debug for Revocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Revocation")
@@ -83,6 +95,8 @@ pub(crate) fn put(
     if let Some((known, _)) = &known {
         kept.revoked_ms = kept.revoked_ms.max(known.revoked_ms);
         kept.expires_ms = kept.expires_ms.max(known.expires_ms);
+        // An id may have had several users. Any rule will do that all nodes share.
+        kept.user = kept.user.max(known.user.clone());
     }
     if known.is_none_or(|(known, _)| known != kept) {
         let row = encode(&kept, heard_ms);
@@ -103,6 +117,32 @@ pub(crate) fn ended_until(trees: &Trees, id: &str, user: &str) -> Result<Option<
         }
     }
     Ok(until_ms)
+}
+
+/// Returns a revocation that ends this session, after making it last at least as long as the session.
+pub(crate) fn outlast(
+    trees: &mut Trees,
+    session: &Session,
+) -> Result<Option<Revocation>, StoreError> {
+    for key in [key(OF_SESSION, &session.id), key(OF_USER, &session.user)] {
+        let Some(row) = trees.table(Kind::Revocation).get(&key) else {
+            continue;
+        };
+        let (mut revocation, heard_ms) = decode(&key, row)?;
+        if revocation.revoked_ms >= session.created_ms {
+            revocation.expires_ms = revocation.expires_ms.max(session.expires_ms);
+            let row = encode(&revocation, heard_ms);
+            expiry::put(trees, Kind::Revocation, &key, revocation.expires_ms, &row);
+            return Ok(Some(revocation));
+        }
+    }
+    Ok(None)
+}
+
+/// Whether there is a revocation of the session with this id.
+pub(crate) fn exists(trees: &Trees, id: &str) -> bool {
+    let key = key(OF_SESSION, id);
+    trees.table(Kind::Revocation).get(&key).is_some()
 }
 
 /// Those of the next `limit` rows after a key that were heard of at `since_ms` or later.

@@ -1,6 +1,6 @@
 //! Logins, by id and by user.
 
-use std::fmt;
+use std::{cmp::Ordering, fmt};
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +8,7 @@ use super::{
     Keyed,
     expiry::{self, Envelope},
     kinds::{Decode, Kind},
-    revocations,
+    revocations::{self, Revocation},
     trees::Trees,
 };
 use crate::{
@@ -30,6 +30,35 @@ pub struct Session {
     pub created_ms: u64,
     /// From when on it is no longer valid, unix milliseconds.
     pub expires_ms: u64,
+}
+
+/// The outcome of storing a peer's copy of a session.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Copied {
+    /// It was stored, and nothing was known of it.
+    Added,
+    /// It was stored, and an earlier version was here or may have been.
+    Renewed,
+    /// It was here already.
+    Known,
+    /// A later version is here.
+    Outdated,
+    /// It was ended by this revocation.
+    Revoked(Revocation),
+}
+
+impl Copied {
+    /// Whether the copy is the version that the store holds.
+    pub(crate) fn is_current(&self) -> bool {
+        matches!(self, Self::Added | Self::Renewed | Self::Known)
+    }
+}
+
+impl Session {
+    /// Orders the versions of one session: the greatest wins.
+    fn precedence(&self) -> (u64, u64, &str) {
+        (self.created_ms, self.expires_ms, &self.user)
+    }
 }
 
 #[cfg(test)]
@@ -75,22 +104,30 @@ pub(crate) fn make(trees: &mut Trees, mut session: Session) -> Result<Session, S
     Ok(session)
 }
 
-/// Stores a copy of a session that was made elsewhere, unless it was ended or a later one is here;
-/// says whether it is the one that counts.
-pub(crate) fn copy(trees: &mut Trees, session: &Session) -> Result<bool, StoreError> {
+/// Stores a copy of a session that was made elsewhere, unless it was ended or a later one is here. Of two made
+/// in the same millisecond the longer one wins.
+pub(crate) fn copy(trees: &mut Trees, session: &Session) -> Result<Copied, StoreError> {
     let ended_ms = revocations::ended_until(trees, &session.id, &session.user)?;
-    if ended_ms.is_some_and(|ended_ms| session.created_ms <= ended_ms) {
-        return Ok(false);
+    if ended_ms >= Some(session.created_ms)
+        && let Some(revocation) = revocations::outlast(trees, session)?
+    {
+        return Ok(Copied::Revoked(revocation));
     }
-    let here: Option<Session> = trees.one(Kind::Session, &session.id)?;
-    if here.as_ref() == Some(session) {
-        return Ok(true);
+    let Some(here) = trees.one::<Session>(Kind::Session, &session.id)? else {
+        put(trees, session);
+        return Ok(ended_ms.map_or(Copied::Added, |_| Copied::Renewed));
+    };
+    let (winner, loser, copied) = match session.precedence().cmp(&here.precedence()) {
+        Ordering::Equal => return Ok(Copied::Known),
+        Ordering::Less => (&here, session, Copied::Outdated),
+        Ordering::Greater => (session, &here, Copied::Renewed),
+    };
+    put(trees, winner);
+    if loser.expires_ms > winner.expires_ms {
+        // Without a tombstone, a node that still has the loser would bring it back once the winner is swept.
+        revocations::put(trees, &Revocation::of(loser), winner.created_ms, None, 1)?;
     }
-    if here.is_some_and(|here| here.created_ms >= session.created_ms) {
-        return Ok(false);
-    }
-    put(trees, session);
-    Ok(true)
+    Ok(copied)
 }
 
 pub(crate) fn put(trees: &mut Trees, session: &Session) {

@@ -146,6 +146,23 @@ impl Table {
         due.map(|found| found.row.parts())
     }
 
+    /// Returns rows with their expiry, in that order, from `due_ms` on. Of those that expire at `due_ms` itself,
+    /// only those after the key `after`.
+    pub(crate) fn due_from<'a>(
+        &'a self,
+        due_ms: u64,
+        after: Option<&[u8]>,
+    ) -> impl Iterator<Item = (u64, &'a [u8], &'a [u8])> + use<'a> {
+        let first = match after {
+            Some(key) => Bound::Excluded(Ranked::probe(due_ms, key)),
+            None => Bound::Included(Ranked::probe(due_ms, &[])),
+        };
+        self.by_due.range((first, Unbounded)).map(|found| {
+            let (key, value) = found.row.parts();
+            (found.rank, key, value)
+        })
+    }
+
     /// Rows that may be removed at some time, those that stay longest first.
     pub(crate) fn lasting(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         self.by_due.iter().rev().map(|found| found.row.parts())

@@ -20,7 +20,7 @@ pub(crate) enum TableName {
 
 impl TableName {
     /// In the order in which a backup has them.
-    pub(crate) const ALL: [Self; 12] = [
+    pub(crate) const ALL: [Self; 14] = [
         Self::Persisted(Kind::Session),
         Self::Persisted(Kind::Revocation),
         Self::Persisted(Kind::Shared),
@@ -33,6 +33,8 @@ impl TableName {
         Self::Format,
         Self::Persisted(Kind::Admin),
         Self::Persisted(Kind::Stay),
+        Self::Persisted(Kind::Secret),
+        Self::Persisted(Kind::Version),
     ];
 
     pub(crate) fn text(self) -> &'static str {

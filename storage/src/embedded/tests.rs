@@ -118,17 +118,7 @@ impl Model {
                 self.sessions.retain(|_, session| session.user != user);
             }
             Step::MakeSession(session) => self.make(trees, session),
-            Step::CopySession(session) => {
-                let here = self.sessions.get(&session.id);
-                let is_here = here == Some(&session);
-                let is_later = here.is_none_or(|here| here.created_ms < session.created_ms);
-                let is_ended = self.ended_until(&session) >= Some(session.created_ms);
-                let counts = !is_ended && (is_here || is_later);
-                assert_eq!(sessions::copy(trees, &session).unwrap(), counts);
-                if counts {
-                    self.sessions.insert(session.id.clone(), session);
-                }
-            }
+            Step::CopySession(session) => self.copy(trees, session),
             Step::Revoke(revocation) => self.revoke(trees, revocation),
             Step::SaveCounter(key, value, end) => {
                 opaque::put(trees, Kind::Counter, &key, &value, end);
@@ -136,6 +126,28 @@ impl Model {
             }
             Step::Sweep(now) => self.sweep(trees, now),
         }
+    }
+
+    fn copy(&mut self, trees: &mut Trees, session: Session) {
+        let is_current = sessions::copy(trees, &session).unwrap().is_current();
+        let of_session = (Some(session.id.clone()), String::new());
+        for key in [of_session.clone(), (None, session.user.clone())] {
+            let kept = self.revocations.get_mut(&key);
+            if let Some(kept) = kept.filter(|kept| kept.0 >= session.created_ms) {
+                kept.1 = kept.1.max(session.expires_ms);
+                return assert!(!is_current);
+            }
+        }
+        let here = self.sessions.get(&session.id).unwrap_or(&session);
+        let mut both = [here.clone(), session.clone()];
+        both.sort_by_key(|it| (it.created_ms, it.expires_ms, it.user.clone()));
+        let [loser, winner] = both;
+        assert_eq!(is_current, winner == session);
+        if loser.expires_ms > winner.expires_ms {
+            let kept = self.revocations.entry(of_session).or_default();
+            *kept = (kept.0.max(loser.created_ms), kept.1.max(loser.expires_ms));
+        }
+        self.sessions.insert(session.id, winner);
     }
 
     fn make(&mut self, trees: &mut Trees, session: Session) {
@@ -207,7 +219,7 @@ impl Model {
             assert_eq!(found.unwrap(), self.of_user(user));
         }
         assert_eq!(trees.table(Kind::Session).len(), all.len());
-        let kept = revocations::page(trees, None, 7, usize::MAX).unwrap();
+        let kept = revocations::page(trees, None, 0, usize::MAX).unwrap();
         assert_eq!(kept.found.len(), self.revocations.len());
         for found in kept.found {
             let key = match found.session {
@@ -244,7 +256,7 @@ fn in_portions(
 }
 
 /// An empty store; its folder goes with the first of these.
-fn new() -> (tempfile::TempDir, Files, Trees) {
+pub(super) fn new() -> (tempfile::TempDir, Files, Trees) {
     let dir = tempfile::tempdir().unwrap();
     let files = Files::new(dir.path()).unwrap();
     let trees = open(&files, None);

@@ -130,13 +130,6 @@ impl Trees {
         self.write(kind, key, None);
     }
 
-    /// The same; says whether there was one.
-    pub(crate) fn remove(&mut self, kind: Kind, key: &[u8]) -> bool {
-        let was_there = self.table(kind).get(key).is_some();
-        self.take(kind, key);
-        was_there
-    }
-
     pub(super) fn write(&mut self, kind: Kind, key: &[u8], value: Option<&[u8]>) {
         self.changed_rows.note(TableName::Persisted(kind), key);
         self.persisted.write(kind, key, value);

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     embedded::{
-        meta::{self, FORMAT},
+        meta::{self, FORMAT, OLDEST_IN_PLACE},
         persisted::flaw,
         trees::Trees,
     },
@@ -163,7 +163,7 @@ fn climb(
     if fresh && known.has_rows {
         return Err(Damage::new("the rows that it had are gone").into());
     }
-    match format.filter(|format| *format < u64::from(FORMAT)) {
+    match format.filter(|format| *format < OLDEST_IN_PLACE) {
         Some(earlier) => {
             let (min_free, leniency) = (config.min_free_bytes, known.leniency);
             upgrade::upgrade(db, earlier, files, min_free, leniency, moves)
@@ -176,7 +176,7 @@ fn climb(
     let history = (!fresh).then_some(known.leniency);
     let trees = Trees::open(db, files, history, pulse, moves);
     let mut trees = trees.map_err(|flaw| flawed(files, flaw))?;
-    if fresh {
+    if format != Some(u64::from(FORMAT)) {
         let begun = trees.put_format(moves);
         begun.map_err(|error| io_error("begin", &files.root)(io::Error::other(error)))?;
     }

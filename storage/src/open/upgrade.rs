@@ -5,6 +5,8 @@
 //! | `first` | format 1, where all tables were in sled, a row for a row |
 //! | `second` | format 2, where what comes and goes was in journals |
 //!
+//! Format 3 lacks only the tables `cookie_secrets` and `versions`, and is opened in place.
+//!
 //! What changes is written beside the old store and synced; one rename says that it is whole; then its parts
 //! take the places of the old ones, and a start that is cut short there is taken up by the next. Until that
 //! rename the old store is as it was. A program that knows only earlier formats says from then on that it is

@@ -4,8 +4,9 @@
 
 use super::{Reply, Store, thread::Effect};
 use crate::{
-    codec::{check_key, check_value},
+    codec::{Writer, check_key, check_value},
     embedded::{
+        accounts::{self, AccountTable},
         expiry::{self, Swept},
         keys::{self, ApiKey},
         kinds::{Decode, Kind},
@@ -32,15 +33,27 @@ impl Store {
         self.read(move |on| on.trees.one(kind, &key))
     }
 
-    fn delete(&self, kind: Kind, key: &str) -> Reply<'_, bool> {
+    /// Removes a row and leaves a tombstone; returns whether there was one.
+    fn delete(&self, table: AccountTable, key: &str, now_ms: u64) -> Reply<'_, bool> {
         let key = key.to_owned();
         self.change(Ok(()), REMOVE, move |on| {
-            Ok(on.trees.remove(kind, key.as_bytes()))
+            let exists = on.trees.table(table.kind()).get(key.as_bytes()).is_some();
+            let take = |trees: &mut Trees| trees.take(table.kind(), key.as_bytes());
+            match exists {
+                true => accounts::change(on.trees, table, &key, now_ms, take),
+                // Another call may have removed it: this one, too, waits until that is durable.
+                false => take(on.trees),
+            }
+            Ok(exists)
         })
     }
 
-    fn list<T: Decode + Send + 'static>(&self, kind: Kind) -> Reply<'_, Vec<T>> {
-        self.read(move |on| on.trees.page(kind, None, usize::MAX))
+    fn list<T: Decode + Send + 'static>(
+        &self,
+        kind: Kind,
+        key: fn(&T) -> &[u8],
+    ) -> Reply<'_, Vec<T>> {
+        self.all(key, move |trees, after| trees.page(kind, after, PORTION))
     }
 
     /// All of what may be very many, a portion in each call: `page` reads those after a key, and `key` says
@@ -66,11 +79,11 @@ impl Store {
     }
 }
 
-/// Users, admins and API keys.
+/// Users, admins, API keys and cookie secrets. `now_ms` orders a change among those of other nodes.
 impl Store {
     /// Stores a user, in the place of one with the same name. Durable.
-    pub fn put_user(&self, user: User) -> Reply<'_, ()> {
-        self.put_login(Kind::User, "user", user)
+    pub fn put_user(&self, user: User, now_ms: u64) -> Reply<'_, ()> {
+        self.put_login(AccountTable::Users, "user", user, now_ms)
     }
 
     /// The user of this name.
@@ -79,18 +92,18 @@ impl Store {
     }
 
     /// Removes a user; says whether there was one. Durable. Their sessions stay.
-    pub fn delete_user(&self, name: &str) -> Reply<'_, bool> {
-        self.delete(Kind::User, name)
+    pub fn delete_user(&self, name: &str, now_ms: u64) -> Reply<'_, bool> {
+        self.delete(AccountTable::Users, name, now_ms)
     }
 
     /// All users, ordered by name.
     pub fn users(&self) -> Reply<'_, Vec<User>> {
-        self.list(Kind::User)
+        self.list(Kind::User, |user: &User| user.name.as_bytes())
     }
 
     /// Stores an admin, in the place of one with the same name. Durable.
-    pub fn put_admin(&self, admin: User) -> Reply<'_, ()> {
-        self.put_login(Kind::Admin, "admin", admin)
+    pub fn put_admin(&self, admin: User, now_ms: u64) -> Reply<'_, ()> {
+        self.put_login(AccountTable::Admins, "admin", admin, now_ms)
     }
 
     /// The admin of this name.
@@ -99,20 +112,27 @@ impl Store {
     }
 
     /// Removes an admin; says whether there was one. Durable.
-    pub fn delete_admin(&self, name: &str) -> Reply<'_, bool> {
-        self.delete(Kind::Admin, name)
+    pub fn delete_admin(&self, name: &str, now_ms: u64) -> Reply<'_, bool> {
+        self.delete(AccountTable::Admins, name, now_ms)
     }
 
     /// All admins, ordered by name.
     pub fn admins(&self) -> Reply<'_, Vec<User>> {
-        self.list(Kind::Admin)
+        self.list(Kind::Admin, |admin: &User| admin.name.as_bytes())
     }
 
-    fn put_login(&self, list: Kind, what: &'static str, user: User) -> Reply<'_, ()> {
+    fn put_login(
+        &self,
+        table: AccountTable,
+        what: &'static str,
+        user: User,
+        now_ms: u64,
+    ) -> Reply<'_, ()> {
         let name = check_key(what, user.name.as_bytes());
         let hash = check_value("password hash", user.password_hash.as_bytes());
         self.change(name.and(hash), PUT, move |on| {
-            users::put(on.trees, list, &user);
+            let put = |trees: &mut Trees| users::put(trees, table.kind(), &user);
+            accounts::change(on.trees, table, &user.name, now_ms, put);
             Ok(())
         })
     }
@@ -120,7 +140,8 @@ impl Store {
     /// Stores an API key, in the place of one with the same id. Durable.
     pub fn put_key(&self, key: ApiKey) -> Reply<'_, ()> {
         self.change(key.check(), PUT, move |on| {
-            keys::put(on.trees, &key);
+            let put = |trees: &mut Trees| keys::put(trees, &key);
+            accounts::change(on.trees, AccountTable::Keys, &key.id, key.created_ms, put);
             Ok(())
         })
     }
@@ -131,13 +152,30 @@ impl Store {
     }
 
     /// Removes an API key; says whether there was one. Durable.
-    pub fn delete_key(&self, id: &str) -> Reply<'_, bool> {
-        self.delete(Kind::Key, id)
+    pub fn delete_key(&self, id: &str, now_ms: u64) -> Reply<'_, bool> {
+        self.delete(AccountTable::Keys, id, now_ms)
     }
 
     /// All API keys, ordered by id.
     pub fn keys(&self) -> Reply<'_, Vec<ApiKey>> {
-        self.list(Kind::Key)
+        self.list(Kind::Key, |key: &ApiKey| key.id.as_bytes())
+    }
+
+    /// Stores a generated cookie secret under its fingerprint. Secrets are never removed. Durable.
+    pub fn put_secret(&self, fingerprint: &str, secret: &[u8]) -> Reply<'_, ()> {
+        let checked = check_key("fingerprint", fingerprint.as_bytes());
+        let checked = checked.and(check_key("secret", secret));
+        let (key, row) = (fingerprint.to_owned(), Writer::new().rest(secret));
+        self.change(checked, PUT, move |on| {
+            on.trees.put(Kind::Secret, key.as_bytes(), &row);
+            Ok(())
+        })
+    }
+
+    /// Returns the generated cookie secrets, ordered by fingerprint. A cluster has about one for each node that it
+    /// began with.
+    pub fn secrets(&self) -> Reply<'_, Vec<Vec<u8>>> {
+        self.read(|on| on.trees.page(Kind::Secret, None, PORTION))
     }
 }
 
@@ -205,10 +243,7 @@ impl Store {
     }
 
     fn noted(&self, kind: Kind) -> Reply<'_, Vec<Stay>> {
-        self.all(
-            |(key, ..): &Stay| key,
-            move |trees, after| trees.page(kind, after, PORTION),
-        )
+        self.list(kind, |(key, ..): &Stay| key)
     }
 }
 

@@ -45,7 +45,7 @@ impl Store {
         let recent = self.shared.recent.clone();
         let effect = Effect::Put { durable: false };
         self.change(check(&session.id, &session.user), effect, move |on| {
-            let counts = sessions::copy(on.trees, &session)?;
+            let counts = sessions::copy(on.trees, &session)?.is_current();
             if counts {
                 recent.put(&session);
             }
@@ -93,6 +93,12 @@ impl Store {
             }
             after = next;
         }
+    }
+
+    /// Returns whether the session with this id was revoked by its id.
+    pub fn is_revoked(&self, id: &str) -> Reply<'_, bool> {
+        let id = id.to_owned();
+        self.read(move |on| Ok(revocations::exists(on.trees, &id)))
     }
 
     /// Looks at the `limit` revocations after a key, for those heard of at `since_ms` or later.

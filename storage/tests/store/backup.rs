@@ -4,8 +4,8 @@ use std::fs;
 use std::path::PathBuf;
 
 use tidings_storage::{
-    About, ApiKey, Choice, LogBatch, RestoreError, Revocation, SharedSession, Store, User,
-    check_backup, restore,
+    About, ApiKey, Choice, LogBatch, RestoreError, Revocation, SYNCHRONIZED, SharedSession, Store,
+    User, check_backup, restore,
 };
 
 use crate::harness::{Folder, entries, session};
@@ -44,7 +44,7 @@ async fn fill(store: &Store) {
             password_hash: "hash".to_owned(),
             created_ms: 1,
         };
-        store.put_user(user).await.unwrap();
+        store.put_user(user, 1).await.unwrap();
         store
             .put_session(session(name, name, 1 << 50))
             .await
@@ -64,7 +64,12 @@ async fn fill(store: &Store) {
         scopes: vec!["emit".to_owned()],
         created_ms: 1,
     };
-    store.put_key(key).await.unwrap();
+    store.put_key(key.clone()).await.unwrap();
+    let id = "revoked".to_owned();
+    store.put_key(ApiKey { id, ..key }).await.unwrap();
+    store.delete_key("revoked", 2).await.unwrap();
+    store.put_secret("fingerprint", b"secret").await.unwrap();
+    store.put_meta(SYNCHRONIZED, vec![1]).await.unwrap();
     store.put_shared(shared()).await.unwrap();
     let counter = (b"c".to_vec(), b"v".to_vec(), 1 << 50);
     store.save_counters(vec![counter]).await.unwrap();
@@ -112,6 +117,10 @@ async fn all_comes_back_but_what_the_node_had_promised() {
     assert!(report.clean_stop && report.same_boot && !report.fresh);
     assert_eq!(again.users().await, store.users().await);
     assert_eq!(again.keys().await, store.keys().await);
+    assert_eq!(again.secrets().await, Ok(vec![b"secret".to_vec()]));
+    // Versions and tombstones, too.
+    assert_eq!(again.table_digests().await, store.table_digests().await);
+    assert_eq!(again.meta(SYNCHRONIZED).await, Ok(None));
     assert_eq!(again.counters().await, store.counters().await);
     assert_eq!(again.sessions(None, 9).await, store.sessions(None, 9).await);
     assert_eq!(again.sessions_of("alice").await.unwrap().len(), 1);

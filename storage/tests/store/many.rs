@@ -89,7 +89,7 @@ async fn others(store: Store, stop: Arc<AtomicBool>) {
                 password_hash: "hash".repeat(25),
                 created_ms: seq,
             };
-            store.put_user(user).await.unwrap();
+            store.put_user(user, 1).await.unwrap();
         }
         let waited = started.elapsed();
         assert!(waited < PATIENCE, "somebody waited for {waited:?}");

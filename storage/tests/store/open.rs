@@ -148,7 +148,7 @@ async fn a_newer_format_is_refused_and_left_alone() {
     for _ in 0..2 {
         let error = folder.try_open().err().unwrap();
         assert!(
-            matches!(&error, OpenError::Version { found, supported: 3, .. } if found == "7"),
+            matches!(&error, OpenError::Version { found, supported: 4, .. } if found == "7"),
             "{error}"
         );
     }

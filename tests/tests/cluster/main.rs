@@ -21,6 +21,7 @@ mod relayed;
 mod repeats;
 mod restored;
 mod sessions;
+mod shared_state;
 mod status;
 mod steady;
 mod together;

@@ -119,27 +119,8 @@ async fn a_session_that_any_node_made_is_honoured_by_all() {
     cluster["b"].start_again().await;
 }
 
-/// Users, admins and keys are not the cluster's, and the command line says so.
 #[tokio::test]
-async fn what_each_node_has_for_itself_is_said_to_be() {
-    let cluster = two().await;
-    let node = &cluster["a"];
-    for args in [
-        &["user", "add", "ann", "--password-stdin"][..],
-        &["user", "passwd", "ann", "--password-stdin"],
-        &["user", "remove", "ann"],
-        &["admin", "add", "root", "--password-stdin"],
-        &["key", "create", "shop", "--scope", "emit"],
-    ] {
-        let out = node.does(args, PASSWORD);
-        assert!(out.contains("This node only"), "{args:?}: {out}");
-    }
-    let (_, out, _) = node.command(&["session", "create", "ann"], "");
-    assert!(!out.contains("This node only"), "{out}");
-}
-
-#[tokio::test]
-async fn a_node_that_was_not_told_of_a_session_asks_for_it_once() {
+async fn a_node_that_joins_later_keeps_a_session() {
     let mut cluster = two().await;
     let alice = cluster["a"].session("alice").await;
     third(&mut cluster).await;
@@ -230,7 +211,7 @@ mod an_end {
         let one = cluster["a"].session("alice").await;
         let two = cluster["b"].session("alice").await;
         let bob = cluster["b"].session("bob").await;
-        // This node knows none of them.
+        // This node has made none of them.
         third(&mut cluster).await;
         let mut bob_stays = cluster["b"].connected(&bob).await;
         let clients = vec![

@@ -6,12 +6,13 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
-use tidings_cluster::Cluster;
+use tidings_cluster::{Cluster, Peer};
 use tidings_storage::{Revocation, Session};
 
-use super::Relay;
+use super::{Relay, replication::SyncRequest};
 use crate::{
     board::Page,
+    hub::Local,
     shard::target::{Act, Target},
 };
 
@@ -35,9 +36,11 @@ pub(super) enum Question {
     Act { target: Target, act: Act },
     /// The session of this id, if it is a good one.
     Session { id: String },
-    /// A session was made, or given another end.
+    /// A request of replication.
+    Sync(SyncRequest),
+    /// A session was made, or given another end. From or to a release that does not replicate.
     Made(Session),
-    /// Sessions have ended.
+    /// Sessions have ended. From or to a release that does not replicate.
     Revoked(Vec<Revocation>),
     /// The last values of conflated rooms, by namespace and name.
     Latest { rooms: Vec<(String, String)> },
@@ -62,13 +65,20 @@ pub(super) enum Question {
 
 impl Relay {
     /// Answers a peer.
-    pub(super) async fn answer_question(&self, question: Bytes) -> Bytes {
-        let (Some(local), Ok(question)) = (self.local(), serde_json::from_slice(&question)) else {
+    pub(super) async fn answer_question(&self, from: &Peer, question: Bytes) -> Bytes {
+        match (serde_json::from_slice(&question), self.local()) {
+            // The store is there before the rest of the node.
+            (Ok(Question::Sync(request)), _) => self.respond(&from.name, request).await,
+            (Ok(question), Some(local)) => self.answer_locally(local, question).await,
             // Nothing is no answer; the peer counts this node as silent.
-            return Bytes::new();
-        };
+            _ => Bytes::new(),
+        }
+    }
+
+    async fn answer_locally(&self, local: Arc<Local>, question: Question) -> Bytes {
         let hub = &local.hub;
         match question {
+            Question::Sync(_) => Bytes::new(),
             Question::Sockets(target) => encode(&hub.sockets(target).await),
             Question::Page {
                 target,
@@ -169,8 +179,8 @@ mod tests {
     proptest! {
         #[test]
         fn whatever_comes_takes_little_memory(
-            fields in json(&["target", "act", "rooms", "limit", "namespace", "id", "page", "args", "event"]),
-            kind in "(Sockets|Page|Rooms|Act|Session|Made|Revoked|Latest|ServerEvent|Presence)"
+            fields in json(&["target", "act", "rooms", "limit", "namespace", "id", "page", "args", "event", "Push", "records", "Records", "windows"]),
+            kind in "(Sockets|Page|Rooms|Act|Session|Made|Revoked|Latest|ServerEvent|Presence|Sync)"
                 .prop_map(|kind| format!("{{\"{kind}\":")),
         ) {
             let question = kind + &fields + "}";

@@ -1,5 +1,5 @@
-//! Sessions that were made on another node. A node tells the others of each that it makes; one that
-//! a node does not know all the same is asked for, and kept like its own.
+//! Sessions that were made on another node. They are replicated; one that a node does not have all the same,
+//! as it is on its way or was made by a release that does not replicate, is asked for, and kept like its own.
 //!
 //! Many who ask for the same session share one question, and that nobody has it is remembered for a
 //! moment.
@@ -10,13 +10,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tidings_storage::{Session, Store, StoreError};
+use tidings_storage::{Record, Revocation, Session, Store, StoreError};
 use tokio::{sync::watch, task::JoinSet};
 
 use super::{
     Relay,
-    question::{Question, ask_every, encode},
-    revoking::Debts,
+    question::{Question, encode},
 };
 use crate::{clock::now_ms, hub::Local, locks::lock};
 
@@ -41,6 +40,9 @@ pub enum LookError {
     /// A node that may have it did not answer.
     #[error("not every node answered: {}", .0.join(", "))]
     Silent(Vec<Arc<str>>),
+    /// The session may exist on nodes that this one has not met or cannot reach.
+    #[error("this node has not synchronized yet, or is cut off from most of its cluster")]
+    Isolated,
     /// An application's sessions cannot be read from MongoDB.
     #[error("MongoDB: {0}")]
     Shared(String),
@@ -59,8 +61,6 @@ pub(super) struct Sessions {
     /// Sessions that the peers are being asked for.
     flights: Mutex<HashMap<Arc<str>, watch::Receiver<Option<Looked>>>>,
     misses: Mutex<Misses>,
-    /// Peers that must be told of what ended.
-    pub(super) debts: Debts,
 }
 
 /// Sessions that nobody has, and when that was found.
@@ -120,24 +120,25 @@ impl Relay {
         match self.look(id).await {
             Ok(None) => Ok(own),
             Err(_) if own.is_some() => Ok(own),
+            Err(_) if store.is_revoked(id).await? => Ok(None),
             looked => looked,
         }
     }
 
     /// A session was made, or given another end: the peers keep it too, and their sockets that live
-    /// under it learn their new end.
-    pub async fn session_made(&self, local: &Local, session: &Session) {
+    /// under it learn their new end. `superseded` revokes an earlier version that would have lasted longer.
+    pub async fn session_made(
+        &self,
+        local: &Local,
+        session: &Session,
+        superseded: Option<Revocation>,
+    ) {
         let hub = &local.hub;
         let here = hub.renew_session(&session.user, &session.id, session.expires_ms);
-        let there = async {
-            if let Some(cluster) = self.cluster() {
-                let made = Question::Made(session.clone());
-                let (_, silent) = ask_every::<()>(cluster, &made).await;
-                // It may have been given an earlier end, which they must not miss.
-                self.owe(&silent);
-            }
-        };
-        tokio::join!(here, there);
+        // In this order the revocation closes no socket.
+        let mut records = vec![Record::Session(session.clone())];
+        records.extend(superseded.map(Record::Revocation));
+        tokio::join!(here, self.replicate(records));
     }
 
     /// A peer made a session.
@@ -216,6 +217,7 @@ impl Relay {
         let Some(cluster) = self.cluster() else {
             return Ok(None);
         };
+        let was_authoritative = self.is_authoritative();
         let question = encode(&Question::Session { id: id.to_owned() });
         let mut asked = JoinSet::new();
         for peer in cluster.peers() {
@@ -242,7 +244,8 @@ impl Relay {
         }
         silent.sort();
         match silent.is_empty() {
-            true => Ok(None),
+            true if was_authoritative && self.is_authoritative() => Ok(None),
+            true => Err(LookError::Isolated),
             false => Err(LookError::Silent(silent)),
         }
     }

@@ -5,17 +5,21 @@
 //! **Invariant:** nothing else puts a session into the store or takes one out, but for what other nodes
 //! say of theirs (`relay`).
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use tidings_storage::{Revocation, Session, StoreError};
 use tokio::task::JoinHandle;
 
-use super::{AccountError, Accounts};
+use super::{AccountError, Accounts, sessions::MAX_TTL};
 use crate::{
     clock::now_ms,
     hub::Local,
     relay::{Ended, Relay},
 };
+
+/// How long a revocation is kept beyond the expiry of its sessions. Covers clocks that differ, and a node that
+/// extended a session and was replaced before it could tell anyone.
+const TOMBSTONE_GRACE: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// Sessions that have ended, with their sockets.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,36 +32,32 @@ pub struct Gone {
 
 impl Accounts {
     /// Makes a session. The task ends once all nodes that answer know it, and sockets that lived under
-    /// an earlier one of its id live as long as it does.
+    /// an earlier one of its id live as long as it does. `replaced` is that earlier one.
     pub(super) async fn begin(
         &self,
         session: Session,
+        replaced: Option<Session>,
     ) -> Result<(Session, JoinHandle<()>), StoreError> {
         let made = self.0.store.put_session(session).await?;
+        // A node that is away must not bring back a version that outlasts this one.
+        let superseded = match replaced.filter(|it| it.expires_ms > made.expires_ms) {
+            Some(longer) if self.0.is_shared => {
+                Some(self.end(Revocation::of(&longer)).await?.revocation)
+            }
+            _ => None,
+        };
         let (node, told) = (self.node(), made.clone());
         let telling = tokio::spawn(async move {
             if let Some((relay, local)) = node {
-                relay.session_made(&local, &told).await;
+                relay.session_made(&local, &told, superseded).await;
             }
         });
         Ok((made, telling))
     }
 
-    /// A session is about to be given an earlier end: a node that is cut off must not go by the later
-    /// one when it is back.
-    pub(super) async fn shorten(&self, taken: Session) -> Result<(), StoreError> {
-        let longer = self.end(Revocation {
-            session: Some(taken.id),
-            user: taken.user,
-            revoked_ms: taken.created_ms,
-            expires_ms: taken.expires_ms,
-        });
-        // All that can be reached hear of the new end instead.
-        longer.await.map(drop)
-    }
-
     /// Ends sessions; remembered where other nodes may have copies.
-    pub(super) async fn end(&self, revocation: Revocation) -> Result<Ended, StoreError> {
+    pub(super) async fn end(&self, mut revocation: Revocation) -> Result<Ended, StoreError> {
+        revocation.expires_ms = self.tombstone_expiry(&revocation);
         let store = &self.0.store;
         let sessions = match &revocation.session {
             _ if self.0.is_shared => store.revoke(revocation.clone(), now_ms()).await?,
@@ -70,11 +70,24 @@ impl Accounts {
         })
     }
 
+    /// Returns when a revocation may be forgotten: after every session that it ends has expired, wherever a copy
+    /// is. Only if it is about one session and no node is missing is that expiry known.
+    fn tombstone_expiry(&self, revocation: &Revocation) -> u64 {
+        let sees_all = self.0.relay.as_ref().is_some_and(|it| it.sees_all_nodes());
+        let last_expiry_ms = match revocation.session.is_some() && sees_all {
+            true => revocation.expires_ms,
+            false => revocation
+                .revoked_ms
+                .saturating_add(MAX_TTL.as_millis() as u64),
+        };
+        last_expiry_ms.saturating_add(TOMBSTONE_GRACE.as_millis() as u64)
+    }
+
     /// Ends the sockets that live under sessions which have ended, on all nodes.
     pub(super) async fn tell_ended(&self, ended: Ended) -> Gone {
         let sessions = ended.sessions.clone();
         let silent = match self.node() {
-            Some((relay, local)) => relay.end_sessions(&local, ended).await.silent,
+            Some((relay, local)) => relay.end_sessions(&local, ended).await,
             None => Vec::new(),
         };
         Gone { sessions, silent }

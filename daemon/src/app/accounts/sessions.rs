@@ -13,12 +13,9 @@ use tidings_storage::{Revocation, Session, StoreError};
 
 const MIN_TTL: Duration = Duration::from_secs(1);
 /// Ten years.
-const MAX_TTL: Duration = Duration::from_secs(3_650 * 24 * 60 * 60);
+pub(super) const MAX_TTL: Duration = Duration::from_secs(3_650 * 24 * 60 * 60);
 /// How many sessions are read at once to fill a page, as expired ones are passed over.
 const READ: usize = 256;
-/// How long it is remembered that all sessions of a user ended, if none that is known here lasts
-/// longer: a node that was cut off for as long may still have one.
-const ALL_ENDED_FOR: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// A session as the HTTP API and the command line show it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -64,15 +61,15 @@ impl Accounts {
         }
         let (session, told) = {
             let _changes = self.0.changes.lock().await;
-            if given && let Some(taken) = self.0.store.session(&session.id).await? {
-                if taken.user != user && taken.expires_ms > now_ms {
-                    return Err(AccountError::Conflict("session"));
-                }
-                if taken.expires_ms > session.expires_ms {
-                    self.shorten(taken).await?;
-                }
+            let replaced = match given {
+                true => self.0.store.session(&session.id).await?,
+                false => None,
+            };
+            let is_taken = |it: &Session| it.user != user && it.expires_ms > now_ms;
+            if replaced.as_ref().is_some_and(is_taken) {
+                return Err(AccountError::Conflict("session"));
             }
-            self.begin(session).await?
+            self.begin(session, replaced).await?
         };
         // It has no result, and goes on without whoever waits here.
         let _ = told.await;
@@ -189,7 +186,7 @@ impl Accounts {
             session: None,
             user: user.to_owned(),
             revoked_ms: now_ms.max(last_ms.unwrap_or_default()),
-            expires_ms: now_ms.saturating_add(ALL_ENDED_FOR.as_millis() as u64),
+            expires_ms: now_ms,
         })
         .await
     }

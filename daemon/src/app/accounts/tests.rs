@@ -313,8 +313,9 @@ async fn what_ended_stays_ended_whoever_has_a_copy() {
     assert_eq!(accounts.session("3", T0).await.unwrap(), shorter);
     let kept = store.revocations(None, 0, 9).await.unwrap();
     let ends: Vec<u64> = kept.found.iter().map(|it| it.expires_ms).collect();
-    let hour = T0 + 3_600_000;
-    assert_eq!(ends, [hour, hour, T0 + 720 * 3_600_000]);
+    // No other node is in reach, so any may have a copy that lasts ten years.
+    let latest_ms = T0 + (3_650 + 7) * 24 * 3_600_000;
+    assert_eq!(ends, [latest_ms; 3]);
 }
 
 #[tokio::test]

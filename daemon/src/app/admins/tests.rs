@@ -11,7 +11,7 @@ async fn admins() -> (tempfile::TempDir, Admins) {
     let folder = tempfile::tempdir().unwrap();
     let config = StoreConfig::new(folder.path().join("store"));
     let (store, _) = Store::open(config).unwrap();
-    let admins = Admins::new(store, Passwords::default());
+    let admins = Admins::new(store, Passwords::default(), None);
     admins.add("root", PASSWORD, 0).await.unwrap();
     (folder, admins)
 }

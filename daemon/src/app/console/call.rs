@@ -134,7 +134,7 @@ impl AdminCall {
         }
     }
 
-    /// Whether it changes what each node has for itself: users, admins and keys.
+    /// Whether it changes what nodes of earlier releases do not share: users, admins and keys.
     pub(super) fn changes_node(&self) -> bool {
         match self {
             Self::Add { .. }

@@ -11,7 +11,7 @@ use crate::app::{
     keys::{Scope, Scopes, wrong_scopes},
 };
 
-/// Says in an answer that the other nodes know nothing of it.
+/// Says in an answer that nodes of an earlier release know nothing of it.
 pub(crate) const HERE_ONLY: &str = "thisNodeOnly";
 
 /// Sessions in one answer.
@@ -23,7 +23,7 @@ pub(crate) async fn perform(
     call: AdminCall,
     now_ms: u64,
 ) -> Result<Value, AccountError> {
-    let is_of_node = accounts.is_shared() && call.changes_node();
+    let is_of_node = accounts.has_legacy_peers() && call.changes_node();
     let mut answer = answer(accounts, call, now_ms).await?;
     if is_of_node {
         answer[HERE_ONLY] = Value::Bool(true);

@@ -11,7 +11,7 @@ async fn bench(configured: Option<&str>) -> (Keys, Store, TempDir) {
     let folder = tempfile::tempdir().unwrap();
     let (store, _) = Store::open(StoreConfig::new(folder.path().join("store"))).unwrap();
     (
-        Keys::new(store.clone(), Passwords::default(), configured),
+        Keys::new(store.clone(), Passwords::default(), configured, None),
         store,
         folder,
     )

@@ -67,8 +67,8 @@ impl Direct {
         let (store, _report) = Store::open(StoreConfig::new(config.node.store_dir()))?;
         let options = AccountOptions {
             session_ttl: config.auth.session_ttl,
-            // The other nodes are told when the daemon starts.
-            is_shared: config.cluster.key.is_some(),
+            // The other nodes are told when the daemon starts. Its settings may not be the ones given here.
+            is_shared: true,
             ..AccountOptions::default()
         };
         let accounts = Accounts::open(store.clone(), options).await?;

@@ -9,7 +9,7 @@ use super::{
     emit::Outcome,
     figures::{self, Figure, figures},
 };
-use crate::{node::Node, scrape::Page};
+use crate::{node::Node, relay::ReplicationMetrics, scrape::Page};
 
 /// Every node, its links, and whether it is in step.
 pub(super) async fn show(api: &Api) -> Outcome {
@@ -76,6 +76,19 @@ const TOTALS: [Figure<Totals>; 6] = figures! {
         "Bytes passed on between nodes that cannot reach each other.";
 };
 
+const REPLICATION: [Figure<ReplicationMetrics>; 5] = figures! {
+    "cluster_state_synchronized" = |it| f64::from(it.synchronized),
+        "1 once the node has the cluster's sessions, users and keys, else 0.";
+    "cluster_state_pushed_rows_total" = |it| it.pushed as f64,
+        "Sessions, revocations, users and keys changed by pushes of peers.";
+    "cluster_state_pulled_rows_total" = |it| it.pulled as f64,
+        "Sessions, revocations, users and keys changed by anti-entropy.";
+    "cluster_state_errors_total" = |it| it.errors as f64,
+        "Pushes that a peer did not acknowledge, and pulls that failed repeatedly.";
+    "cluster_state_legacy_peers" = |it| it.legacy_peers as f64,
+        "Live peers of a release that does not replicate sessions, users and keys.";
+};
+
 const PEERS: [Figure<PeerStatus>; 6] = figures! {
     "cluster_peer_alive" = |it| f64::from(it.alive),
         "1 if gossip says that the peer is alive, else 0.";
@@ -94,6 +107,7 @@ const PEERS: [Figure<PeerStatus>; 6] = figures! {
 /// The figures of a node that is not alone.
 pub(super) fn expose(node: &Node, status: &Status, page: &mut Page) {
     figures::expose(&status.totals, &TOTALS, page);
+    figures::expose(&node.relay().replication_metrics(), &REPLICATION, page);
     let name = "cluster_unacknowledged_total";
     let help = "Clients answered before a slow peer knew of their rooms.";
     page.one(name, help, node.peers.unknown() as f64);

@@ -23,7 +23,9 @@ const ROWS: u32 = 300;
 fn all() -> All {
     let tables = TableName::ALL
         .into_iter()
-        .filter(|table| *table != TableName::Format);
+        .filter(|table| *table != TableName::Format)
+        // Earlier formats did not have these.
+        .filter(|table| !matches!(table, TableName::Persisted(Kind::Secret | Kind::Version)));
     let rows = tables.flat_map(|table| {
         (0..ROWS).map(move |number| {
             let key = match table {

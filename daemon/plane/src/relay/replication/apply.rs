@@ -1,0 +1,50 @@
+//! Merges peers' records into the store, and carries out their effects on this node.
+
+use std::collections::HashMap;
+
+use tidings_storage::{Merged, Record};
+
+use super::message::SyncError;
+use crate::{clock::now_ms, relay::Relay, shard::target::Ended};
+
+impl Relay {
+    /// Starts to merge records in a task of its own, so that no stored change is left without its effects.
+    pub(super) fn apply_records(
+        &self,
+        records: Vec<Record>,
+        durable: bool,
+    ) -> impl Future<Output = Result<Merged, SyncError>> + use<> {
+        let relay = self.me.upgrade();
+        let task = tokio::spawn(async move {
+            let relay = relay.ok_or(SyncError::Starting)?;
+            let lock = &relay.replication.merging;
+            let _guards = match records.iter().any(|it| matches!(it, Record::Account(_))) {
+                true => (Some(lock.write().await), None),
+                false => (None, Some(lock.read().await)),
+            };
+            let merging = relay.sync_store()?.merge(records, now_ms(), durable);
+            let merged = merging.await?;
+            relay.apply_effects(&merged).await;
+            Ok(merged)
+        });
+        async move { task.await.unwrap_or(Err(SyncError::Starting)) }
+    }
+
+    async fn apply_effects(&self, merged: &Merged) {
+        if let Some(local) = self.local() {
+            let (mut ended, mut moved) = (Ended::new(), HashMap::new());
+            for session in &merged.renewed {
+                // Closes the sockets of another user who had this id.
+                ended.insert(session.id.clone(), Some(session.user.clone()));
+                moved.insert(session.id.clone(), session.expires_ms);
+            }
+            ended.extend(merged.ended.iter().map(|it| (it.id.clone(), None)));
+            local.hub.sessions_changed(ended, moved).await;
+        }
+        if let Some(observer) = self.observer() {
+            for change in &merged.accounts {
+                observer.clone().changed(change.clone()).await;
+            }
+        }
+    }
+}

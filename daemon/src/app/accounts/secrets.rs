@@ -1,0 +1,59 @@
+//! The secrets that sign cookies when none is configured.
+//!
+//! They are a set that only grows. Nodes that meet keep all of each other's, so that every cookie stays valid,
+//! and sign with the same one. A new node of a cluster generates one only if it has none after its first
+//! synchronization, so that the set does not grow as nodes are replaced.
+
+use std::sync::Arc;
+
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use sha2::{Digest, Sha256};
+use tidings_storage::{AccountTable, Store, StoreError};
+
+use crate::{app::cookie::Keyring, random, relay::Relay};
+
+/// Name of the single value in which earlier releases kept their secret.
+const FORMER_SECRET: &str = "cookie-secret";
+
+/// Adds the secret of an earlier release to the set.
+pub(super) async fn migrate(store: &Store) -> Result<(), StoreError> {
+    match store.meta(FORMER_SECRET).await? {
+        Some(secret) if !store.secrets().await?.contains(&secret) => {
+            store.put_secret(&fingerprint(&secret), &secret).await
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns the keyring of the stored secrets. If there are none, one is generated, stored and replicated.
+pub(super) async fn generated(
+    store: &Store,
+    relay: Option<&Arc<Relay>>,
+) -> Result<Keyring, StoreError> {
+    if store.secrets().await?.is_empty() {
+        let secret = random::bytes::<32>();
+        let fingerprint = fingerprint(&secret);
+        store.put_secret(&fingerprint, &secret).await?;
+        if let Some(relay) = relay.cloned() {
+            // The caller may hold a lock that a peer's push of its own secret waits for.
+            tokio::spawn(async move {
+                let table = AccountTable::Secrets;
+                relay.replicate_account(table, &fingerprint).await;
+            });
+        }
+    }
+    stored(store).await
+}
+
+/// Returns the keyring of the stored secrets. If there are none, it has a temporary one.
+pub(super) async fn stored(store: &Store) -> Result<Keyring, StoreError> {
+    let mut secrets = store.secrets().await?;
+    if secrets.is_empty() {
+        secrets.push(random::bytes::<32>().to_vec());
+    }
+    Ok(Keyring::generated(secrets).expect("one secret makes a ring"))
+}
+
+fn fingerprint(secret: &[u8]) -> String {
+    BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(secret))
+}

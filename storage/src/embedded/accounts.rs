@@ -1,0 +1,193 @@
+//! Versions and tombstones of the replicated rows that never expire: users, admins, API keys and cookie
+//! secrets.
+//!
+//! The table `versions` says when each row was last changed. A version without a row is a tombstone, and is
+//! kept for ever. A row without a version was written by a release that did not replicate it, and counts as
+//! changed when it was created. Of two states of a row the later one wins; at the same time a tombstone wins,
+//! and then the greater bytes.
+//!
+//! A row is written before its version. A crash in between leaves a valid state with the earlier version,
+//! and the change had not been acknowledged.
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    keys::ApiKey,
+    kinds::{Decode, Kind},
+    trees::Trees,
+    users::User,
+};
+use crate::{
+    codec::{Reader, Writer, check_key, check_value, text},
+    error::StoreError,
+};
+
+/// A table of replicated rows that never expire.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AccountTable {
+    /// Users, by name.
+    Users,
+    /// Admins, by name.
+    Admins,
+    /// API keys, by id.
+    Keys,
+    /// Generated secrets that sign cookies, by fingerprint.
+    Secrets,
+}
+
+/// The state of one such row, as nodes exchange it. It has no `Debug`, as the row may be a secret.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccountRecord {
+    table: AccountTable,
+    key: String,
+    changed_ms: Option<u64>,
+    /// The stored bytes; `None` is a tombstone.
+    row: Option<Vec<u8>>,
+}
+
+/// A row that a peer's record has changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AccountChange {
+    /// The row's table.
+    pub table: AccountTable,
+    /// The row's key.
+    pub key: String,
+    /// When the row that was here was replaced or deleted, unix milliseconds. `None` if there was no row, or if it
+    /// lost against one from before rows were replicated.
+    pub superseded_ms: Option<u64>,
+}
+
+impl AccountTable {
+    pub(super) const ALL: [Self; 4] = [Self::Users, Self::Admins, Self::Keys, Self::Secrets];
+
+    pub(crate) fn kind(self) -> Kind {
+        match self {
+            Self::Users => Kind::User,
+            Self::Admins => Kind::Admin,
+            Self::Keys => Kind::Key,
+            Self::Secrets => Kind::Secret,
+        }
+    }
+}
+
+impl AccountRecord {
+    /// Whether the record deletes its row.
+    pub(super) fn is_tombstone(&self) -> bool {
+        self.row.is_none()
+    }
+
+    /// Checks that the record fits into a row, and that the row can be read.
+    pub(super) fn check(&self) -> Result<(), StoreError> {
+        check_key("name", self.key.as_bytes())?;
+        check_value("row", self.row.as_deref().unwrap_or_default())?;
+        self.created_ms().map(drop)
+    }
+
+    fn created_ms(&self) -> Result<u64, StoreError> {
+        let (kind, key) = (self.table.kind(), self.key.as_bytes());
+        let Some(row) = &self.row else { return Ok(0) };
+        Ok(match self.table {
+            AccountTable::Users | AccountTable::Admins => User::decode(kind, key, row)?.created_ms,
+            AccountTable::Keys => ApiKey::decode(kind, key, row)?.created_ms,
+            AccountTable::Secrets => Vec::decode(kind, key, row).map(|_| 0)?,
+        })
+    }
+
+    fn version_ms(&self) -> u64 {
+        let created_ms = || self.created_ms().unwrap_or_default();
+        self.changed_ms.unwrap_or_else(created_ms)
+    }
+
+    /// Orders the states of one row: the greatest wins.
+    fn precedence(&self) -> impl Ord {
+        let is_versioned = self.changed_ms.is_some();
+        (
+            self.version_ms(),
+            self.is_tombstone(),
+            is_versioned,
+            &self.row,
+        )
+    }
+
+    /// Whether both are rows that were not derived from one another.
+    fn conflicts_with(&self, other: &Self) -> bool {
+        let are_different = self.row.is_some() && other.row.is_some() && self.row != other.row;
+        are_different
+            && (self.created_ms() != other.created_ms() || self.version_ms() == other.version_ms())
+    }
+}
+
+/// Returns the state of a row, or `None` if this node knows nothing of it.
+pub(crate) fn record(trees: &Trees, table: AccountTable, key: &str) -> Option<AccountRecord> {
+    let row = trees.table(table.kind()).get(key.as_bytes());
+    let version = trees.table(Kind::Version).get(&version_key(table, key));
+    let changed_ms = version.and_then(|row| Reader::new("", row).ok()?.u64().ok());
+    (row.is_some() || changed_ms.is_some()).then(|| AccountRecord {
+        table,
+        key: key.to_owned(),
+        changed_ms,
+        row: row.map(<[u8]>::to_vec),
+    })
+}
+
+/// Returns the tombstone that the version with this key stands for, if its row is gone.
+pub(super) fn tombstone(trees: &Trees, version_key: &[u8]) -> Option<AccountRecord> {
+    let (kind, key) = version_key.split_first()?;
+    let mut tables = AccountTable::ALL.into_iter();
+    let table = tables.find(|table| table.kind() as u8 == *kind)?;
+    record(trees, table, &text("", key).ok()?).filter(AccountRecord::is_tombstone)
+}
+
+/// Changes a row by `write`, and gives it a version after the one that it had, whatever the clock says.
+pub(crate) fn change(
+    trees: &mut Trees,
+    table: AccountTable,
+    key: &str,
+    now_ms: u64,
+    write: impl FnOnce(&mut Trees),
+) {
+    let next_ms = record(trees, table, key).map(|before| before.version_ms().saturating_add(1));
+    write(trees);
+    put_version(trees, table, key, Some(now_ms.max(next_ms.unwrap_or(0))));
+}
+
+/// Stores a peer's record if it wins against the state here.
+pub(super) fn merge(trees: &mut Trees, theirs: AccountRecord) -> Option<AccountChange> {
+    let ours = record(trees, theirs.table, &theirs.key);
+    let wins = |ours: &AccountRecord| theirs.precedence() > ours.precedence();
+    let is_newer = ours.as_ref().is_none_or(wins);
+    if ours.as_ref().is_some_and(|it| it.conflicts_with(&theirs)) {
+        tracing::warn!(
+            table = theirs.table.kind().name(),
+            name = ?theirs.key,
+            kept = if is_newer { "the peer's" } else { "this node's" },
+            "conflict: two nodes have different entries of one name; the later one is kept"
+        );
+    }
+    if !is_newer {
+        return None;
+    }
+    let AccountRecord {
+        table,
+        key,
+        changed_ms,
+        row,
+    } = theirs;
+    trees.write(table.kind(), key.as_bytes(), row.as_deref());
+    put_version(trees, table, &key, changed_ms);
+    let is_superseded = ours.is_some_and(|ours| ours.row.is_some() && ours.row != row);
+    Some(AccountChange {
+        table,
+        key,
+        superseded_ms: changed_ms.filter(|_| is_superseded),
+    })
+}
+
+fn put_version(trees: &mut Trees, table: AccountTable, key: &str, changed_ms: Option<u64>) {
+    let row = changed_ms.map(|changed_ms| Writer::new().u64(changed_ms).done());
+    trees.write(Kind::Version, &version_key(table, key), row.as_deref());
+}
+
+fn version_key(table: AccountTable, key: &str) -> Vec<u8> {
+    [&[table.kind() as u8], key.as_bytes()].concat()
+}

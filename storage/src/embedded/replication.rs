@@ -1,0 +1,276 @@
+//! Replicated rows as nodes exchange them: read page by page, and merged with the rows here.
+//!
+//! **Invariant:** nodes that have merged each other's records hold the same rows, whatever the order and however
+//! often a record came.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    accounts::{self, AccountChange, AccountRecord, AccountTable},
+    digests::{ReplicatedTable, WINDOW_BITS, window_of},
+    kinds::{Decode, Kind},
+    revocations::{self, Revocation},
+    sessions::{self, Copied, SESSION_KEPT_MS, Session},
+    trees::Trees,
+};
+use crate::{
+    codec::{check_key, text},
+    error::StoreError,
+};
+
+/// A replicated row or tombstone.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Record {
+    /// A user, admin, API key or cookie secret, or its tombstone.
+    Account(AccountRecord),
+    /// The tombstone of one session, or of all sessions of a user.
+    Revocation(Revocation),
+    /// A session.
+    Session(Session),
+}
+
+/// A request for one page of records.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Scan {
+    /// The table to read.
+    pub table: ReplicatedTable,
+    /// The windows to read, in ascending order. `None` reads the whole table in the order of its keys, which
+    /// is the cheapest order to store.
+    pub windows: Option<Vec<u64>>,
+    /// The end of the previous page.
+    pub after: Option<ScanPosition>,
+}
+
+/// The last row that a scan has read.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ScanPosition {
+    /// The row's expiry in a scan of windows, else the number of its kind.
+    rank: u64,
+    key: Vec<u8>,
+}
+
+/// One page of a scan.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct RecordPage {
+    /// The records. Rows that cannot be read are left out.
+    pub records: Vec<Record>,
+    /// Where the next page begins; `None` at the end.
+    pub next: Option<ScanPosition>,
+}
+
+/// The effects of a merge.
+#[derive(Debug, Default)]
+pub struct Merged {
+    /// Number of records that changed something.
+    pub changed: u64,
+    /// Sessions that were ended.
+    pub ended: Vec<Session>,
+    /// Sessions that replaced one with the same id, live or ended.
+    pub renewed: Vec<Session>,
+    /// Users, admins, keys and secrets that changed.
+    pub accounts: Vec<AccountChange>,
+    /// Revocations of sessions that the sender still holds.
+    pub missed: Vec<Revocation>,
+}
+
+/// A merge in progress.
+pub(crate) struct Merge {
+    records: VecDeque<Record>,
+    /// The last session examined for the first record, if that is a revocation of many.
+    after: Option<String>,
+    pub(crate) merged: Merged,
+}
+
+/// A row in the order of a scan: rank, kind, key and value.
+type Scanned<'a> = (u64, Kind, &'a [u8], &'a [u8]);
+
+impl std::fmt::Debug for ScanPosition {
+    /// Hides the key, which may be a session id.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ScanPosition").finish_non_exhaustive()
+    }
+}
+
+impl Record {
+    /// Whether the record only withdraws access.
+    pub(crate) fn is_tombstone(&self) -> bool {
+        match self {
+            Self::Account(account) => account.is_tombstone(),
+            Self::Revocation(_) => true,
+            Self::Session(_) => false,
+        }
+    }
+
+    /// Checks that the record can be stored.
+    fn check(&self) -> Result<(), StoreError> {
+        let (id, user) = match self {
+            Self::Account(account) => return account.check(),
+            Self::Revocation(it) => (it.session.as_deref().unwrap_or_default(), &it.user),
+            Self::Session(it) => (it.id.as_str(), &it.user),
+        };
+        check_key("session id", id.as_bytes())?;
+        check_key("user", user.as_bytes())
+    }
+}
+
+impl Merge {
+    /// Begins to merge those of the records that can be stored.
+    pub(crate) fn new(mut records: Vec<Record>) -> Self {
+        records.retain(|record| {
+            let checked = record.check();
+            let warn = |error: &_| tracing::warn!(%error, "ignored an invalid record of a peer");
+            checked.inspect_err(warn).is_ok()
+        });
+        Self {
+            records: records.into(),
+            after: None,
+            merged: Merged::default(),
+        }
+    }
+
+    pub(crate) fn is_done(&self) -> bool {
+        self.records.is_empty()
+    }
+
+    /// Merges records until about `limit` rows are handled. `on_change` is called with each session
+    /// whose row changes, and with whether it was stored or removed.
+    pub(crate) fn step(
+        &mut self,
+        trees: &mut Trees,
+        now_ms: u64,
+        limit: usize,
+        on_change: &dyn Fn(&Session, bool),
+    ) -> Result<(), StoreError> {
+        let mut handled = 0;
+        while handled < limit
+            && let Some(record) = self.records.pop_front()
+        {
+            handled += 1;
+            match record {
+                Record::Account(account) => {
+                    let change = accounts::merge(trees, account);
+                    self.merged.changed += u64::from(change.is_some());
+                    self.merged.accounts.extend(change);
+                }
+                Record::Session(session) => self.session(trees, session, now_ms, on_change)?,
+                Record::Revocation(revocation) => {
+                    let (before, after) = (trees.persisted.digests().totals(), self.after.take());
+                    let (ended, next) =
+                        revocations::put(trees, &revocation, now_ms, after.as_deref(), limit)?;
+                    let is_new = after.is_none() && before != trees.persisted.digests().totals();
+                    self.merged.changed += u64::from(is_new);
+                    handled += ended.len();
+                    ended.iter().for_each(|session| on_change(session, false));
+                    self.merged.ended.extend(ended);
+                    if next.is_some() {
+                        self.after = next;
+                        self.records.push_front(Record::Revocation(revocation));
+                        break;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn session(
+        &mut self,
+        trees: &mut Trees,
+        session: Session,
+        now_ms: u64,
+        on_change: &dyn Fn(&Session, bool),
+    ) -> Result<(), StoreError> {
+        if session.expires_ms.saturating_add(SESSION_KEPT_MS) <= now_ms {
+            return Ok(());
+        }
+        match sessions::copy(trees, &session)? {
+            Copied::Added => {
+                on_change(&session, true);
+                self.merged.changed += 1;
+            }
+            Copied::Renewed => {
+                on_change(&session, true);
+                self.merged.changed += 1;
+                self.merged.renewed.push(session);
+            }
+            Copied::Revoked(revocation) => self.merged.missed.push(revocation),
+            Copied::Known | Copied::Outdated => {}
+        }
+        Ok(())
+    }
+}
+
+/// Reads the next page of a scan, at most `limit` rows.
+pub(crate) fn scan(trees: &Trees, scan: &Scan, limit: usize) -> RecordPage {
+    use Kind::{Admin, Key, Secret, User, Version};
+    let kinds: &[Kind] = match scan.table {
+        ReplicatedTable::Accounts => &[User, Admin, Key, Secret, Version],
+        ReplicatedTable::Revocations => &[Kind::Revocation],
+        ReplicatedTable::Sessions => &[Kind::Session],
+    };
+    let after = scan.after.as_ref();
+    match (&scan.windows, kinds) {
+        (Some(windows), [kind]) => page(trees, by_window(trees, *kind, windows, after), limit),
+        _ => page(trees, by_key(trees, kinds, after), limit),
+    }
+}
+
+fn by_key<'a>(
+    trees: &'a Trees,
+    kinds: &'a [Kind],
+    after: Option<&'a ScanPosition>,
+) -> impl Iterator<Item = Scanned<'a>> {
+    let is_left = move |kind: &&Kind| after.is_none_or(|after| **kind as u64 >= after.rank);
+    kinds.iter().filter(is_left).flat_map(move |kind| {
+        let rank = *kind as u64;
+        let after = after.filter(|after| after.rank == rank);
+        let rows = trees.table(*kind).after(after.map(|after| &after.key[..]));
+        rows.map(move |(key, value)| (rank, *kind, key, value))
+    })
+}
+
+fn by_window<'a>(
+    trees: &'a Trees,
+    kind: Kind,
+    windows: &'a [u64],
+    after: Option<&'a ScanPosition>,
+) -> impl Iterator<Item = Scanned<'a>> {
+    let is_left = move |window: &&u64| after.is_none_or(|it| **window >= window_of(it.rank));
+    windows.iter().filter(is_left).flat_map(move |window| {
+        let rows = match after.filter(|after| window_of(after.rank) == *window) {
+            Some(after) => trees.table(kind).due_from(after.rank, Some(&after.key)),
+            None => trees.table(kind).due_from(window << WINDOW_BITS, None),
+        };
+        let rows = rows.take_while(move |(due_ms, ..)| window_of(*due_ms) == *window);
+        rows.map(move |(due_ms, key, value)| (due_ms, kind, key, value))
+    })
+}
+
+fn page<'a>(trees: &Trees, rows: impl Iterator<Item = Scanned<'a>>, limit: usize) -> RecordPage {
+    let mut page = RecordPage::default();
+    for (count, (rank, kind, key, value)) in (1..=limit).zip(rows) {
+        page.records.extend(record(trees, kind, key, value));
+        if count == limit {
+            let key = key.to_vec();
+            page.next = Some(ScanPosition { rank, key });
+        }
+    }
+    page
+}
+
+fn record(trees: &Trees, kind: Kind, key: &[u8], value: &[u8]) -> Option<Record> {
+    Some(match kind {
+        Kind::Session => Record::Session(Session::decode(kind, key, value).ok()?),
+        Kind::Revocation => Record::Revocation(revocations::decode(key, value).ok()?.0),
+        Kind::Version => Record::Account(accounts::tombstone(trees, key)?),
+        _ => {
+            let table = AccountTable::ALL.into_iter().find(|it| it.kind() == kind)?;
+            Record::Account(accounts::record(trees, table, &text("", key).ok()?)?)
+        }
+    })
+}
