@@ -13,7 +13,7 @@ fn released() -> Vec<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released");
     let found = std::fs::read_dir(folder).unwrap();
     let found: Vec<_> = found.map(|entry| entry.unwrap().path()).collect();
-    assert_eq!(found.len(), 2);
+    assert_eq!(found.len(), 3);
     found
 }
 

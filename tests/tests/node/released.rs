@@ -13,7 +13,7 @@ use tidings_tests::{Node, RawHttp, RunningNode};
 const WINDOW: &str = "87600h";
 
 /// The folders, by the format of their stores.
-const FORMATS: [&str; 2] = ["0.1.0", "0.1.0-format2"];
+const FORMATS: [&str; 3] = ["0.1.0", "0.1.0-format2", "0.1.0-d454573"];
 
 fn released(format: &str, file: &str) -> PathBuf {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/released");
