@@ -69,7 +69,7 @@ def _arguments() -> argparse.Namespace:
         "--only", action="append", choices=FAMILIES, help="this server only; may be given again"
     )
     parser.add_argument(
-        "--quick", action="store_true", help="smaller stores, for a look at `store`"
+        "--quick", action="store_true", help="smaller stores, for a look at `store` and `join`"
     )
     parser.add_argument("--no-build", action="store_true", help="use what was built before")
     parser.add_argument("--out", type=Path, default=BENCH / "results", help="folder for the report")

@@ -11,6 +11,7 @@ from . import (
     fanout,
     growth,
     idle,
+    join,
     kept,
     link,
     quotes,
@@ -43,6 +44,7 @@ SUITES = {
     "kept": Suite("events kept across nodes, beside Socket.IO with Redis streams", kept.suite),
     "link": Suite("a Socket.IO server linked to Tidings, beside itself alone", link.suite),
     "store": Suite("disk, memory and start of a node by what it stores, and who waits", store.suite),
+    "join": Suite("a new node joins a cluster with a million sessions", join.suite),
     "trader": Suite("the executor: orders a second, how soon they are sent, old ones", trader.suite),
     "training": Suite("all of it, for profile-guided optimisation", training.suite),
 }
