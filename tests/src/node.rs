@@ -558,10 +558,15 @@ impl RunningNode {
 
     /// Starts it, after its end, on the same ports and data.
     pub async fn start_again(&mut self) {
+        self.launch_again();
+        self.wait_until_listening().await;
+    }
+
+    /// Starts it again without waiting, for new nodes that are not ready until they have met.
+    pub fn launch_again(&mut self) {
         self.node.set("listen.public", json!(self.public));
         self.node.set("listen.private", json!(self.private));
         self.process = self.node.spawn();
-        self.wait_until_listening().await;
     }
 
     /// Waits until it listens, after [`Node::launch`].

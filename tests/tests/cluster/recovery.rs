@@ -255,7 +255,10 @@ async fn what_cannot_be_proved_is_told() {
         std::fs::remove_dir_all(cluster[name].data_dir()).expect("it can be removed");
     }
     for name in ["a", "b"] {
-        cluster[name].start_again().await;
+        cluster[name].launch_again();
+    }
+    for name in ["a", "b"] {
+        cluster[name].wait_until_listening().await;
     }
     cluster.owned_by(&["a", "b"]).await;
     let mut client = back(&cluster["b"], "alice", &recovery).await;
