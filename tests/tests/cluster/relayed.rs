@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tidings_tests::{
-    Cluster, EnginePolling, Network, RunningCluster, RunningNode, Traffic, assert_within, cases,
-    eventually,
+    Cluster, EnginePolling, Network, PATIENCE, RunningCluster, RunningNode, Traffic, assert_within,
+    cases, eventually,
 };
 
 /// Time within which service is back after a link has failed.
@@ -154,12 +154,12 @@ async fn a_node_joins_although_one_of_its_links_has_never_worked() {
 }
 
 cases! {
-    a_relay_that_dies_is_replaced: relay_replaced(RunningNode::kill9),
+    a_relay_that_dies_is_replaced: relay_replaced(false),
     #[ignore = "takes as long as the case above; tests/run --long runs it"]
-    a_relay_that_drains_is_replaced: relay_replaced(|node| node.signal_term()),
+    a_relay_that_drains_is_replaced: relay_replaced(true),
 }
 
-async fn relay_replaced(stop: fn(&mut RunningNode)) {
+async fn relay_replaced(drains: bool) {
     let network = Network::of(4);
     let mut cluster = start(Cluster::of(["a", "b", "c", "d"]), &network).await;
     let traffic = Traffic::start(&cluster, &["a", "b"], &["a", "b"], 100).await;
@@ -170,7 +170,10 @@ async fn relay_replaced(stop: fn(&mut RunningNode)) {
         false => ("d", "c"),
     };
 
-    stop(&mut cluster[relay]);
+    match drains {
+        true => cluster[relay].signal_term(),
+        false => cluster[relay].kill9(),
+    }
     let stopped_at = Instant::now();
     wait_for_path(&cluster, &[other]).await;
     emit_recoverable(&cluster, "replaced").await;
@@ -178,6 +181,9 @@ async fn relay_replaced(stop: fn(&mut RunningNode)) {
     eprintln!("service was back after {:?}", stopped_at.elapsed());
     assert_within(RESTORED, stopped_at);
     traffic.stop().await.assert_whole();
+    if drains {
+        cluster[relay].ended(PATIENCE).await;
+    }
 }
 
 #[tokio::test]
