@@ -165,6 +165,12 @@ impl Dialer {
         })
     }
 
+    /// Whether every address that is wanted has a link, or is this node's own.
+    pub(crate) fn all_linked(&self, now_ms: u64) -> bool {
+        let mut wanted = self.targets.values().filter(|it| it.is_wanted(now_ms));
+        wanted.all(|target| matches!(target.state, State::Linked(_) | State::Own))
+    }
+
     fn target(&mut self, address: SocketAddr) -> &mut Target {
         self.targets.entry(address).or_default()
     }

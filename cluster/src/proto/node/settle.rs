@@ -8,6 +8,9 @@ use crate::proto::members::{Event, Peer};
 use crate::proto::rules::Rule;
 use crate::proto::{Action, Lifecycle, LinkId, Refused};
 
+/// Time for which new nodes that have met only each other wait for the remaining seeds.
+const COLD_START_MS: u64 = 8000;
+
 impl Node {
     /// Brings everything in line with who is there and linked.
     pub(super) fn settle(&mut self, now_ms: u64) {
@@ -164,13 +167,26 @@ impl Node {
             return false;
         }
         if self.outbound.iter().any(|it| it.slot.is_some()) {
-            return now_ms >= self.appeared_ms + CALM_MS;
+            return now_ms >= self.appeared_ms + CALM_MS && !self.may_find_cluster(now_ms);
         }
         let is_alone = self.settings.may_be_alone
             && now_ms >= self.running_since_ms + ALONE_MS
             && self.outbound.is_empty()
             && self.dialer.all_in_vain(now_ms, ALONE_MS);
         !self.settings.has_seeds || is_alone
+    }
+
+    /// Whether a new node has met only nodes that are joining too, while other seeds may still
+    /// answer. Replicas that start together find each other before they find the running cluster,
+    /// and must not found one without its sessions.
+    fn may_find_cluster(&self, now_ms: u64) -> bool {
+        let mut peers = self.members.peers();
+        let is_pending =
+            self.outbound.iter().any(|it| it.slot.is_none()) || !self.dialer.all_linked(now_ms);
+        !self.settings.may_be_alone
+            && peers.all(|(_, peer)| peer.lifecycle == Lifecycle::Joining)
+            && is_pending
+            && now_ms < self.running_since_ms + COLD_START_MS
     }
 
     /// Whether a peer knows this node's rooms, and this node the peer's. Of two nodes that are
