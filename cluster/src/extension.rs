@@ -72,9 +72,4 @@ impl Cluster {
         let dropped = &self.core.figures.extension_dropped;
         dropped.load(std::sync::atomic::Ordering::Relaxed)
     }
-
-    /// Whether other nodes were configured.
-    pub fn has_seeds(&self) -> bool {
-        !self.core.config.seeds.is_empty()
-    }
 }

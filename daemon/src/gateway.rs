@@ -292,7 +292,6 @@ where
         recovery: Desk::new(
             store.clone(),
             rooms.history,
-            rooms.node,
             generation,
             config.recovery.window,
             config.recovery.memory,
@@ -452,6 +451,7 @@ impl Gateway {
         if let Some(cluster) = self.node.relay.cluster() {
             cluster.ready().await;
             self.node.relay.synchronize().await;
+            history::await_promotion(self.node.recovery.history()).await;
         }
     }
 

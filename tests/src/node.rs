@@ -535,7 +535,7 @@ impl RunningNode {
     }
 
     /// Sends SIGTERM unless it has been ended already.
-    pub(crate) fn dismiss(&self) {
+    pub fn dismiss(&self) {
         if self.process.is_running() {
             self.process.signal_term();
         }

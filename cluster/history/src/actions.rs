@@ -42,12 +42,12 @@ impl Driver {
                 record,
                 token,
             } => self.disk.sync(slot, promise, record, token),
-            Action::Roster { roster, forgotten } => {
-                self.roster = (roster.clone(), forgotten.clone());
-                self.resize();
-                self.peers.forget(forgotten.clone());
-                self.disk.roster(roster, forgotten);
+            Action::Membership { membership, token } => {
+                self.disk.membership(&membership, token);
+                self.membership_changed(*membership);
             }
+            Action::Reset { cause } => self.reset = Some(cause),
+            Action::Gap { .. } => self.shared.figures.lock().gaps += 1,
             Action::Opening { slot, .. } => self.reigns.opening(slot, now_ms),
             Action::Aborted { slot } => self.reigns.aborted(slot, &self.shared.figures),
             Action::Opened {

@@ -10,7 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use super::input::{Input, Reply};
 use super::recover::refusal;
 use super::rooms::Listening;
-use super::{ASKED, Counts, Done, Failing, History, Refused, Roster, SlotStatus};
+use super::{ASKED, Counts, Done, Failing, HandoverProgress, History, Refused, Roster, SlotStatus};
 use crate::slots::{
     Entry, Home, MAX_EVENT, MAX_NAME, NodeId, Pid, Position, Record, Request, Room, SlotAnswer,
     SlotNo,
@@ -215,20 +215,31 @@ impl History {
         }
     }
 
-    /// Whether the others have forgotten this node: it is to start anew, without its data.
-    pub fn is_forgotten(&self) -> bool {
-        self.shared.is_forgotten.load(Relaxed)
+    /// This node's id. It changes if the node was forgotten, or runs on a cloned disk.
+    pub fn node(&self) -> NodeId {
+        NodeId(self.shared.node.load(Relaxed))
     }
 
-    /// Lets others own this node's slots, for good; until they do, it goes on owning them. Returns
-    /// when it owns none, when nobody is there to own them, or after so long: with how many it
-    /// still owns.
-    pub async fn hand_over(&self, patience: Duration) -> usize {
-        let (done, left) = oneshot::channel();
-        if self.send(Input::HandOver { patience, done }).is_err() {
-            return 0;
-        }
-        left.await.unwrap_or(0)
+    /// Waits until this node is a voter, or has no prospect of becoming one soon.
+    pub async fn joined(&self) {
+        let mut joined = self.shared.joined.subscribe();
+        let _ = joined.wait_for(|joined| *joined).await;
+    }
+
+    /// Starts the hand-over without waiting for it, so that peers which fall silent from now on are
+    /// missed.
+    pub fn start_hand_over(&self, timeout: Duration) {
+        let (done, _) = oneshot::channel();
+        let _ = self.send(Input::HandOver { timeout, done });
+    }
+
+    /// Lets others hold this node's slots and remove it from the roster. Returns what is left to do
+    /// once more waiting would achieve nothing, or after `timeout`.
+    pub async fn hand_over(&self, timeout: Duration) -> HandoverProgress {
+        let (done, progress) = oneshot::channel();
+        // If the driver has ended, so does the response.
+        let _ = self.send(Input::HandOver { timeout, done });
+        progress.await.unwrap_or_default()
     }
 
     /// What is known here of each slot; nothing once the node stops.

@@ -83,6 +83,15 @@ impl Claims {
         changed
     }
 
+    /// Drops the claims of all other nodes than those to `keep`.
+    pub(super) fn retain(&mut self, keep: impl Fn(&NodeId) -> bool) -> Vec<Changed> {
+        let gone = self.of.iter().filter(|(node, _)| !keep(node));
+        let ended = gone.flat_map(|(node, of)| of.slots.keys().map(|slot| (*node, *slot, None)));
+        let ended = ended.collect();
+        self.of.retain(|node, _| keep(node));
+        ended
+    }
+
     /// The claims of a node's latest start; none if this is an earlier one.
     fn of(&mut self, node: NodeId, boot: u64, changed: &mut Vec<Changed>) -> Option<&mut Of> {
         let of = self.of.entry(node).or_default();
@@ -156,6 +165,15 @@ mod tests {
         claims.told(NODE, 1, &[(4, eid(5), true)], 300);
         let closed = claims.gossiped(NODE, 1, &all(&[]), 300 + LATE_MS);
         assert_eq!(closed, [(NODE, 4, None)]);
+    }
+
+    #[test]
+    fn claims_of_a_node_that_is_gone_are_dropped_and_are_news_if_it_returns() {
+        let mut claims = Claims::default();
+        claims.told(NODE, 1, &[(3, eid(5), true)], 0);
+        assert_eq!(claims.retain(|node| *node != NODE), [(NODE, 3, None)]);
+        let back = claims.gossiped(NODE, 1, &all(&[(3, 5)]), 1);
+        assert_eq!(back, [(NODE, 3, Some(eid(5)))]);
     }
 
     #[test]

@@ -1,11 +1,10 @@
 //! Settings of recoverable rooms on a node.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::slots::{Limits, LimitsOf, NodeId, Room, SlotNo, StoredSlot, slot_of};
+use crate::slots::{Limits, LimitsOf, Membership, NodeId, Room, SlotNo, StoredSlot, slot_of};
 
 /// Which slot a room belongs to.
 pub type SlotOf = Arc<dyn Fn(&Room) -> SlotNo + Send + Sync>;
@@ -18,8 +17,14 @@ pub struct HistoryConfig {
     /// This start of the node: its unix time in milliseconds, or more if that is not above every
     /// earlier one's with this id.
     pub boot: u64,
+    /// The `boot` that last used this data, if known. It lets peers notice an outdated copy.
+    pub previous_boot: Option<u64>,
     /// The configured size of the cluster; at least 1.
     pub size: u64,
+    /// Time after which a dead node is removed from the roster even without a replacement.
+    pub remove_after: Duration,
+    /// Whether emits are refused without a quorum, rather than answered as not kept.
+    pub requires_quorum: bool,
     /// How long a client can come back.
     pub window: Duration,
     /// How much of a slot is kept.
@@ -28,10 +33,8 @@ pub struct HistoryConfig {
     pub limits_of: LimitsOf,
     /// What is stored of each slot.
     pub stored: Vec<StoredSlot>,
-    /// The roster as it is stored: ids that were ever ready, less those that were forgotten.
-    pub roster: BTreeSet<NodeId>,
-    /// Ids that are not to be heard again, as they are stored.
-    pub forgotten: BTreeSet<NodeId>,
+    /// The membership as it is stored.
+    pub membership: Membership,
     /// The newest part of what is stored may be missing: another boot of the machine without a
     /// clean stop, or a restored backup. That must be remembered until
     /// [`History::marked`](super::History::marked).

@@ -5,15 +5,14 @@
 //! at random times. A roster is written before any promise that was asked for after it, since the
 //! node's answers tell its size.
 
-use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use super::store::{HistoryStore, HistoryStoreError};
-use crate::slots::rows::{Changes, Table, encode_roster};
-use crate::slots::{Eid, NodeId, Reign, SlotNo, Token, Write};
+use crate::slots::rows::{Changes, Table, encode_membership};
+use crate::slots::{Eid, Membership, NodeId, Reign, SlotNo, Token, Write};
 use tidings_cluster::BoxFuture;
 
 /// How soon a failed write is tried again, at first and at most.
@@ -60,8 +59,6 @@ impl Health {
     }
 }
 
-type Roster = (BTreeSet<NodeId>, BTreeSet<NodeId>);
-
 /// The disk as the driver sees it.
 pub(super) struct Disk {
     keep: Arc<dyn HistoryStore>,
@@ -71,7 +68,7 @@ pub(super) struct Disk {
     stored: Vec<Token>,
     storing: Option<BoxFuture<'static, Vec<Token>>>,
     table: Table,
-    roster: Option<Roster>,
+    roster: Option<Vec<u8>>,
     is_table_new: bool,
     synced: Vec<Token>,
     syncing: Option<BoxFuture<'static, Vec<Token>>>,
@@ -111,9 +108,32 @@ impl Disk {
         self.synced.push(token);
     }
 
-    /// Takes the roster.
-    pub(super) fn roster(&mut self, roster: BTreeSet<NodeId>, forgotten: BTreeSet<NodeId>) {
-        self.roster = Some((roster, forgotten));
+    /// Takes the membership.
+    pub(super) fn membership(&mut self, membership: &Membership, token: Option<Token>) {
+        self.roster = Some(encode_membership(membership));
+        self.synced.extend(token);
+    }
+
+    /// Waits until all that was taken is on the disk. The tokens are dropped.
+    pub(super) async fn flush(&mut self) {
+        self.start(true);
+        while !self.is_idle() {
+            self.done().await;
+            self.start(true);
+        }
+    }
+
+    /// Stores all that a reset has changed, in the order that `Slots::reset` requires.
+    pub(super) async fn flush_reset(&mut self, id: NodeId) {
+        let roster = self.roster.take();
+        let is_table_new = std::mem::take(&mut self.is_table_new);
+        self.flush().await;
+        let (keep, health) = (self.keep.clone(), self.health.clone());
+        until_done(&health, 1, || keep.node_id(id)).await;
+        self.is_table_new = is_table_new;
+        self.flush().await;
+        self.roster = roster;
+        self.flush().await;
     }
 
     /// Whether more waits than may.
@@ -154,9 +174,7 @@ impl Disk {
     }
 
     fn sync_all(&mut self) -> BoxFuture<'static, Vec<Token>> {
-        let roster = self.roster.take();
-        let roster: Option<Arc<[u8]>> =
-            roster.map(|(roster, forgotten)| encode_roster(&roster, &forgotten).into());
+        let roster: Option<Arc<[u8]>> = self.roster.take().map(Into::into);
         let table = std::mem::take(&mut self.is_table_new).then(|| self.table.encode().into());
         let table: Option<Arc<[u8]>> = table;
         let tokens = std::mem::take(&mut self.synced);

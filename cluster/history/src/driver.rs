@@ -4,9 +4,8 @@
 //! It waits for nothing but what happens next. What must last goes to the disk in the background;
 //! what nodes say goes to bounded lanes; what is for the program goes to a bounded channel.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant, SystemTime};
 
 use tidings_cluster::beat::{self, BEAT};
@@ -25,7 +24,10 @@ use super::{
 use crate::{
     gossip::Holds,
     links::{Heard, PeerMessage},
-    slots::{Message, NodeId, Now, REST_MS, Request, Rules, Settings, SlotNo, Slots},
+    slots::{
+        HandoverProgress, Membership, Message, Now, REST_MS, Request, ResetCause, Rules, Settings,
+        SlotNo, Slots,
+    },
 };
 
 /// How often time is passed to the core. While nothing is under way, the next beat is soon enough.
@@ -64,18 +66,19 @@ pub(super) struct Driver {
     pub(super) reigns: Reigns,
     pub(super) shared: Arc<Shared>,
     pub(super) pending: HashMap<u64, Pending>,
-    pub(super) roster: (BTreeSet<NodeId>, BTreeSet<NodeId>),
+    /// The membership as it was last stored, to log what changes.
+    pub(super) membership: Membership,
+    /// Set when this node is to take a new identity before it does anything else.
+    pub(super) reset: Option<ResetCause>,
     inputs: mpsc::UnboundedReceiver<Input>,
-    /// The configured size of the cluster, and what it is taken for.
-    configured: u64,
-    size: u64,
+    /// The configured size of the cluster.
+    pub(super) size: u64,
     last_rid: u64,
     started: Instant,
     ticked: Instant,
     looked_ms: u64,
-    is_handing_over: bool,
-    /// Until when, and who waits.
-    handing_over: Vec<(u64, oneshot::Sender<usize>)>,
+    /// The deadline of a hand-over, and the caller that waits for it.
+    pub(super) handover: Option<(u64, oneshot::Sender<HandoverProgress>)>,
     closing: Option<oneshot::Sender<()>>,
 }
 
@@ -93,6 +96,8 @@ impl Driver {
         let settings = Settings {
             slots: SLOTS,
             size,
+            remove_after_ms: config.remove_after.as_millis() as u64,
+            requires_quorum: config.requires_quorum,
             window_ms: config.window.as_millis() as u64,
             limits: config.limits,
             limits_of: config.limits_of,
@@ -108,9 +113,8 @@ impl Driver {
             config.seed,
             Rules::default(),
         );
-        let roster = (config.roster, config.forgotten);
-        core.load_roster(roster.0.clone(), roster.1.clone());
-        let mut driver = Self {
+        core.load_membership(config.membership.clone());
+        Self {
             core,
             disk,
             notifier,
@@ -119,20 +123,17 @@ impl Driver {
             reigns: Reigns::default(),
             shared,
             pending: HashMap::new(),
-            roster,
+            membership: config.membership,
+            reset: None,
             inputs,
-            configured: size,
             size,
             last_rid: 0,
             started: Instant::now(),
             ticked: Instant::now(),
             looked_ms: 0,
-            is_handing_over: false,
-            handing_over: Vec::new(),
+            handover: None,
             closing: None,
-        };
-        driver.resize();
-        driver
+        }
     }
 
     /// Runs until it is closed.
@@ -158,6 +159,9 @@ impl Driver {
                 () = &mut tick => self.tick(),
             }
             self.act();
+            if let Some(cause) = self.reset.take() {
+                self.take_new_identity(cause).await;
+            }
             self.disk.start(self.closing.is_some());
             if self.disk.is_idle()
                 && let Some(done) = self.closing.take()
@@ -179,11 +183,7 @@ impl Driver {
     /// That the newest part may be missing is stored before anything else happens.
     async fn mark(&mut self) {
         self.act();
-        self.disk.start(true);
-        while !self.disk.is_idle() {
-            self.disk.done().await;
-            self.disk.start(true);
-        }
+        self.disk.flush().await;
         self.shared.marked.send_replace(true);
     }
 
@@ -213,10 +213,9 @@ impl Driver {
         }
         let failing = self.shared.health.failing();
         let fails = failing.is_some_and(|it| it.since.elapsed() >= FAILING);
-        let is_forgotten = self.shared.is_forgotten.load(Relaxed);
         self.peers.hold(match fails {
             true => Holds::Fails,
-            false if self.is_handing_over || is_forgotten => Holds::No,
+            false if self.core.handover_progress().is_some() => Holds::No,
             false => Holds::Yes,
         });
         self.look();
@@ -227,8 +226,10 @@ impl Driver {
         let mut figures = self.shared.figures.lock();
         self.reigns.show(self.size(), &mut figures);
         figures.dropped = self.peers.dropped();
+        figures.unconfirmed_rooms = self.core.unconfirmed_rooms() as u64;
         drop(figures);
-        self.handed_over();
+        self.report_joined();
+        self.report_handover();
     }
 
     /// Whether nothing is under way that needs the next tick soon.
@@ -237,7 +238,6 @@ impl Driver {
             && self.notifier.is_up_to_date()
             && self.rooms.are_settled()
             && self.disk.is_idle()
-            && self.handing_over.is_empty()
             && self.peers.is_ready()
             && self.shared.health.failing().is_none()
     }
@@ -253,57 +253,16 @@ impl Driver {
         self.core.view(seen.view, now);
         self.claimed(seen.claims);
         for node in seen.forgotten {
-            self.forget(node);
+            self.core.forget(node);
+        }
+        if let Some(cause) = seen.reset {
+            self.reset = Some(cause);
         }
     }
 
     fn claimed(&mut self, claims: Vec<Changed>) {
         for (node, slot, eid) in claims {
             self.core.claimed(node, slot, eid);
-        }
-    }
-
-    fn forget(&mut self, node: NodeId) {
-        if !self.peers.is_own(node) {
-            self.core.forget(node);
-        } else if !self.shared.is_forgotten.swap(true, Relaxed) {
-            tracing::error!(
-                node = node.0,
-                "the cluster has forgotten this node: it holds no slots until it starts anew, \
-                 without its data"
-            );
-        }
-    }
-
-    /// How many nodes the cluster has, as far as is known here.
-    fn size(&self) -> u64 {
-        self.size.max(self.roster.0.len() as u64)
-    }
-
-    /// A node that was to join others and never met one is not all of the cluster: what it takes
-    /// meanwhile must not be called kept.
-    pub(super) fn resize(&mut self) {
-        let (roster, forgotten) = &self.roster;
-        let others = roster.iter().filter(|id| !self.peers.is_own(**id));
-        let met = others.count() > 0 || !forgotten.is_empty();
-        let least = if self.peers.has_seeds() && !met { 2 } else { 1 };
-        self.size = self.configured.max(least);
-        self.core.resize(self.size);
-    }
-
-    /// Answers who waits for others to own this node's slots.
-    fn handed_over(&mut self) {
-        let now_ms = self.now().ms;
-        // One that it is opening anew, with another follower, it will own.
-        let owned = self.reigns.owned.len() + self.reigns.attempts();
-        let is_over = owned == 0 || !self.peers.has_heirs();
-        let waiting = std::mem::take(&mut self.handing_over);
-        for (until_ms, done) in waiting {
-            if is_over || now_ms >= until_ms {
-                let _ = done.send(owned);
-            } else {
-                self.handing_over.push((until_ms, done));
-            }
         }
     }
 
@@ -341,14 +300,14 @@ impl Driver {
                 }
                 let _ = done.send(is_other);
             }
-            Input::HandOver { patience, done } => {
-                self.is_handing_over = true;
-                let until_ms = now.ms + patience.as_millis() as u64;
-                self.handing_over.push((until_ms, done));
+            Input::HandOver { timeout, done } => {
+                let deadline_ms = now.ms + timeout.as_millis() as u64;
+                self.core.start_handover(deadline_ms);
+                self.handover = Some((deadline_ms, done));
             }
             Input::Status(answer) => drop(answer.send(self.status())),
             Input::Roster(answer) => {
-                let roster = self.peers.roster(&self.roster.0, self.size());
+                let roster = self.peers.roster(&self.membership, self.size());
                 let _ = answer.send(roster);
             }
             Input::Close(done) => self.closing = Some(done),
@@ -356,6 +315,9 @@ impl Driver {
     }
 
     fn hear(&mut self, heard: Heard, now: Now) {
+        if !self.peers.accepts(heard.from) {
+            return;
+        }
         match heard.said {
             PeerMessage::Claims(claims) => {
                 let (node, boot) = heard.from;
@@ -372,7 +334,10 @@ impl Driver {
                     | Message::Fetched { .. }
                     | Message::Filled { .. }
                     | Message::Copy { .. }
-                    | Message::Ahead { .. } => true,
+                    | Message::Ahead { .. }
+                    | Message::Confirm { .. }
+                    | Message::Prepare { .. }
+                    | Message::Accept { .. } => true,
                     _ => false,
                 };
                 let fails = || self.disk.is_full() || self.shared.health.failing().is_some();

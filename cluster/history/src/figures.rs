@@ -24,12 +24,14 @@ pub struct SlotStatus {
 /// The nodes that the cluster is taken to have.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Roster {
-    /// All that are counted: that were ever ready, and were not forgotten.
+    /// All that count towards a quorum.
     pub nodes: Vec<CountedNode>,
     /// How many the cluster has: these, or as many as are configured.
     pub size: u64,
     /// How many of them must know who holds a slot.
     pub quorum: u64,
+    /// The version of the agreed roster; 0 while the roster is provisional.
+    pub version: u32,
 }
 
 /// A node that is counted.
@@ -54,6 +56,10 @@ pub struct Counts {
     pub aborted: u64,
     /// Epochs that began without anything from before.
     pub cuts: u64,
+    /// Gaps that were appended here for events that were lost with a branch.
+    pub gaps: u64,
+    /// Rooms with events that were accepted here without a quorum and are not confirmed yet.
+    pub unconfirmed_rooms: u64,
     /// Rooms whose listeners were cut off.
     pub rooms_cut: u64,
     /// Emits and changes of records, made here, that nobody did in time, or that were turned away.

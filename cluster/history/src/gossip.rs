@@ -5,9 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidings_cluster::extension::{FORGOTTEN, ID, LAST_ID, Texts};
 
-use crate::slots::{Eid, NodeId, SlotNo};
+use crate::slots::{Eid, NodeId, RosterId, SlotNo};
 
 const BOOT: &str = "boot";
+const PREVIOUS_BOOT: &str = "previous-boot";
+/// Lineage and version of the node's roster. Versions without agreed rosters lack it.
+const ROSTER: &str = "roster";
+/// One text for each live boot whose disk is outdated; its value is that node's id.
+const OUTDATED: &str = "outdated/";
 const HOLDS: &str = "holds";
 /// There if the node knows `Message::Ahead`, as earlier versions do not.
 const HEARS_AHEAD: &str = "ahead";
@@ -49,6 +54,12 @@ pub(crate) struct GossipedNode {
     pub(crate) id: NodeId,
     /// Which start with this id: see `HistoryConfig`.
     pub(crate) boot: u64,
+    /// The boot that last used its data, if known.
+    pub(crate) previous_boot: Option<u64>,
+    /// Its roster; none if its version has no agreed rosters.
+    pub(crate) roster: Option<RosterId>,
+    /// Boots of other nodes that it rejects, as their disks are outdated.
+    pub(crate) outdated: BTreeSet<(NodeId, u64)>,
     /// Whether it is to hold slots.
     pub(crate) holds: Holds,
     /// Which slots it owns.
@@ -75,6 +86,14 @@ impl GossipedNode {
             text(HOLDS, self.holds.name().to_owned()),
             text(HEARS_AHEAD, YES.to_owned()),
         ];
+        let previous = self.previous_boot.iter();
+        texts.extend(previous.map(|boot| text(PREVIOUS_BOOT, boot.to_string())));
+        let roster = self.roster.iter();
+        texts.extend(roster.map(|id| text(ROSTER, format!("{:x}:{}", id.lineage, id.version))));
+        let outdated = self.outdated.iter();
+        texts.extend(
+            outdated.map(|(id, boot)| (format!("{OUTDATED}{boot}"), format!("{:016x}", id.0))),
+        );
         let forgotten = self.forgotten.iter();
         texts.extend(forgotten.map(|id| (format!("{FORGOTTEN}{:016x}", id.0), YES.to_owned())));
         texts.extend(self.claims.iter().map(|(slot, eid)| {
@@ -95,10 +114,22 @@ impl GossipedNode {
             Some((slot, Eid { counter, random }))
         };
         let forgotten = |name: &String| Some(NodeId(hex(name.strip_prefix(FORGOTTEN)?)?));
+        let outdated = |(name, id): (&String, &String)| {
+            Some((NodeId(hex(id)?), name.strip_prefix(OUTDATED)?.parse().ok()?))
+        };
+        let roster = |text: &String| {
+            let (lineage, version) = text.split_once(':')?;
+            let lineage = u32::from_str_radix(lineage, 16).ok()?;
+            let version = version.parse().ok()?;
+            Some(RosterId { lineage, version })
+        };
         let holds = texts.get(HOLDS).map(|name| Holds::from_name(name));
         Some(Self {
             id: NodeId(hex(texts.get(ID)?)?),
             boot: texts.get(BOOT)?.parse().ok()?,
+            previous_boot: texts.get(PREVIOUS_BOOT).and_then(|it| it.parse().ok()),
+            roster: texts.get(ROSTER).and_then(roster),
+            outdated: texts.iter().filter_map(outdated).collect(),
             holds: holds.unwrap_or_default(),
             claims: texts.iter().filter_map(claim).collect(),
             forgotten: texts.keys().filter_map(forgotten).collect(),
@@ -121,6 +152,12 @@ mod tests {
         let own = GossipedNode {
             id: NodeId(7),
             boot: 2,
+            previous_boot: Some(1),
+            roster: Some(RosterId {
+                lineage: 0xabc,
+                version: 12,
+            }),
+            outdated: BTreeSet::from([(NodeId(9), 4), (NodeId(9), 5)]),
             holds: Holds::Fails,
             claims: BTreeMap::from([(0, eid(1)), (255, eid(u64::MAX))]),
             forgotten: BTreeSet::from([NodeId(u64::MAX)]),

@@ -8,7 +8,7 @@ use super::figures::{Roster, SlotStatus};
 use super::rooms::{Feed, Joined};
 use super::{Done, Refused};
 use crate::links::Heard;
-use crate::slots::{NodeId, Position, Request, Room, SlotAnswer, SlotNo};
+use crate::slots::{HandoverProgress, NodeId, Position, Request, Room, SlotAnswer, SlotNo};
 
 /// Something for the driver. What weighs something comes with a permit, which bounds the queue.
 pub(super) enum Input {
@@ -47,8 +47,8 @@ pub(super) enum Input {
     },
     /// Let others own this node's slots.
     HandOver {
-        patience: Duration,
-        done: oneshot::Sender<usize>,
+        timeout: Duration,
+        done: oneshot::Sender<HandoverProgress>,
     },
     /// What is known of each slot.
     Status(oneshot::Sender<Vec<SlotStatus>>),

@@ -20,6 +20,8 @@
 //! | `peers` | who is there, and the ways to them |
 //! | `links`, `gossip` | what nodes say to each other, on links and by gossip |
 //! | `claims` | PURE: who says that it owns which slot |
+//! | `identity` | PURE: which nodes run on a copy of another's data |
+//! | `membership` | the driver's side of the roster: logging, new identities, hand-over |
 //! | `figures` | what an operator can see |
 //!
 //! What it promises its neighbours:
@@ -39,8 +41,10 @@ mod driver;
 mod events;
 mod figures;
 mod gossip;
+mod identity;
 mod input;
 mod links;
+mod membership;
 mod order;
 mod peers;
 mod recover;
@@ -53,11 +57,12 @@ mod store;
 mod tests;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::AtomicU64;
 
 use tidings_cluster::Cluster;
 use tokio::sync::{Semaphore, mpsc, watch};
 
+pub use crate::slots::HandoverProgress;
 use crate::slots::rows::Table;
 use crate::slots::{Position, SlotNo};
 pub use calls::{Joining, ReadEntries, RecordTaken, RecordWritten, Submitted};
@@ -124,7 +129,10 @@ struct Shared {
     figures: Figures,
     asked: Arc<Semaphore>,
     marked: watch::Sender<bool>,
-    is_forgotten: AtomicBool,
+    /// This node's id, which a reset changes.
+    node: AtomicU64,
+    /// Whether the node is a voter, or has no prospect of becoming one soon.
+    joined: watch::Sender<bool>,
 }
 
 /// This node's recoverable rooms: a cheap handle.
@@ -150,7 +158,8 @@ impl History {
             figures: Figures::default(),
             asked: Arc::new(Semaphore::new(ASKED)),
             marked: watch::Sender::new(false),
-            is_forgotten: AtomicBool::new(false),
+            node: AtomicU64::new(config.node.0),
+            joined: watch::Sender::new(false),
         });
         let (inputs, taken) = mpsc::unbounded_channel();
         let (notifier, told) = Notifier::new(shared.undelivered.clone());
@@ -162,7 +171,7 @@ impl History {
             slot_of: config.slot_of.clone(),
         };
         let cluster = cluster.map(|cluster| (cluster, history.hears()));
-        let peers = Peers::new(config.node, config.boot, config.forgotten.clone(), cluster);
+        let peers = Peers::new(&config, cluster);
         let driver = Driver::new(config, shared, peers, disk, notifier, rooms, taken);
         tokio::spawn(driver.run());
         (history, told)

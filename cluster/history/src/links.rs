@@ -79,11 +79,8 @@ impl Extension for Voice {
         vec![speaker(own.id, own.boot), claims(&owned)]
     }
 
-    fn listener(&self, peer: &str) -> Box<dyn Listener> {
-        let own = self.own.lock().unwrap_or_else(PoisonError::into_inner);
+    fn listener(&self, _peer: &str) -> Box<dyn Listener> {
         Box::new(Peer {
-            name: peer.to_owned(),
-            own: own.id,
             from: None,
             hear: self.hear.clone(),
         })
@@ -92,9 +89,6 @@ impl Extension for Voice {
 
 /// What is heard on one link.
 struct Peer {
-    name: String,
-    /// The id of this node.
-    own: NodeId,
     /// Which start of which node speaks, once it has said.
     from: Option<(NodeId, u64)>,
     hear: Hear,
@@ -106,11 +100,6 @@ impl Listener for Peer {
         if kind == SPEAKER {
             let (id, boot) = (frame.try_get_u64(), frame.try_get_u64());
             let (id, boot) = (NodeId(id.map_err(invalid)?), boot.map_err(invalid)?);
-            if id == self.own {
-                let peer = &self.name;
-                tracing::error!(peer, "a peer has this node's data: was it copied?");
-                return Ok(false);
-            }
             self.from = Some((id, boot));
             return Ok(true);
         }
@@ -160,7 +149,8 @@ pub(crate) fn claims(claims: &[(SlotNo, Eid, bool)]) -> Bytes {
     framed(&frame)
 }
 
-fn speaker(id: NodeId, boot: u64) -> Bytes {
+/// The frame that says who sends the following ones.
+pub(crate) fn speaker(id: NodeId, boot: u64) -> Bytes {
     let mut frame = BytesMut::with_capacity(17);
     frame.put_u8(SPEAKER);
     frame.put_u64(id.0);

@@ -10,6 +10,9 @@
 //! The truth is kept apart, from what owners wrote, opened and committed. The numbers in messages
 //! are those of the invariants in `docs/recovery.md`.
 //!
+//! The worlds of `elastic` add automatic membership. The others run as a cluster does while it
+//! still has nodes of a version without.
+//!
 //! Worlds at odds have a lot of one thing and little of another, as drawn from the seed; courses are
 //! told step by step; small worlds are gone through in all orders.
 //!
@@ -18,6 +21,7 @@
 mod client;
 mod courses;
 mod disk;
+mod elastic;
 mod mutants;
 mod small;
 mod truth;

@@ -18,6 +18,9 @@
 //! | `feed`, `listen` | entries on their way to nodes with listeners |
 //! | `ahead` | what the node with the second copy is told with it |
 //! | `backfill` | older entries come in the background |
+//! | `roster` | which nodes count towards a quorum, and how that changes |
+//! | `unconfirmed` | events that were accepted without a quorum; gaps that report their loss |
+//! | `handover` | when a draining node is no longer needed |
 //! | `trigger`, `rest` | when a slot is opened; when time changes nothing soon |
 //! | `ask` | requests of this node, until some owner has done them |
 //! | `recover` | from a record and a cursor to what is to be read |
@@ -36,6 +39,7 @@ mod entry;
 mod feed;
 mod fetch;
 mod follow;
+mod handover;
 mod hash;
 mod heartbeat;
 mod ids;
@@ -52,6 +56,7 @@ mod reading;
 mod records;
 mod recover;
 mod rest;
+mod roster;
 pub mod rows;
 mod rules;
 #[cfg(test)]
@@ -59,6 +64,7 @@ mod samples;
 mod sealed;
 mod status;
 mod trigger;
+mod unconfirmed;
 mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -68,23 +74,28 @@ pub(crate) use chain::{Chain, MAX_EPOCHS};
 pub(crate) use context::View;
 pub use entry::{Body, Entry, Home, MANY, MAX_NAME, Pid, Record, Room, SlotNo};
 pub(crate) use entry::{KeptRecord, MAX_EVENT};
+pub use handover::HandoverProgress;
 pub(crate) use hash::rendezvous;
 pub use hash::{slot_of, slot_of_tag};
 pub(crate) use ids::Now;
 pub use ids::{Eid, NodeId, Position};
 pub(crate) use log::{After, Basis, Rest, Stored, Write};
 pub use log::{Limits, LimitsOf, RoomLimits};
-pub(crate) use message::{Message, Reign, Request, Sealed, SlotAnswer};
+pub(crate) use message::{Message, QuorumBasis, Reign, Request, Sealed, SlotAnswer};
 pub use recover::{Cursor, Presented};
 pub(crate) use recover::{Recovery, Step};
 pub(crate) use rest::REST_MS;
+pub use roster::Membership;
+pub(crate) use roster::{AgreedRoster, ResetCause, RosterId};
 pub(crate) use rules::{Rule, Rules};
 pub use status::OwnedStatus;
 
 use ask::PendingRequest;
 use context::{Context, Then};
+use handover::Handover;
 use listen::Listening;
-use machine::Machine;
+use machine::{Machine, Role};
+use roster::{Autopilot, Proposer};
 
 /// How a node takes part.
 #[derive(Clone, Debug)]
@@ -93,6 +104,10 @@ pub(crate) struct Settings {
     pub slots: u16,
     /// The configured size of the cluster.
     pub size: u64,
+    /// Time after which a dead voter is removed even without a replacement.
+    pub remove_after_ms: u64,
+    /// Whether emits are refused in an epoch that is not kept.
+    pub requires_quorum: bool,
     /// How long a client can come back, milliseconds.
     pub window_ms: u64,
     /// How much of a slot is kept.
@@ -135,6 +150,16 @@ pub(crate) struct Slots {
     beat_ms: u64,
     /// Slots that were touched since the last actions.
     touched: BTreeSet<SlotNo>,
+    /// Decides which change of the roster is due.
+    autopilot: Autopilot,
+    /// Has that change agreed.
+    proposer: Proposer,
+    /// When peers with another roster were last sent this node's.
+    announced_ms: u64,
+    /// Present once this node drains.
+    handover: Option<Handover>,
+    /// Live nodes that have said that they drain, each with its boot.
+    draining: BTreeMap<NodeId, u64>,
 }
 
 impl Slots {
@@ -174,50 +199,26 @@ impl Slots {
             due: BTreeSet::new(),
             beat_ms: 0,
             touched: BTreeSet::new(),
+            autopilot: Autopilot::default(),
+            proposer: Proposer::default(),
+            announced_ms: 0,
+            handover: None,
+            draining: BTreeMap::new(),
         }
     }
 
-    /// The roster as it was stored.
-    pub(crate) fn load_roster(&mut self, roster: BTreeSet<NodeId>, forgotten: BTreeSet<NodeId>) {
-        (self.context.roster, self.context.forgotten) = (roster, forgotten);
-    }
-
-    /// Who is there, as gossip has it. Whoever is ready joins the roster.
+    /// Who is there, as gossip has it.
     pub(crate) fn view(&mut self, view: View, now: Now) {
         self.context.pass(now);
-        let ready = view.ready.iter().copied();
-        let ready = ready.filter(|node| !self.context.forgotten.contains(node));
-        let before = self.context.roster.len();
-        self.context.roster.extend(ready.collect::<Vec<_>>());
-        if self.context.roster.len() != before {
-            self.store_roster();
-        }
         self.context.look(view);
-    }
-
-    /// A node left for good, or an operator says that it will not come back: it is not counted any
-    /// more, and never heard again. Gossiped by the edge to all.
-    pub(crate) fn forget(&mut self, node: NodeId) {
-        let context = &mut self.context;
-        context.rests = false;
-        if context.forgotten.insert(node) {
-            context.roster.remove(&node);
-            context.count();
-            self.store_roster();
-        }
+        self.count_ready_nodes();
     }
 
     /// The configured size changed.
+    #[cfg(test)]
     pub(crate) fn resize(&mut self, size: u64) {
         self.context.settings.size = size;
         self.context.rests = false;
-    }
-
-    fn store_roster(&mut self) {
-        self.context.actions.push(Action::Roster {
-            roster: self.context.roster.clone(),
-            forgotten: self.context.forgotten.clone(),
-        });
     }
 
     /// A node says by gossip that it owns a slot, or that it does not.
@@ -241,7 +242,7 @@ impl Slots {
         let is_beat = matches!(message, Message::Holding { .. } | Message::Feeding { .. });
         let (rested, before) = (self.context.rests, self.context.actions.len());
         self.context.pass(now);
-        if !self.context.forgotten.contains(&from) {
+        if !self.context.membership.forgotten.contains(&from) {
             self.handle(from, slot, message);
         }
         // What is said every second ends no rest if nothing comes of it.
@@ -262,7 +263,7 @@ impl Slots {
                 self.machines[usize::from(slot)].on_adopted(eid, &mut self.context);
             }
             Some(Then::Copied(owner, slot, eid, seq)) => self.copy_stored(owner, slot, eid, seq),
-            None => {}
+            Some(Then::Nothing) | None => {}
         }
     }
 
@@ -272,13 +273,15 @@ impl Slots {
         let (rested, before) = (self.context.rests, self.context.actions.len());
         self.context.pass(now);
         // In one pass: what all slots take does not stay in the processor's caches until the next.
-        let (mut cost, mut rests) = (0, true);
+        let (mut cost, mut rests) = (0, !self.maintain_roster());
+        let is_opening = |machine: &&Machine| matches!(machine.role, Role::Opening(_));
+        self.context.openings = self.machines.iter().filter(is_opening).count();
         for slot in 0..self.machines.len() {
             let machine = &mut self.machines[slot];
             machine.tick(&mut self.context);
             machine.pump(&mut self.context);
             cost += machine.log.cost();
-            rests &= machine.rests();
+            rests &= !machine.request_confirmation(&mut self.context) && machine.rests();
             self.meet(slot as SlotNo);
         }
         self.shed(cost);
@@ -289,6 +292,7 @@ impl Slots {
         }
         self.ask_again();
         self.beat();
+        self.advance_handover();
         #[cfg(test)]
         self.check_rest(rested, before);
         self.context.rests = rests && self.waits_for_nothing();

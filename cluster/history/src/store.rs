@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::slots::rows::Changes;
+use crate::slots::{NodeId, rows::Changes};
 use tidings_cluster::BoxFuture;
 
 /// Where recoverable rooms are kept. The program fits it with its storage.
@@ -18,6 +18,9 @@ pub trait HistoryStore: Send + Sync + 'static {
 
     /// Writes the roster through to the disk.
     fn roster(&self, roster: Arc<[u8]>) -> BoxFuture<'_, Result<(), HistoryStoreError>>;
+
+    /// Stores a new id for this node, for its next start.
+    fn node_id(&self, id: NodeId) -> BoxFuture<'_, Result<(), HistoryStoreError>>;
 }
 
 /// Why something was not stored. It may be on the disk, whole or not at all.

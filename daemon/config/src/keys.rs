@@ -385,8 +385,13 @@ settings! {
         /// harm. A new node is not ready until it has met another.
         seeds: Vec<String> = Vec::new(), SEEDS;
         /// How many nodes there are to be. A recoverable event counts as kept if more than half of them know who
-        /// holds it; nodes that are away count. Nodes beyond it are counted once they have been ready.
+        /// holds it; nodes that are away count. More nodes may join and leave at any time.
         size: usize = 1, POSITIVE;
+        /// How long a dead node counts towards the majority if it has no replacement, or may hold the last copy of
+        /// some events. No node is removed if fewer than cluster.size would be left.
+        remove_after: Duration = Duration::from_secs(5 * 60), DURATION;
+        /// Whether emits to recoverable rooms get 503 without a majority, instead of `kept: false`.
+        require_quorum: bool = false, BOOLEAN;
         /// What may wait for one node that cannot keep up. Beyond it the oldest events for that node are dropped and
         /// counted.
         queue: usize = 16 * MIB, SIZE;

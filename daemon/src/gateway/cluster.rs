@@ -48,8 +48,8 @@ pub(super) async fn settings(
 /// the node then starts as a new one.
 async fn has_had_peers(store: &Store) -> bool {
     let stored = store.roster().await.ok().flatten();
-    let roster = stored.and_then(|bytes| rows::decode_roster(&bytes).ok());
-    roster.is_some_and(|(counted, removed)| counted.len() > 1 || !removed.is_empty())
+    let membership = stored.and_then(|bytes| rows::decode_membership(&bytes).ok());
+    membership.is_some_and(|membership| membership.has_had_peers())
 }
 
 /// How long a room without members is still forwarded: a client that comes right back costs the

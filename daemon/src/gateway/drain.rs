@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use tidings_history::HandoverProgress;
 use tidings_storage::Store;
 use tokio::{
     sync::oneshot,
-    time::{timeout, timeout_at},
+    time::{Instant, timeout, timeout_at},
 };
 
 use super::Gateway;
@@ -58,11 +59,13 @@ impl Gateway {
             Some(()) => drain.deadline.min(drain.spread + LAST_WORDS),
             None => drain.deadline,
         };
-        let deadline = tokio::time::Instant::now() + patience;
+        let deadline = Instant::now() + patience;
         node.enter(Phase::Draining);
         let cluster = node.relay.cluster().cloned();
         if let Some(cluster) = &cluster {
             cluster.drain();
+            let history = node.recovery.history();
+            history.start_hand_over(handover_timeout(deadline));
         }
         let moved = timeout_at(deadline, move_clients(&node, drain.spread)).await;
         let _ = timeout_at(deadline, timeout(LAST_EVENTS, node.hooks.idle())).await;
@@ -76,7 +79,7 @@ impl Gateway {
         if let Err(error) = limits.save(&store, now_ms()).await {
             tracing::warn!(%error, "counters could not be saved");
         }
-        let fed = timeout_at(deadline, close_history(&node, &store, feed)).await;
+        let fed = timeout_at(deadline, close_history(&node, &store, feed, deadline)).await;
         // The peers had until now to ask for what they lack.
         let state = state.await.unwrap_or(false);
         if let Some(cluster) = &cluster {
@@ -106,10 +109,16 @@ const LAST_EVENTS: Duration = Duration::from_secs(3);
 /// move: nothing is left to be written, and nobody is let in before the next start.
 const LAST_WORDS: Duration = Duration::from_secs(8);
 
-/// Others own the slots from here on; what was appended here is stored and fed. Says whether it was.
-async fn close_history(node: &Node, store: &Store, feed: tokio::task::JoinHandle<()>) -> bool {
+/// Hands the slots over to the other nodes, then stores and feeds what was appended here. Returns
+/// whether nothing is lost if this node never comes back to the nodes that remain.
+async fn close_history(
+    node: &Node,
+    store: &Store,
+    feed: tokio::task::JoinHandle<()>,
+    deadline: Instant,
+) -> bool {
     let history = node.recovery.history();
-    history.hand_over(HAND_OVER).await;
+    let is_handed_over = log_handover(&history.hand_over(handover_timeout(deadline)).await);
     tokio::select! {
         () = history.close() => {}
         // It would try for ever.
@@ -117,11 +126,40 @@ async fn close_history(node: &Node, store: &Store, feed: tokio::task::JoinHandle
     }
     // It has ended by itself, or panicked, which was said.
     let _ = feed.await;
-    true
+    is_handed_over
 }
 
-/// How long others may take to own this node's slots; what is not handed over is taken.
-const HAND_OVER: Duration = Duration::from_secs(3);
+/// The part of the deadline that is left for closing the history after the hand-over.
+const CLOSE_RESERVE: Duration = Duration::from_secs(1);
+
+fn handover_timeout(deadline: Instant) -> Duration {
+    let remaining = deadline.saturating_duration_since(Instant::now());
+    remaining - CLOSE_RESERVE.min(remaining / 2)
+}
+
+/// Logs what a hand-over has left undone. Returns whether the remaining nodes have everything.
+fn log_handover(progress: &HandoverProgress) -> bool {
+    let (slots, rooms) = (&progress.slots, progress.unconfirmed_rooms);
+    if progress.events > 0 {
+        tracing::error!(
+            slots = slots.len(),
+            events = progress.events,
+            "hand-over incomplete: the recoverable events of these slots may be lost unless this \
+             node starts again with its data; raise drain.deadline or stop fewer nodes at once"
+        );
+    }
+    if rooms > 0 {
+        tracing::warn!(
+            rooms,
+            "no majority has seen the events that were answered `kept: false` in these rooms; \
+             start this node again with its data, so that clients get them or are told of the loss"
+        );
+    }
+    if progress.is_counted {
+        tracing::warn!("this node could not be removed from the roster before it stopped");
+    }
+    progress.events == 0 && (progress.is_finished || rooms == 0)
+}
 
 async fn move_clients(node: &Node, spread: Duration) {
     let mut waiting = Vec::new();

@@ -1,14 +1,16 @@
 //! Recoverable rooms in a node that starts: what the store has of them, and what runs them.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap, os::unix::fs::MetadataExt, path::Path, sync::Arc, time::Duration,
+};
 
 use tidings_cluster::Cluster;
 use tidings_history::{
     History, HistoryConfig, HistoryEvent, slot_by_name,
-    slots::{Limits, LimitsOf, NodeId, RoomLimits},
+    slots::{Limits, LimitsOf, RoomLimits},
 };
 use tidings_storage::{OpenReport, Store, StoreError};
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::timeout};
 
 use crate::{
     config::{Channel, Config, Keeps},
@@ -22,7 +24,6 @@ pub(super) struct Running {
     pub(super) history: History,
     /// For the shards.
     pub(super) told: mpsc::Receiver<HistoryEvent>,
-    pub(super) node: NodeId,
 }
 
 /// Starts recoverable rooms on what the store has; alone, or with the nodes of a cluster.
@@ -37,15 +38,21 @@ pub(super) async fn start(
     let Found {
         node,
         slots,
-        roster,
-        forgotten,
+        membership,
         unclean,
     } = find(store, report).await?;
+    let previous_boot = swap_meta(store, BOOT, boot).await?;
+    // A copy of a store that was in use lacks its latest writes, like one after a power cut.
+    let is_copy = is_copy(store, &config.node.store_dir()).await?;
+    let unclean = unclean || (is_copy && !report.clean_stop);
     let disk = Disk::new(store.clone(), unclean);
     let settings = HistoryConfig {
         node,
         boot,
+        previous_boot,
         size: config.cluster.size as u64,
+        remove_after: config.cluster.remove_after,
+        requires_quorum: config.cluster.require_quorum,
         window: config.recovery.window,
         limits: Limits {
             known_ms: crate::event::IDEMPOTENCY.as_millis() as u64,
@@ -54,8 +61,7 @@ pub(super) async fn start(
         },
         limits_of: limits(config, channels),
         stored: slots,
-        roster,
-        forgotten,
+        membership,
         unclean,
         seed: super::random(),
         slot_of: slot_by_name(),
@@ -63,11 +69,42 @@ pub(super) async fn start(
     let (history, told) = History::start(settings, disk.clone(), cluster);
     tokio::spawn(mark(history.clone(), disk));
     tracing::info!(node = node.0, unclean, "history open");
-    Ok(Running {
-        history,
-        told,
-        node,
-    })
+    Ok(Running { history, told })
+}
+
+/// Waits until the node is a voter, if it is about to become one. An orchestrator stops the next old
+/// node as soon as this one is ready, and must not outrun the roster.
+pub(super) async fn await_promotion(history: &History) {
+    if timeout(PROMOTION_TIMEOUT, history.joined()).await.is_err() {
+        tracing::warn!("this node serves clients before it counts towards the quorum");
+    }
+}
+
+/// Longest wait for a promotion. It normally takes about a second.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Keys of the store for the last boot, and for the inode that its directory had then.
+const BOOT: &str = "history_boot";
+const INODE: &str = "history_inode";
+
+/// Stores a number, and returns the one that it replaces.
+async fn swap_meta(
+    store: &Store,
+    key: &'static str,
+    value: u64,
+) -> Result<Option<u64>, StoreError> {
+    let last = store.meta(key).await?;
+    store.put_meta(key, value.to_be_bytes().to_vec()).await?;
+    Ok(last.and_then(|bytes| Some(u64::from_be_bytes(bytes.try_into().ok()?))))
+}
+
+/// Whether the store's directory is another one than at the last start.
+async fn is_copy(store: &Store, dir: &Path) -> Result<bool, StoreError> {
+    let Ok(inode) = dir.metadata().map(|metadata| metadata.ino()) else {
+        return Ok(false);
+    };
+    let last = swap_meta(store, INODE, inode).await?;
+    Ok(last.is_some_and(|last| last != inode))
 }
 
 /// The store is clean again once the log says of itself what may be missing.

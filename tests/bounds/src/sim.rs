@@ -48,7 +48,7 @@ macro_rules! seen {
     ($visible:vis, more than $least:literal: $($what:ident)*) => {
         #[derive(Clone, Debug, Default)]
         $visible struct Seen {
-            $(pub(super) $what: u64,)*
+            $($visible $what: u64,)*
             /// The longest time that it took until all was well.
             pub(super) quiet_ms: u64,
         }

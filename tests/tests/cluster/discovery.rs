@@ -185,11 +185,13 @@ async fn log_and_doctor_name_why_a_seed_is_out_of_reach() {
 #[tokio::test]
 async fn a_node_that_its_peers_cannot_reach_says_so() {
     let key = new_key();
-    let first = member("a", &key).start().await;
+    let mut first = member("a", &key).start().await;
     let wrong = port::address();
     let node = member("b", &key).config("cluster.seeds", json!([first.cluster_address()]));
     let node = node.config("cluster.advertise", wrong.as_str()).launch();
     logs(&node, &format!("must reach this one at {wrong}")).await;
+    // A drain would wait in vain to hand its cookie secret to the unreachable peer.
+    first.kill9();
 }
 
 #[tokio::test]

@@ -134,9 +134,12 @@ async fn a_draining_node_is_alive_but_not_ready() {
 #[tokio::test]
 #[ignore = "half a minute; tests/run --long runs it"]
 async fn a_broken_link_is_reported_until_it_is_repaired() {
-    let network = Network::of(3);
-    let cluster = Cluster::of(["a", "b", "c"]).on(&network).start().await;
-    network.cut(0, 1);
+    let network = Network::of(4);
+    let cluster = Cluster::of(["a", "b", "c", "d"]).on(&network).start().await;
+    // Gossip passes along a, c, d, b, but no node can relay between a and b.
+    for (one, other) in [(0, 1), (0, 3), (1, 2)] {
+        network.cut(one, other);
+    }
     eventually("the link has timed out", async || {
         cluster["a"].sees("b").await["linked"] == false
     })

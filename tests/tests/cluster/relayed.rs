@@ -151,6 +151,10 @@ async fn a_node_joins_although_one_of_its_links_has_never_worked() {
     let noticed = cluster.seen("a", "b", false).await;
     assert!(noticed < NOTICED, "{noticed:?}");
     assert_eq!(cluster["a"].sees("b").await["relayedVia"], Value::Null);
+    // A node that drains must not take the isolated one for its successor.
+    for (by, peer) in [("c", "b"), ("b", "a"), ("b", "c")] {
+        cluster.seen(by, peer, false).await;
+    }
 }
 
 cases! {

@@ -61,8 +61,7 @@ async fn a_node_from_a_backup_is_a_new_one() {
         .await;
     assert_eq!(refused["data"]["code"], "invalid_session", "{refused}");
 
-    let former = former.as_str().expect("a text").to_owned();
-    cluster["c"].does(&["cluster", "forget", &former], "");
+    // It replaces its former self in the roster.
     for name in names {
         eventually("three nodes are counted", async || {
             let counted = cluster[name].slots().await["counted"].clone();

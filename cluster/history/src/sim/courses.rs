@@ -6,13 +6,13 @@
 use super::world::World;
 use crate::slots::{Message, Rule, Rules};
 
-type Course = fn(u64, Rules) -> Result<(), String>;
+pub(super) type Course = fn(u64, Rules) -> Result<(), String>;
 
 /// How often each course is gone through: what a disk loses is still left to chance.
 const SEEDS: u64 = 8;
 
 /// A course goes well, and not without the rule.
-fn takes(rule: Rule, course: Course) {
+pub(super) fn takes(rule: Rule, course: Course) {
     for seed in 1..=SEEDS {
         course(seed, Rules::default()).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
     }

@@ -1,9 +1,7 @@
 //! A simulated disk: a process or a machine that dies can lose the newest part of it.
 
-use std::collections::BTreeSet;
-
 use crate::slots::rows::{Changes, Damaged, Table, memory::Rows};
-use crate::slots::{Eid, NodeId, Reign, SlotNo, StoredSlot, Write};
+use crate::slots::{Eid, Membership, Reign, SlotNo, StoredSlot, Write};
 use tidings_bounds::sim::Random;
 
 #[derive(Clone, Debug, Default)]
@@ -20,7 +18,9 @@ pub(super) struct Disk {
     pub(super) promises: Vec<(Eid, Option<Reign>)>,
     /// On their way there, in order.
     pub(super) syncing: Vec<(u64, SlotNo, Eid, Option<Reign>)>,
-    pub(super) roster: (BTreeSet<NodeId>, BTreeSet<NodeId>),
+    pub(super) membership: Membership,
+    /// Memberships on their way, numbered along with `syncing`.
+    pub(super) syncing_memberships: Vec<(u64, Membership)>,
 }
 
 impl Disk {
@@ -47,6 +47,10 @@ impl Disk {
 
     /// What was on its way up to a number is written through.
     pub(super) fn sync(&mut self, upto: u64) {
+        let synced = self.syncing_memberships.extract_if(.., |it| it.0 <= upto);
+        if let Some((_, membership)) = synced.last() {
+            self.membership = membership;
+        }
         for (number, slot, promise, record) in std::mem::take(&mut self.syncing) {
             if number <= upto {
                 self.promises[usize::from(slot)] = (promise, record);
@@ -79,6 +83,12 @@ impl Disk {
         self.settle();
         // Writes through that were under way may have come to pass.
         let keep = random.below(self.syncing.len() as u64 + 1) as usize;
+        if let Some((first_lost, ..)) = self.syncing.get(keep) {
+            self.syncing_memberships.retain(|it| it.0 < *first_lost);
+        } else if !self.syncing_memberships.is_empty() && random.percent(50) {
+            let last_kept = self.syncing.last().map_or(0, |it| it.0);
+            self.syncing_memberships.retain(|it| it.0 < last_kept);
+        }
         self.syncing.truncate(keep);
         self.sync(u64::MAX);
     }
@@ -99,6 +109,7 @@ impl Disk {
         self.batches.clear();
         self.flushed = self.first;
         self.syncing.clear();
+        self.syncing_memberships.clear();
     }
 
     /// What a start finds.

@@ -81,6 +81,8 @@ fn hash(it: &impl Hash) -> u64 {
 
 fn start(id: u64, boot: u64, size: u64, disk: Disk, unclean: bool, rules: Rules) -> Node {
     let settings = Settings {
+        remove_after_ms: u64::MAX,
+        requires_quorum: false,
         slots: 1,
         size,
         window_ms: 1000,

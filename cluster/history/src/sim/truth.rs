@@ -56,6 +56,19 @@ impl Truth {
         }
     }
 
+    pub(super) fn opener(&self, eid: Eid) -> Option<NodeId> {
+        self.openers.get(&eid).copied()
+    }
+
+    /// Whether an event with this id is on the branch that leads to `head`.
+    pub(super) fn is_on_branch(&self, room: &Room, id: &Bytes, head: Position) -> bool {
+        let written = self.by_id.get(&(room.clone(), id.clone()));
+        let mut written = written.into_iter().flatten();
+        self.chain(head.eid).is_some_and(|chain| {
+            written.any(|&(eid, seq)| chain.holds(Position { eid, seq }, head.seq))
+        })
+    }
+
     pub(super) fn reign(&self) -> Option<(Eid, Vec<NodeId>)> {
         self.reign.clone()
     }
@@ -192,7 +205,8 @@ impl Truth {
         let Some(epoch) = self.epochs.get_mut(&eid) else {
             return Err(format!("4: {eid:?} commits and is not open"));
         };
-        if kept != epoch.kept {
+        // An owner may stop calling its epoch kept.
+        if kept && !epoch.kept {
             return Err(format!("{eid:?} was not opened so"));
         }
         // The follower may have known it first.

@@ -5,11 +5,13 @@ mod check;
 mod clients;
 mod course;
 mod edge;
+mod elastic;
 mod gateway;
 mod host;
 mod odds;
 mod quiet;
 mod recovering;
+mod roster;
 mod seen;
 mod sockets;
 
@@ -17,14 +19,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::client::Client;
 use super::truth::Truth;
-use crate::slots::{Limits, LimitsOf, Message, RoomLimits, Rules, Settings, SlotNo, Token};
+use crate::slots::{
+    AgreedRoster, Limits, LimitsOf, Message, NodeId, Position, Room, RoomLimits, Rules, Settings,
+    SlotNo, Token,
+};
 use host::Host;
 pub(super) use odds::Odds;
-pub(super) use seen::Seen;
+pub(super) use seen::{Seen, elastic::Seen as SeenElastic};
 use tidings_bounds::sim::Random;
 
 /// How long things go wrong.
 const STORM_MS: u64 = 15_000;
+/// The same with automatic membership, whose timeouts are longer.
+const ELASTIC_STORM_MS: u64 = 30_000;
 /// How long it may take at most until all is well again.
 const QUIET_MS: u64 = 60_000;
 /// How long all must be well.
@@ -77,6 +84,8 @@ enum Event {
     Arrive {
         /// From and to.
         way: (usize, usize),
+        /// The sender's id and boot when it sent the message.
+        sender: (NodeId, u64),
         slot: SlotNo,
         message: Box<Message>,
     },
@@ -132,7 +141,18 @@ pub(super) struct World {
     clients: Vec<Client>,
     /// Emits whose outcome is unknown.
     unsure: Vec<host::Emit>,
+    /// Emits that were answered `kept: false`, each with its position.
+    not_kept: Vec<(host::Emit, Position)>,
+    /// When a client was last told that it is in a room from a position on.
+    joined_ms: BTreeMap<(usize, Room, Position), u64>,
+    /// When a node last lost writes that it had flushed.
+    lost_writes: BTreeMap<NodeId, u64>,
+    /// Every roster that was agreed, by version.
+    rosters: BTreeMap<u32, AgreedRoster>,
+    /// Ids that an operator has forgotten.
+    forgotten: BTreeSet<NodeId>,
     pub(super) seen: Seen,
+    pub(super) seen_elastic: SeenElastic,
 }
 
 pub(super) type Checked = Result<(), String>;
@@ -163,7 +183,13 @@ impl World {
             truths: (0..SLOTS).map(|_| Truth::default()).collect(),
             clients: (0..CLIENTS).map(|_| Client::default()).collect(),
             unsure: Vec::new(),
+            not_kept: Vec::new(),
+            joined_ms: BTreeMap::new(),
+            lost_writes: BTreeMap::new(),
+            rosters: BTreeMap::new(),
+            forgotten: BTreeSet::new(),
             seen: Seen::default(),
+            seen_elastic: SeenElastic::default(),
             random,
         };
         for host in 0..hosts {
@@ -184,6 +210,8 @@ impl World {
         Settings {
             slots: SLOTS,
             size: self.hosts[host].size as u64,
+            remove_after_ms: self.odds.remove_after_ms,
+            requires_quorum: false,
             window_ms: WINDOW_MS,
             limits: Limits {
                 known_ms: if tight { 3000 } else { KNOWN_MS },
@@ -205,8 +233,11 @@ impl World {
 
     /// A storm, then quiet.
     pub(super) fn run(&mut self) -> Checked {
-        let storm_ends = self.now_ms + STORM_MS;
-        self.run_until(storm_ends)?;
+        let storm_ms = match self.odds.is_elastic {
+            true => ELASTIC_STORM_MS,
+            false => STORM_MS,
+        };
+        self.run_until(self.now_ms + storm_ms)?;
         self.quieten()
     }
 
@@ -227,7 +258,8 @@ impl World {
         }
         let took_ms = since_ms + QUIET_MS - quiet_ends;
         self.seen.quiet_ms = self.seen.quiet_ms.max(took_ms);
-        self.is_all_there()
+        self.is_all_there()?;
+        self.no_loss_is_silent()
     }
 
     fn run_until(&mut self, until_ms: u64) -> Checked {
@@ -258,10 +290,11 @@ impl World {
             Event::Turn(host, boot) => self.turn(host, boot),
             Event::Look(host, boot) => self.look(host, boot),
             Event::Arrive {
-                way: (from, to),
+                way: (_, to),
+                sender,
                 slot,
                 message,
-            } => self.arrive(from, to, slot, *message),
+            } => self.arrive(sender, to, slot, *message),
             Event::Flushed {
                 by: (host, boot),
                 upto,
@@ -312,7 +345,13 @@ impl World {
             self.seen.lost += 1;
             return;
         }
-        let way = (from, to);
+        let (way, sender) = ((from, to), (self.hosts[from].id, self.hosts[from].boot));
+        let arrival = |message| Event::Arrive {
+            way,
+            sender,
+            slot,
+            message: Box::new(message),
+        };
         let last = self.arrives.get(&way).copied().unwrap_or(0);
         let mut at_ms = last.max(self.now_ms + self.random.below(self.delay_ms + 1));
         self.arrives.insert(way, at_ms);
@@ -326,13 +365,11 @@ impl World {
         let is_twice = self.random.percent(twice) && !self.is_quiet;
         if is_twice {
             let after = at_ms - self.now_ms + self.random.below(self.odds.twice_ms);
-            let message = Box::new(message.clone());
-            self.after(after, Event::Arrive { way, slot, message });
+            self.after(after, arrival(message.clone()));
         }
         if self.random.percent(self.odds.late) && !self.is_quiet {
             at_ms += self.random.below(1500);
         }
-        let message = Box::new(message);
-        self.after(at_ms - self.now_ms, Event::Arrive { way, slot, message });
+        self.after(at_ms - self.now_ms, arrival(message));
     }
 }

@@ -1,10 +1,10 @@
 //! Actions that the core asks for, and the edge does.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{
-    Eid, Entry, Home, Message, NodeId, Pid, Position, Reign, Room, SlotAnswer, SlotNo, Write,
+    Eid, Entry, Home, Membership, Message, NodeId, Pid, Position, Reign, ResetCause, Room,
+    SlotAnswer, SlotNo, Write,
 };
 
 /// Names something that the disk was asked for.
@@ -37,13 +37,16 @@ pub(crate) enum Action {
         record: Option<Reign>,
         token: Token,
     },
-    /// Write the roster through to the disk.
-    Roster {
-        /// Ids that were ever ready, less those that left or were forgotten.
-        roster: BTreeSet<NodeId>,
-        /// Ids that are not to be heard again.
-        forgotten: BTreeSet<NodeId>,
+    /// Force the membership to disk. The token is reported once that and every earlier `Sync` are
+    /// there, and no later `Sync` may be reported before.
+    Membership {
+        membership: Box<Membership>,
+        token: Option<Token>,
     },
+    /// Call [`super::Slots::reset`] with a new id.
+    Reset { cause: ResetCause },
+    /// A gap was appended for an event that was lost with a branch: for metrics.
+    Gap { slot: SlotNo },
     /// This node is opening a slot: for metrics.
     Opening { slot: SlotNo, eid: Eid },
     /// It came to nothing, and will be tried again: for metrics.

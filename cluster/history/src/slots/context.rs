@@ -3,8 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::rules::Rules;
-use super::{Action, Eid, Message, NodeId, Now, Settings, SlotNo, Token, Write};
+use super::machine::Machine;
+use super::rules::{Rule, Rules};
+use super::{
+    Action, Eid, Membership, Message, NodeId, Now, RosterId, Settings, SlotNo, Token, Write,
+};
 use tidings_cluster::mix::next;
 
 /// What a node takes the cluster for.
@@ -18,6 +21,8 @@ pub(crate) struct View {
     pub boots: BTreeMap<NodeId, u64>,
     /// Nodes that know [`Message::Ahead`].
     pub hears_ahead: BTreeSet<NodeId>,
+    /// The roster of each live node, this one too. Versions without agreed rosters are missing.
+    pub rosters: BTreeMap<NodeId, RosterId>,
 }
 
 /// What happens when something is on the disk.
@@ -31,6 +36,8 @@ pub(super) enum Then {
     Adopted(SlotNo, Eid),
     /// The follower has stored what this owner has added, up to here.
     Copied(NodeId, SlotNo, Eid, u64),
+    /// Nothing waits for this write.
+    Nothing,
 }
 
 /// Time is passed more often than that: before so long a step the process was stopped, or had no processor.
@@ -51,13 +58,13 @@ pub(super) struct Context {
     pub(super) view: View,
     /// By slot: ready nodes in the order in which they are to hold it.
     orders: Vec<Vec<NodeId>>,
-    /// How many nodes are alive, this one too.
+    /// How many live nodes count towards a quorum, this one too.
     pub(super) alive: u64,
-    /// Ids that were ever ready, less those that left or were forgotten.
-    pub(super) roster: BTreeSet<NodeId>,
-    /// Ids that must never be heard again.
-    pub(super) forgotten: BTreeSet<NodeId>,
+    /// Who belongs to the cluster.
+    pub(super) membership: Membership,
     pub(super) actions: Vec<Action>,
+    /// The number of slots that this node is opening, as of the current tick.
+    pub(super) openings: usize,
     /// Slots that this node has opened just now.
     pub(super) opened: Vec<SlotNo>,
     /// What this node says to itself.
@@ -81,9 +88,9 @@ impl Context {
             view: View::default(),
             orders: Vec::new(),
             alive: 1,
-            roster: BTreeSet::new(),
-            forgotten: BTreeSet::new(),
+            membership: Membership::default(),
             actions: Vec::new(),
+            openings: 0,
             opened: Vec::new(),
             local: VecDeque::new(),
             waiting: BTreeMap::new(),
@@ -108,7 +115,7 @@ impl Context {
             return;
         }
         self.resumed_ms = Some(now.ms);
-        if self.alive > self.size() / 2 {
+        if self.has_quorum() {
             self.patience_ms = PATIENCE_MS;
         }
     }
@@ -126,7 +133,77 @@ impl Context {
 
     /// How many nodes the cluster has: `n`.
     pub(super) fn size(&self) -> u64 {
-        self.settings.size.max(self.roster.len() as u64)
+        self.settings.size.max(self.membership.counted.len() as u64)
+    }
+
+    /// Whether enough nodes are alive for an epoch to be kept.
+    pub(super) fn has_quorum(&self) -> bool {
+        self.alive > self.size() / 2
+    }
+
+    /// Whether enough nodes are alive to change the roster, whatever the configured size.
+    pub(super) fn has_live_majority(&self) -> bool {
+        let counted = &self.membership.counted;
+        counted.iter().filter(|node| self.is_alive(**node)).count() > counted.len() / 2
+    }
+
+    pub(super) fn is_counted(&self, node: NodeId) -> bool {
+        self.membership.counted.contains(&node)
+    }
+
+    /// Whether a node's promises count, and whether it may hold a copy of a kept epoch.
+    pub(super) fn is_voter(&self, node: NodeId) -> bool {
+        self.membership.agreed.is_none() || self.is_counted(node)
+    }
+
+    /// Whether a live node runs a version with agreed rosters.
+    pub(super) fn supports_rosters(&self, node: NodeId) -> bool {
+        self.view.rosters.contains_key(&node)
+    }
+
+    /// Whether a live node gossips an agreed roster.
+    pub(super) fn sees_agreed_roster(&self) -> bool {
+        let mut rosters = self.view.rosters.iter();
+        rosters.any(|(node, roster)| *node != self.id && roster.is_agreed() && self.is_alive(*node))
+    }
+
+    /// The live nodes of this cluster, this one too.
+    pub(super) fn live_nodes(&self) -> BTreeSet<NodeId> {
+        let nodes = self.view.alive.iter().copied().chain([self.id]);
+        nodes.filter(|node| self.is_alive(*node)).collect()
+    }
+
+    /// Forces the membership to disk, after all that was asked for before.
+    pub(super) fn store_membership(&mut self, then: Option<Then>) {
+        let token = then.map(|then| self.wait(then));
+        let membership = Box::new(self.membership.clone());
+        self.actions.push(Action::Membership { membership, token });
+    }
+
+    /// Forces a slot's promise and latest reign to disk.
+    pub(super) fn sync_slot(&mut self, machine: &Machine, then: Then) {
+        let token = self.wait(then);
+        self.actions.push(Action::Sync {
+            slot: machine.slot,
+            promise: machine.promise,
+            record: machine.record.clone(),
+            token,
+        });
+    }
+
+    /// Sends the agreed roster, if there is one.
+    pub(super) fn send_roster(&mut self, to: NodeId) {
+        if let Some(roster) = self.membership.agreed.clone() {
+            self.send(to, 0, Message::Roster { roster });
+        }
+    }
+
+    /// Takes a new id, and drops the messages that were about to be sent under the old one.
+    pub(super) fn change_identity(&mut self, id: NodeId) {
+        self.id = id;
+        self.local.clear();
+        self.waiting.clear();
+        self.actions.retain(|it| !matches!(it, Action::Send { .. }));
     }
 
     pub(super) fn send(&mut self, to: NodeId, slot: SlotNo, message: Message) {
@@ -176,7 +253,11 @@ impl Context {
 
     /// Whether a node is there and one of the cluster.
     pub(super) fn is_alive(&self, node: NodeId) -> bool {
-        node == self.id || (self.view.alive.contains(&node) && !self.forgotten.contains(&node))
+        let is_foreign = |roster: &RosterId| roster.is_foreign_to(self.membership.roster_id());
+        node == self.id
+            || (self.view.alive.contains(&node)
+                && !self.membership.forgotten.contains(&node)
+                && !self.view.rosters.get(&node).is_some_and(is_foreign))
     }
 
     /// Whether a start of a node is there.
@@ -194,13 +275,28 @@ impl Context {
 
     /// Works out what would be too much to work out at every tick.
     pub(super) fn count(&mut self) {
-        let others = self.view.alive.iter().filter(|node| **node != self.id);
-        self.alive = 1 + others.filter(|node| self.is_alive(**node)).count() as u64;
-        let ready = self.view.ready.iter().copied();
-        let ready: Vec<NodeId> = ready.filter(|node| self.is_alive(*node)).collect();
+        let alive = self.live_nodes().into_iter();
+        self.alive = alive.filter(|node| self.is_voter(*node)).count() as u64;
+        let ready = self.holders();
         let slots = (0..self.settings.slots).map(|slot| slot as SlotNo);
         let orders = slots.map(|slot| super::rendezvous(slot, ready.iter().copied()));
         self.orders = orders.collect();
+    }
+
+    /// Rule *voters*: the nodes that are to hold slots. Other ready nodes step in only if no voter
+    /// is ready. A version without agreed rosters takes its turn regardless, so it must be given one.
+    pub(super) fn holders(&self) -> Vec<NodeId> {
+        let ready = self.view.ready.iter().copied();
+        let mut ready: Vec<NodeId> = ready.filter(|node| self.is_alive(*node)).collect();
+        if self.membership.agreed.is_none() && self.sees_agreed_roster() {
+            // This node is about to learn that roster.
+            ready.retain(|node| *node != self.id);
+        }
+        let holds = |node: &NodeId| self.is_voter(*node) || !self.supports_rosters(*node);
+        if ready.iter().any(holds) && self.rules.keep(Rule::VotersHold) {
+            ready.retain(holds);
+        }
+        ready
     }
 
     /// Ready nodes in the order in which they are to hold a slot.

@@ -23,6 +23,9 @@ impl Slots {
     }
 
     pub(super) fn handle(&mut self, from: NodeId, slot: SlotNo, message: Message) {
+        if matches!(message, Message::Fetch { .. } | Message::Fill { .. }) {
+            self.record_served();
+        }
         let Some(machine) = self.machines.get_mut(usize::from(slot)) else {
             return;
         };
@@ -80,6 +83,20 @@ impl Slots {
             Message::FeedEnd { stream } => machine.on_feed_end(from, stream),
             fed @ Message::Fed { .. } => self.on_fed(from, slot, fed),
             Message::Feeding { streams } => self.feeding(from, streams),
+            Message::Confirm { events } => machine.on_confirm(from, events, context),
+            Message::Confirmed { events } => machine.on_confirmed(events, context),
+            Message::Roster { roster } => self.on_roster(roster),
+            Message::Prepare { current, ballot } => self.on_prepare(from, current, ballot),
+            Message::Promised { ballot, promise } => self.on_promised(from, ballot, promise),
+            Message::Accept {
+                ballot,
+                proposal,
+                reigns,
+            } => self.on_accept(from, ballot, proposal, reigns),
+            Message::Accepted { ballot } => self.on_accepted(from, ballot),
+            Message::Rejected { ballot, promised } => self.on_rejected(ballot, promised),
+            Message::HoldingsQuery { is_leaving } => self.on_holdings_query(from, is_leaving),
+            Message::Holdings { report } => self.on_holdings(from, report),
             Message::Evict { pid, home } => context.actions.push(Action::Evicted { pid, home }),
         }
     }

@@ -27,6 +27,9 @@ pub(crate) const MAX_EVENT: usize = 8 << 20;
 /// several of the rooms is to have one of them. Other ids are ASCII, so none ends so by chance.
 pub const MANY: &str = "…";
 
+/// First byte of the id of a gap. No emit's id has it, as those are UTF-8.
+pub(super) const GAP_PREFIX: u8 = 0xff;
+
 /// One entry of a slot's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
@@ -42,6 +45,11 @@ impl Entry {
     /// Whether it only keeps an id known.
     pub fn is_stub(&self) -> bool {
         matches!(&self.body, Body::Event { payload: None, .. })
+    }
+
+    /// Whether it stands for events of its room that were lost, rather than for an event.
+    pub(crate) fn is_gap(&self) -> bool {
+        matches!(&self.body, Body::Event { id, .. } if id.first() == Some(&GAP_PREFIX))
     }
 
     /// If it is a copy of an emit to many rooms: its room, and the emit's id. See [`MANY`].

@@ -143,7 +143,7 @@ impl Machine {
             // Something is under way, or lost: the owner sends again.
             return;
         }
-        let mut writes = Vec::new();
+        let (mut writes, before) = (Vec::new(), self.log.end);
         for (seq, entry) in (prev + 1..).zip(entries) {
             if entry.position.seq != seq && context.rules.keep(Rule::CopyContiguous) {
                 break;
@@ -153,6 +153,9 @@ impl Machine {
                 writes.push(Write::Put(Arc::clone(&entry)));
                 self.log.push(entry);
             }
+        }
+        if self.reign_eid() != Some(eid) {
+            self.mark_unconfirmed_after(before, &mut writes, context);
         }
         let seq = self.log.end;
         if context.rules.keep(Rule::FlushCopy) {

@@ -4,11 +4,12 @@
 //! at the position. Rooms for which that cannot be proved are cut: their sockets must be closed.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::context::Context;
 use super::machine::Machine;
 use super::rules::Rule;
-use super::{Action, Body, Eid, Message, NodeId, Numbers, Position, Room, SlotNo};
+use super::{Action, Body, Eid, Entry, Message, NodeId, Numbers, Position, Room, SlotNo};
 
 /// How long an answer of the owner is waited for.
 const WAIT_MS: u64 = 700;
@@ -62,6 +63,10 @@ impl Listening {
     /// Whether a room is fed.
     pub(super) fn is_ready(&self, room: &Room) -> bool {
         self.rooms.get(room).is_some_and(|joined| joined.is_ready)
+    }
+
+    pub(super) fn into_rooms(self) -> impl Iterator<Item = Room> {
+        self.rooms.into_keys()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -221,21 +226,7 @@ impl Listening {
             self.rooms.remove(&room);
             context.actions.push(Action::Cut { slot, room });
         }
-        let mut wanted = |entry: &std::sync::Arc<super::Entry>| match &entry.body {
-            Body::Event { room, .. } => match self.rooms.get_mut(room) {
-                Some(joined) if joined.is_ready => {
-                    joined.quiet = entry.position.seq;
-                    true
-                }
-                _ => false,
-            },
-            Body::Record { .. } => false,
-        };
-        let mut entries = entries;
-        entries.retain(&mut wanted);
-        if !entries.is_empty() {
-            context.actions.push(Action::Deliver { slot, entries });
-        }
+        self.deliver(slot, entries, context);
         self.position = Some(position);
         if !self.epochs.contains(&position.eid) {
             self.epochs.push(position.eid);
@@ -263,6 +254,38 @@ impl Listening {
             context.send(owner, slot, Message::FeedMore { stream, nth });
         }
         false
+    }
+
+    /// Delivers the entries of the rooms that are fed, and cuts a room at its gap.
+    fn deliver(&mut self, slot: SlotNo, mut entries: Vec<Arc<Entry>>, context: &mut Context) {
+        while !entries.is_empty() {
+            let gap_at = entries.iter().position(|entry| entry.is_gap());
+            let rest = entries.split_off(gap_at.map_or(entries.len(), |at| at + 1));
+            let gap = entries.pop_if(|entry| entry.is_gap());
+            entries.retain(|entry| match &entry.body {
+                Body::Event { room, .. } => match self.rooms.get_mut(room) {
+                    Some(joined) if joined.is_ready => {
+                        joined.quiet = entry.position.seq;
+                        true
+                    }
+                    _ => false,
+                },
+                Body::Record { .. } => false,
+            });
+            if !entries.is_empty() {
+                context.actions.push(Action::Deliver { slot, entries });
+            }
+            // Before any later entry, which would move the clients' cursors past the gap.
+            if let Some(Body::Event { room, .. }) = gap.as_ref().map(|gap| &gap.body)
+                && self.is_ready(room)
+                && context.rules.keep(Rule::GapCutsRoom)
+            {
+                self.leave(slot, room, context);
+                let room = room.clone();
+                context.actions.push(Action::Cut { slot, room });
+            }
+            entries = rest;
+        }
     }
 
     fn ready(&mut self, slot: SlotNo, room: &Room, at: Position, context: &mut Context) {

@@ -1,13 +1,14 @@
 //! The state of one slot on one node: its log, its promise and the node's role.
 
 use super::ahead::HeardAhead;
-use super::context::Context;
+use super::context::{Context, Then};
 use super::follow::Taking;
 use super::log::Log;
 use super::open::Opening;
 use super::owner::Ownership;
 use super::rules::Rule;
-use super::{Action, Eid, NodeId, Reign, Settings, SlotNo, Stored, StoredSlot};
+use super::unconfirmed::Unconfirmed;
+use super::{Action, Eid, NodeId, Reign, RosterId, Settings, SlotNo, Stored, StoredSlot};
 
 /// What a node is for a slot. A restart voids it.
 #[derive(Clone, Debug, Default)]
@@ -33,6 +34,8 @@ pub(super) struct Machine {
     pub(super) promise: Eid,
     /// The epoch that it was sealed for last in this boot.
     pub(super) sealed: Option<Eid>,
+    /// The roster that this node had then.
+    pub(super) sealed_under: RosterId,
     /// Who held the slot at the last epoch that a quorum knows.
     pub(super) record: Option<Reign>,
     pub(super) log: Log,
@@ -55,21 +58,25 @@ pub(super) struct Machine {
     pub(super) heard: HeardAhead,
     /// Where the log ended at the last tick.
     pub(super) ended: u64,
+    /// Events that were accepted here without a quorum.
+    pub(super) unconfirmed: Unconfirmed,
 }
 
 impl Machine {
     /// A slot as it was stored.
     pub(super) fn load(
         slot: SlotNo,
-        stored: StoredSlot,
+        mut stored: StoredSlot,
         unclean: bool,
         settings: &Settings,
     ) -> Self {
         let is_used = stored.promise != Eid::default() || stored.log != Stored::default();
         let suspect = stored.log.suspect || (unclean && is_used);
         let (known_ms, limits_of) = (settings.limits.known_ms, settings.limits_of.clone());
+        let unconfirmed = Unconfirmed::load(std::mem::take(&mut stored.log.unconfirmed));
         let log = Log::load(stored.log, known_ms, limits_of);
         let epochs = log.chain.0.iter().map(|(eid, _)| eid.counter);
+        let epochs = epochs.chain(stored.record.as_ref().map(|reign| reign.eid.counter));
         Self {
             slot,
             seen: epochs.max().unwrap_or(0).max(stored.promise.counter),
@@ -77,12 +84,27 @@ impl Machine {
             record: stored.record,
             log,
             suspect,
+            unconfirmed,
             ..Self::default()
         }
     }
 
     pub(super) fn see(&mut self, eid: Eid) {
         self.seen = self.seen.max(eid.counter);
+    }
+
+    /// The epoch of the latest reign that this node has stored.
+    pub(super) fn reign_eid(&self) -> Option<Eid> {
+        self.record.as_ref().map(|reign| reign.eid)
+    }
+
+    /// Stores a reign that another node has, if it is later than this node's own.
+    pub(super) fn merge_reign(&mut self, reign: Reign, context: &mut Context) {
+        if self.reign_eid() < Some(reign.eid) {
+            self.see(reign.eid);
+            self.record = Some(reign);
+            context.sync_slot(self, Then::Nothing);
+        }
     }
 
     /// The epoch that this node owns the slot in.

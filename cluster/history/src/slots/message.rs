@@ -1,12 +1,14 @@
 //! Messages between nodes about one slot. Any of them may be lost, late or repeated.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::log::{Basis, Rest};
-use super::{Chain, Eid, Entry, Home, NodeId, Pid, Position, Record, Room};
+use super::{
+    AgreedRoster, Chain, Eid, Entry, Home, NodeId, Pid, Position, Record, Room, RosterId, SlotNo,
+};
 
 /// Who held the slot at the last epoch that a quorum knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,11 +32,70 @@ pub(crate) struct Sealed {
     pub from: u64,
     /// Whether the newest part may be missing.
     pub suspect: bool,
-    /// How many nodes it takes the cluster to have.
-    pub size: u64,
+    /// How it counts a quorum.
+    pub basis: QuorumBasis,
 }
 
-/// Something about one slot.
+/// The roster by which a node counts a quorum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum QuorumBasis {
+    /// A provisional roster, by which the cluster has this many nodes.
+    Provisional(u64),
+    /// An agreed roster.
+    Agreed(RosterId),
+}
+
+impl QuorumBasis {
+    pub(crate) fn roster_id(self) -> RosterId {
+        match self {
+            Self::Provisional(_) => RosterId::default(),
+            Self::Agreed(id) => id,
+        }
+    }
+}
+
+impl Default for QuorumBasis {
+    fn default() -> Self {
+        Self::Provisional(0)
+    }
+}
+
+/// The state of a node that has promised a ballot for the next roster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RosterPromise {
+    /// The proposal that it accepted last, with its ballot.
+    pub accepted: Option<(Eid, AgreedRoster)>,
+    /// The nodes that it counts.
+    pub counted: BTreeSet<NodeId>,
+    /// The latest reign of each slot.
+    pub reigns: Vec<(SlotNo, Reign)>,
+    /// The highest counter of an epoch that it has promised in any slot.
+    pub highest_epoch: u64,
+}
+
+/// A node's response to a draining peer.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct HoldingsReport {
+    /// Its roster.
+    pub roster: RosterId,
+    /// Its configured size of the cluster.
+    pub size: u64,
+    /// The slots that it owns or follows and has in full, in ascending order.
+    pub slots: Vec<HeldSlot>,
+}
+
+/// A slot that a node owns or follows.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct HeldSlot {
+    pub slot: SlotNo,
+    pub eid: Eid,
+    /// The follower, if the node is the owner and has one.
+    pub follower: Option<NodeId>,
+    /// Whether the node is the owner and the epoch is kept.
+    pub kept: bool,
+}
+
+/// Something about one slot, or, with slot 0, about all of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Message {
     /// Rule *seal*: promise to follow no lower epoch.
@@ -188,6 +249,36 @@ pub(crate) enum Message {
         /// The home that has lost it.
         home: Home,
     },
+    /// Rule *gap*: confirm these events of epochs that were not kept, or report their loss.
+    Confirm { events: Vec<(Room, Position)> },
+    /// Each of these events, or its gap, is committed in a kept epoch.
+    Confirmed { events: Vec<(Room, Position)> },
+    /// This roster was agreed.
+    Roster { roster: AgreedRoster },
+    /// Promise to accept no lower ballot for the successor of `current`.
+    Prepare {
+        current: Option<AgreedRoster>,
+        ballot: Eid,
+    },
+    /// The promise is stored.
+    Promised { ballot: Eid, promise: RosterPromise },
+    /// Store this proposal for the next roster, and these reigns.
+    Accept {
+        ballot: Eid,
+        proposal: AgreedRoster,
+        reigns: Vec<(SlotNo, Reign)>,
+    },
+    /// The proposal and the reigns are stored.
+    Accepted { ballot: Eid },
+    /// A higher ballot was promised.
+    Rejected { ballot: Eid, promised: Eid },
+    /// The sender drains, and asks which slots the receiver holds.
+    HoldingsQuery {
+        /// Whether the sender also asks to be removed from the roster.
+        is_leaving: bool,
+    },
+    /// The response to that.
+    Holdings { report: HoldingsReport },
 }
 
 /// Something that only a slot's owner can do. Safe to repeat.

@@ -60,8 +60,11 @@ impl Machine {
     /// Begins to open the slot, with an epoch above all that were heard of.
     pub(super) fn start_open(&mut self, context: &mut Context) {
         self.close(context);
+        let agreed = context.membership.agreed.as_ref();
+        let floor = agreed.filter(|_| context.rules.keep(Rule::EpochFloor));
+        let floor = floor.map_or(0, |roster| roster.epoch_floor);
         let eid = Eid {
-            counter: self.seen.max(self.promise.counter) + 1,
+            counter: self.seen.max(self.promise.counter).max(floor) + 1,
             random: context.random(),
         };
         self.see(eid);
@@ -90,10 +93,8 @@ impl Machine {
         let Role::Opening(opening) = &self.role else {
             return;
         };
-        let alive = context.view.alive.iter().copied().chain([context.id]);
-        let missing: BTreeSet<NodeId> = alive
-            .filter(|node| context.is_alive(*node) && !opening.answers.contains_key(node))
-            .collect();
+        let mut missing = context.live_nodes();
+        missing.retain(|node| !opening.answers.contains_key(node));
         for node in missing {
             context.send(node, self.slot, Message::Seal { eid: opening.eid });
         }
@@ -103,19 +104,37 @@ impl Machine {
         &mut self,
         from: NodeId,
         eid: Eid,
-        sealed: Sealed,
+        mut sealed: Sealed,
         context: &mut Context,
     ) {
-        if context.forgotten.contains(&from) {
+        if context.membership.forgotten.contains(&from) {
             return;
         }
         let Some(opening) = self.opening(eid) else {
             return;
         };
-        if opening.stage == Stage::Sealing {
-            opening.answers.insert(from, sealed);
-            self.advance(context);
+        if opening.stage != Stage::Sealing {
+            return;
         }
+        let (own, theirs) = (context.membership.roster_id(), sealed.basis.roster_id());
+        if theirs != own && context.rules.keep(Rule::FenceSeal) {
+            let is_behind = own.supersedes(theirs) && context.supports_rosters(from);
+            if theirs.supersedes(own) || (is_behind && context.is_voter(from)) {
+                // Rule *fence*: try again once both have the same roster.
+                context.send_roster(from);
+                return self.abort(context);
+            }
+            if theirs.is_foreign_to(own) || (is_behind && !theirs.is_agreed()) {
+                // Its history is not this cluster's.
+                sealed = Sealed {
+                    suspect: true,
+                    basis: sealed.basis,
+                    ..Sealed::default()
+                };
+            }
+        }
+        opening.answers.insert(from, sealed);
+        self.advance(context);
     }
 
     /// A higher promise was given somewhere: it is for another to open the slot, or to try later.
@@ -159,9 +178,8 @@ impl Machine {
                     .filter(|it| context.is_alive(**it));
                 let all = alive.all(|node| opening.answers.contains_key(node));
                 let own = opening.answers.contains_key(&context.id);
-                let enough = opening.answers.len() as u64
-                    >= install::quorum(&opening.answers, context)
-                    || !context.is_patient();
+                let enough =
+                    install::is_quorum_sealed(&opening.answers, context) || !context.is_patient();
                 if own && enough && (all || waited >= SEAL_MS) {
                     self.choose(context);
                 } else if waited >= 2 * SEAL_MS {
@@ -185,8 +203,8 @@ impl Machine {
                 }
             }
             Stage::Installing => {
-                let enough = opening.installed.len() as u64
-                    >= install::quorum(&opening.answers, context)
+                let voters = opening.installed.iter().filter(|it| context.is_voter(**it));
+                let enough = voters.count() as u64 >= install::quorum(&opening.answers, context)
                     || !context.rules.keep(Rule::QuorumInstalled);
                 if enough || waited >= STEP_MS {
                     self.finish(enough, context);
@@ -300,7 +318,8 @@ impl Machine {
         writes.push(super::Write::Chain(self.log.chain.clone()));
         writes.push(super::Write::Suspect(false));
         let answered = super::rendezvous(self.slot, opening.answers.keys().copied());
-        let ready = |node: &NodeId| context.view.ready.contains(node);
+        let holders = context.holders();
+        let ready = |node: &NodeId| holders.contains(node);
         opening.follower = answered
             .into_iter()
             .find(|node| *node != context.id && ready(node));

@@ -176,10 +176,11 @@ impl Machine {
         request: Request,
         context: &mut Context,
     ) {
-        if !matches!(self.role, Role::Open(_)) {
+        let Role::Open(owned) = &self.role else {
             let answer = SlotAnswer::NotOwner;
             return context.send(from, self.slot, Message::Told { rid, answer });
-        }
+        };
+        let is_kept = owned.kept;
         let asker = Asker { node: from, rid };
         match request {
             Request::Emit { room, id, payload }
@@ -187,6 +188,15 @@ impl Machine {
             {
                 // What the store could not take would make it refuse all that comes with it.
                 let answer = SlotAnswer::Invalid;
+                context.send(from, self.slot, Message::Told { rid, answer });
+            }
+            Request::Emit { room, .. }
+                if !is_kept
+                    && (context.settings.requires_quorum
+                        || !self.unconfirmed.has_room_for(&room)) =>
+            {
+                // The requester retries, in case a kept epoch follows soon.
+                let answer = SlotAnswer::NotOwner;
                 context.send(from, self.slot, Message::Told { rid, answer });
             }
             Request::Emit { room, id, payload } => self.emit(asker, room, id, payload, context),
@@ -297,6 +307,9 @@ impl Machine {
         for entry in self.log.range(given, end) {
             put_record(entry, &mut writes);
             writes.push(Write::Put(entry.clone()));
+        }
+        if !owned.kept {
+            self.mark_unconfirmed_after(given, &mut writes, context);
         }
         context.store(self.slot, writes, Some(Then::Flushed(self.slot, eid, end)));
         // What the follower is told ahead must be stored here first, and goes with the entries.

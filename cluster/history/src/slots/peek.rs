@@ -28,6 +28,7 @@ impl View {
             ready: all.clone(),
             hears_ahead: all.clone(),
             alive: all,
+            ..Self::default()
         }
     }
 }
@@ -39,7 +40,10 @@ impl Slots {
             Action::Store { .. } | Action::Committed { .. } => true,
             Action::Send { message, .. } => matches!(
                 message,
-                Message::Feeding { .. } | Message::Holding { .. } | Message::Copy { .. }
+                Message::Feeding { .. }
+                    | Message::Holding { .. }
+                    | Message::Copy { .. }
+                    | Message::Roster { .. }
             ),
             _ => false,
         };

@@ -50,6 +50,13 @@ impl Machine {
                 Err(_) => return SlotAnswer::Invalid,
             }
         }
+        let has_gap = |(room, after): &(Room, Position)| {
+            let mut missed = self.log.read(room, after.seq, upto.seq);
+            missed.any(|entry| entry.is_gap())
+        };
+        if rooms.iter().any(has_gap) && context.rules.keep(Rule::GapFailsRecovery) {
+            return SlotAnswer::Invalid;
+        }
         let piece = Piece::new(&context.settings);
         let mut entries = self.log.copies(rooms, piece);
         let rooms = rooms.iter().map(|(room, after)| (room, after.seq));
@@ -108,7 +115,8 @@ impl Machine {
         for (room, after) in rooms {
             // As much of each as would fit alone, and one more that says that there is more.
             let mut of_room = piece;
-            for entry in self.log.read(room, after, upto.seq) {
+            let entries = self.log.read(room, after, upto.seq);
+            for entry in entries.filter(|entry| !entry.is_gap()) {
                 found.push(Arc::clone(entry));
                 if !of_room.fits(entry.size()) {
                     break;

@@ -115,6 +115,10 @@ impl Machine {
         if is_own || !context.rules.keep(Rule::RefuseOldHome) {
             let renews = old.change == record.change && record.renews(old);
             if old.change >= record.change && !renews {
+                // Late takes of this home and another raise the count without this change.
+                if !old.rooms.keys().eq(record.rooms.keys()) {
+                    return Some(SlotAnswer::Lost);
+                }
                 self.answer_at(seq, asker, Outcome::Done, context);
                 return None;
             }

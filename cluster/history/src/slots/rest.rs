@@ -20,6 +20,7 @@ impl Slots {
     /// The same for what is no slot's own.
     pub(super) fn waits_for_nothing(&self) -> bool {
         self.asked.is_empty()
+            && self.handover.is_none()
             && self.context.waits_for_nothing()
             && !self.listening.values().any(Listening::waits)
     }

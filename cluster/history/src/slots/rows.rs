@@ -7,7 +7,7 @@
 //! Every value begins with a version, so that a later form can be told from damage. The rest is
 //! written as in messages: who changes how a field is sent changes the version here.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::ids::MAX_SEQ;
 use super::wire::{Field, Input};
-use super::{Eid, Entry, NodeId, Position, Reign, SlotNo, StoredSlot, Write};
+use super::{Eid, Entry, Membership, Position, Reign, SlotNo, StoredSlot, Write};
 
 /// The first byte of every value. 1 is what a node wrote before there were clusters.
 const VERSION: u8 = 2;
@@ -27,6 +27,7 @@ const FROM: u8 = b'f';
 const MARK: u8 = b'm';
 const RECORD: u8 = b'r';
 const SUSPECT: u8 = b's';
+const UNCONFIRMED: u8 = b'u';
 
 /// As many as a slot's number can name.
 const SLOTS: usize = SlotNo::MAX as usize + 1;
@@ -62,6 +63,10 @@ impl Changes {
                 }
                 Write::Suspect(suspect) => {
                     self.set(SUSPECT, slot, &[], suspect.then(|| encode(suspect)));
+                }
+                Write::Unconfirmed(room, eid, seq) => {
+                    let name = encode(&(room.clone(), *eid));
+                    self.set(UNCONFIRMED, slot, &name, seq.as_ref().map(encode));
                 }
             }
         }
@@ -118,20 +123,31 @@ impl Table {
     }
 }
 
-/// The bytes of a roster: the ids that are counted, and those that are forgotten.
-pub fn encode_roster(roster: &BTreeSet<NodeId>, forgotten: &BTreeSet<NodeId>) -> Vec<u8> {
-    let list = |ids: &BTreeSet<NodeId>| ids.iter().copied().collect::<Vec<_>>();
-    encode(&(list(roster), list(forgotten)))
+/// Encodes the membership: the counted and the forgotten ids, then the state of the agreement.
+pub fn encode_membership(membership: &Membership) -> Vec<u8> {
+    let it = membership.clone();
+    encode(&(
+        it.counted,
+        it.forgotten,
+        (it.agreed, it.promised, it.accepted),
+    ))
 }
 
-/// The roster and the forgotten ids.
-pub fn decode_roster(bytes: &[u8]) -> Result<(BTreeSet<NodeId>, BTreeSet<NodeId>), Damaged> {
-    let lists = decode::<(Vec<NodeId>, Vec<NodeId>)>(bytes.to_vec());
-    let (roster, forgotten) = lists.map_err(|why| Damaged::new(Row::Roster, why))?;
-    Ok((
-        roster.into_iter().collect(),
-        forgotten.into_iter().collect(),
-    ))
+/// Decodes the membership. Versions without agreed rosters wrote only the two sets of ids.
+pub fn decode_membership(bytes: &[u8]) -> Result<Membership, Damaged> {
+    let decoded = decode(bytes.to_vec()).or_else(|_| {
+        let (counted, forgotten) = decode(bytes.to_vec())?;
+        Ok((counted, forgotten, Default::default()))
+    });
+    let (counted, forgotten, (agreed, promised, accepted)) =
+        decoded.map_err(|why| Damaged::new(Row::Roster, why))?;
+    Ok(Membership {
+        counted,
+        forgotten,
+        agreed,
+        promised,
+        accepted,
+    })
 }
 
 /// What is stored of all slots, from all rows of entries and of state, and the table.
@@ -194,6 +210,10 @@ fn set_state(slots: &mut [StoredSlot], key: &[u8], value: Vec<u8>) -> Result<(),
         (SUSPECT, []) => log.suspect = decode(value)?,
         (MARK, _) => drop(log.marks.insert(name_bytes, number(value)?)),
         (RECORD, _) => drop(log.records.insert(name_bytes, decode(value)?)),
+        (UNCONFIRMED, _) => {
+            let name = decode(name.to_vec())?;
+            log.unconfirmed.insert(name, number(value)?);
+        }
         _ => return Err(Why::Content),
     }
     Ok(())

@@ -103,6 +103,45 @@ pub(crate) enum Rule {
     /// A client whose home lost the record, after a write that is not kept, is told.
     #[cfg(test)]
     VoidOffset,
+    /// Events that are accepted without a quorum are tracked until they are confirmed.
+    TrackUnconfirmed,
+    /// Only the owner of a kept epoch confirms them.
+    ConfirmWhenKept,
+    /// A gap disconnects the room's clients.
+    GapCutsRoom,
+    /// No client recovers across a gap.
+    GapFailsRecovery,
+    /// An owner that sees no quorum stops answering `kept`.
+    Demote,
+    /// A majority of the current voters agrees on the next roster.
+    RosterMajority,
+    /// A lower ballot for the next roster is rejected.
+    RosterPromise,
+    /// A proposal that may have been agreed is proposed again.
+    RosterValue,
+    /// The roster changes by one voter at a time.
+    OneChange,
+    /// A change of the roster copies the latest reigns to a majority.
+    TransferReigns,
+    /// Epochs start above the promises that were given under earlier rosters.
+    EpochFloor,
+    /// Only promises that were given under the opener's roster count.
+    FenceSeal,
+    /// A node stores no reign if its roster has changed since its promise.
+    FenceInstall,
+    /// Only voters hold the copies of a kept epoch.
+    VotersHold,
+    /// No removal takes the roster below the configured size.
+    KeepSize,
+    /// A dead voter that may hold a last copy is awaited.
+    AwaitLastCopy,
+    /// A draining node waits until its successors have all of its history.
+    AwaitSuccessors,
+    /// A draining node waits until it is removed from the roster.
+    AwaitRemoval,
+    /// A node on a cloned disk takes a new identity.
+    #[cfg(test)]
+    DetectClones,
 }
 
 /// The rules of slots.

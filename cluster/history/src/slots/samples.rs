@@ -1,6 +1,6 @@
 //! Arbitrary values for property tests of all that is written as bytes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use proptest::prelude::{BoxedStrategy, Strategy, any};
 use proptest::{collection, option};
 
 use super::ids::MAX_SEQ;
-use super::{Chain, Eid, Home, NodeId};
+use super::{Chain, Eid, Home, NodeId, QuorumBasis, RosterId};
 
 /// What is made of others says in `wire` which they are.
 pub(super) trait Sample: Debug + Sized + 'static {
@@ -41,6 +41,11 @@ samples! {
         connection,
     });
     Chain = collection::vec((1..5_u64, any::<u64>(), 0..9_u64), 0..5).prop_map(chain);
+    RosterId = (0..RosterId::LINEAGES, any::<u32>())
+        .prop_map(|(lineage, version)| RosterId { lineage, version });
+    QuorumBasis = (Option::<RosterId>::sample(), 0..100_u64)
+        .prop_map(|(id, size)| id.map_or(QuorumBasis::Provisional(size), QuorumBasis::Agreed));
+    BTreeSet<NodeId> = collection::btree_set(NodeId::sample(), 0..4);
     Option<T> where T = option::of(T::sample());
     Vec<T> where T = collection::vec(T::sample(), 0..4);
     Arc<T> where T = T::sample().prop_map(Arc::new);

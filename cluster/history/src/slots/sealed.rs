@@ -5,7 +5,7 @@ use super::log::Rest;
 use super::machine::{Machine, Role};
 use super::piece::Piece;
 use super::rules::Rule;
-use super::{Action, Chain, Eid, Message, NodeId, Reign, Sealed};
+use super::{Chain, Eid, Message, NodeId, QuorumBasis, Reign, Sealed};
 
 impl Machine {
     /// Rule *seal*: promises to follow no lower epoch, and says what it has.
@@ -15,12 +15,16 @@ impl Machine {
         // epoch and lost what it copied.
         let voided = eid == self.promise && self.sealed != Some(eid);
         let voided = voided && context.rules.keep(Rule::RestartVoidsPromise);
-        if voided || (eid < self.promise && context.rules.keep(Rule::RefuseLower)) {
-            let promise = self.promise;
+        // A reign that came with a change of the roster may be later than the promise.
+        let promise = self.promise.max(self.reign_eid().unwrap_or_default());
+        if voided || (eid < promise && context.rules.keep(Rule::RefuseLower)) {
             return context.send(from, self.slot, Message::Refused { eid, promise });
         }
         let own = matches!(&self.role, Role::Opening(opening) if opening.eid == eid);
-        self.sealed = Some(eid);
+        let roster = context.membership.roster_id();
+        if self.sealed.replace(eid) != Some(eid) {
+            self.sealed_under = roster;
+        }
         if self.promise != eid {
             self.promise = eid;
             if !own && context.rules.keep(Rule::SealCloses) {
@@ -36,7 +40,10 @@ impl Machine {
             end: self.log.end,
             from: self.log.from,
             suspect: self.suspect,
-            size: context.size(),
+            basis: match roster.is_agreed() {
+                true => QuorumBasis::Agreed(roster),
+                false => QuorumBasis::Provisional(context.size()),
+            },
         };
         let message = Message::Sealed { eid, sealed };
         self.sync(Rule::SyncPromise, from, message, context);
@@ -51,13 +58,7 @@ impl Machine {
             // Nobody: what was meant for the asker has gone already.
             Then::Flushed(self.slot, Eid::default(), 0)
         };
-        let token = context.wait(then);
-        context.actions.push(Action::Sync {
-            slot: self.slot,
-            promise: self.promise,
-            record: self.record.clone(),
-            token,
-        });
+        context.sync_slot(self, then);
     }
 
     /// Rule *fetch*: the base is served only while no other epoch is being opened; the follower,
@@ -97,6 +98,13 @@ impl Machine {
         let eid = reign.eid;
         if self.promise != eid && context.rules.keep(Rule::InstallWhilePromised) {
             return;
+        }
+        // Rule *fence*: the next change of the roster may have read this node's reigns already.
+        let is_fenced = self.sealed_under != context.membership.roster_id()
+            && context.rules.keep(Rule::FenceInstall);
+        if is_fenced || (self.promise == eid && self.reign_eid() > Some(eid)) {
+            let promise = self.promise;
+            return context.send(from, self.slot, Message::Refused { eid, promise });
         }
         self.record = Some(reign);
         let message = Message::Installed { eid };

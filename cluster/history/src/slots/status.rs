@@ -32,6 +32,11 @@ pub struct OwnedStatus {
 }
 
 impl Slots {
+    /// The number of rooms with events that were accepted here without a quorum and not confirmed.
+    pub(crate) fn unconfirmed_rooms(&self) -> usize {
+        self.machines.iter().map(|it| it.unconfirmed.len()).sum()
+    }
+
     /// How a slot is.
     pub(crate) fn look(&self, slot: SlotNo) -> SlotView {
         let Some(machine) = self.machines.get(usize::from(slot)) else {

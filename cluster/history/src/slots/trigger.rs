@@ -6,6 +6,9 @@ use super::rules::Rule;
 
 /// How long a node must be the first in the order of a slot before it opens it.
 const FIRST_MS: u64 = 1000;
+/// Maximum number of slots that a node opens at once although they have an owner. With more, the
+/// steps of each time out on a node that is short of CPU, and all start over.
+const MAX_REBALANCING: usize = 16;
 
 impl Machine {
     pub(super) fn tick(&mut self, context: &mut Context) {
@@ -66,7 +69,14 @@ impl Machine {
             return;
         }
         let owner = self.owner(context);
-        if let Role::Open(owned) = &self.role {
+        let has_agreed_roster = context.membership.agreed.is_some();
+        if let Role::Open(owned) = &mut self.role {
+            // Rule *demote*: the majority may remove both copies, and go on without them.
+            // After a pause of this process, the others' silence says nothing.
+            let is_cut_off = !context.has_quorum() && !context.is_patient();
+            if has_agreed_roster && is_cut_off && context.rules.keep(Rule::Demote) {
+                owned.kept = false;
+            }
             if owner.is_some_and(|(eid, _)| eid > owned.eid) {
                 // Another could open without this node; what is appended here has no future.
                 return self.close(context);
@@ -81,7 +91,9 @@ impl Machine {
         }
         let since = *self.due_since_ms.get_or_insert(now_ms);
         let wait_ms = if context.size() == 1 { 0 } else { FIRST_MS };
-        if now_ms >= since + wait_ms && now_ms >= self.not_before_ms {
+        let may_open = owner.is_none() || context.openings < MAX_REBALANCING;
+        if may_open && now_ms >= since + wait_ms && now_ms >= self.not_before_ms {
+            context.openings += 1;
             self.start_open(context);
         }
     }
@@ -95,9 +107,12 @@ impl Machine {
         let Role::Open(owned) = &self.role else {
             return true;
         };
-        let can_be_kept = context.alive > context.size() / 2;
-        // A quorum of the larger cluster must know who held the slot, too.
-        let has_grown = context.size() > owned.size && context.rules.keep(Rule::OpenWhenGrown);
+        let can_be_kept = context.has_quorum();
+        // A quorum of the larger cluster must know who held the slot, too. A change of an agreed
+        // roster sees to that itself.
+        let has_grown = context.size() > owned.size
+            && context.membership.agreed.is_none()
+            && context.rules.keep(Rule::OpenWhenGrown);
         has_grown || owned.follower() != order.get(1).copied() || (!owned.kept && can_be_kept)
     }
 }

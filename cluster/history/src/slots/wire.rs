@@ -47,6 +47,16 @@ kinds! {
         23 => Evict { pid, home },
         24 => FeedMore { stream, nth },
         25 => Ahead { eid, upto, kept, fed, told },
+        26 => Confirm { events },
+        27 => Confirmed { events },
+        28 => Roster { roster },
+        29 => Prepare { current, ballot },
+        30 => Promised { ballot, promise },
+        31 => Accept { ballot, proposal, reigns },
+        32 => Accepted { ballot },
+        33 => Rejected { ballot, promised },
+        34 => HoldingsQuery { is_leaving },
+        35 => Holdings { report },
     }
     Request {
         1 => Emit { room, id, payload },

@@ -11,7 +11,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 
 use super::relay::Relay;
-use crate::slots::rows::{Changes, decode_roster, memory::Rows};
+use crate::slots::rows::{Changes, decode_membership, memory::Rows};
 use crate::slots::{Body, Entry, Limits, LimitsOf, NodeId, SlotNo};
 use crate::{
     Counts, Done, History, HistoryConfig, HistoryEvent, HistoryStore, HistoryStoreError, Listening,
@@ -27,6 +27,7 @@ struct StoredRows {
     rows: Rows,
     table: Option<Arc<[u8]>>,
     roster: Option<Arc<[u8]>>,
+    node_id: Option<NodeId>,
 }
 
 /// A disk that can be slow and can fail.
@@ -67,6 +68,10 @@ impl HistoryStore for Memory {
 
     fn roster(&self, roster: Arc<[u8]>) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
         Box::pin(self.write(move |held| held.roster = Some(roster)))
+    }
+
+    fn node_id(&self, id: NodeId) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
+        Box::pin(self.write(move |held| held.node_id = Some(id)))
     }
 }
 
@@ -273,7 +278,8 @@ impl Host {
     /// The roster and the forgotten ids as they are stored.
     pub(super) fn stored_roster(&self) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
         let held = self.disk.held.lock().unwrap();
-        decode_roster(held.roster.as_deref().unwrap_or_default()).unwrap()
+        let stored = decode_membership(held.roster.as_deref().unwrap_or_default()).unwrap();
+        (stored.counted, stored.forgotten)
     }
 
     /// Starts from what the disk has.
@@ -282,13 +288,16 @@ impl Host {
         let held = self.disk.held.lock().unwrap();
         let stored = held.rows.load(held.table.as_deref()).unwrap();
         let roster = held.roster.as_deref();
-        let (roster, forgotten) =
-            roster.map_or_else(Default::default, |roster| decode_roster(roster).unwrap());
+        let membership = roster.map_or_else(Default::default, |it| decode_membership(it).unwrap());
+        self.id = held.node_id.unwrap_or(self.id);
         drop(held);
         let config = HistoryConfig {
             node: self.id,
             boot: self.boot,
+            previous_boot: Some(self.boot - 1),
             size: self.size,
+            remove_after: Duration::from_secs(300),
+            requires_quorum: false,
             window: Duration::from_secs(60),
             limits: Limits {
                 known_ms: 60_000,
@@ -297,10 +306,9 @@ impl Host {
             },
             limits_of: LimitsOf::default(),
             stored,
-            roster,
-            forgotten,
+            membership,
             unclean: std::mem::take(&mut self.is_unclean),
-            seed: self.id.0 * 1000 + self.boot,
+            seed: self.id.0.wrapping_mul(1000).wrapping_add(self.boot),
             slot_of: slot_by_name(),
         };
         let (history, told) = History::start(config, self.disk.clone(), cluster);

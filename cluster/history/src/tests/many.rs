@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::kit::{Host, Three, bytes, text};
-use crate::slots::{Cursor, Home, Presented, Record, slot_of};
+use crate::slots::{Cursor, Home, NodeId, Presented, Record, slot_of};
 use crate::{RecoveryOutcome, Refused};
 use tidings_cluster::ClusterKey;
 
@@ -119,7 +119,11 @@ async fn a_drained_node_hands_over_its_slots() {
     let node = &three.nodes[2];
     assert!(node.history.counts().owned > 40);
     let began = Instant::now();
-    assert_eq!(node.history.hand_over(Duration::from_secs(10)).await, 0);
+    let progress = node.history.hand_over(Duration::from_secs(10)).await;
+    assert!(
+        progress.is_finished && progress.slots.is_empty(),
+        "{progress:?}"
+    );
     println!("handed over in {:?}", began.elapsed());
     let done = node.emit("trades:u1", "a").await;
     assert!(done.kept && done.copies == 2, "{done:?}");
@@ -136,13 +140,13 @@ async fn a_drained_node_hands_over_its_slots() {
         .hand_over(Duration::from_secs(10))
         .await;
     assert!(
-        left > 0 && began.elapsed() < Duration::from_secs(5),
-        "{left}"
+        left.is_finished && began.elapsed() < Duration::from_secs(5),
+        "{left:?}"
     );
 }
 
 #[tokio::test]
-async fn a_forgotten_node_is_not_counted_also_by_those_that_join_later() {
+async fn a_forgotten_node_is_counted_by_nobody_and_returns_under_a_new_id() {
     let mut three = Three::start(1).await;
     // Two of three: without a third, one more may not go.
     let mut gone = three.hosts.remove(2);
@@ -158,26 +162,28 @@ async fn a_forgotten_node_is_not_counted_also_by_those_that_join_later() {
     three.nodes.push(late_node);
     three.settle(3).await;
     let back = gone.join(&three.key, &seeds).await;
-    let began = Instant::now();
-    while !back.history.is_forgotten() {
-        assert!(began.elapsed() < Duration::from_secs(10));
-        tokio::time::sleep(Duration::from_millis(20)).await;
+    back.until("slots", |it| it.owned > 0 && it.under_copied == 0)
+        .await;
+    let new_id = back.history.node();
+    assert_ne!(new_id, gone.id);
+    let counted = [NodeId(1), NodeId(2), NodeId(4), new_id].into();
+    let expected = (counted, [gone.id].into());
+    for (host, node) in three.hosts.iter().zip(&three.nodes) {
+        node.until("the roster", |_| host.stored_roster() == expected)
+            .await;
     }
-    for host in &three.hosts {
-        let (roster, forgotten) = host.stored_roster();
-        assert_eq!(roster.iter().map(|id| id.0).collect::<Vec<_>>(), [1, 2, 4]);
-        assert_eq!(forgotten.iter().map(|id| id.0).collect::<Vec<_>>(), [3]);
-    }
-    assert_eq!(back.history.counts().owned, 0);
+    // The new id lasts.
+    back.history.close().await;
+    assert_eq!(gone.start(None).history.node(), new_id);
 }
 
 #[tokio::test]
-async fn a_node_that_never_met_its_seeds_keeps_nothing() {
+async fn a_cluster_of_one_keeps_events_and_grows() {
     let key = ClusterKey::generate().unwrap();
     let mut lone = Host::new(1, 1);
     let node = lone.join(&key, &[([127, 0, 0, 1], 9).into()]).await;
     let done = node.emit("trades:u1", "a").await;
-    assert!(!done.kept && done.copies == 1, "{done:?}");
+    assert!(done.kept && done.copies == 1, "{done:?}");
     // Once it has met another, both count.
     let mut other = Host::new(2, 1);
     let other = other.join(&key, &[lone.address()]).await;

@@ -56,8 +56,8 @@ pub(crate) type Keeping = Shared<BoxFuture<'static, Result<Done, Refused>>>;
 pub struct Desk {
     store: Store,
     history: History,
-    /// Who this is in records.
-    home: Home,
+    /// This start of the node, as records name it.
+    boot: u64,
     connections: AtomicU64,
     /// How long a client may be away.
     window: Duration,
@@ -72,23 +72,12 @@ pub struct Desk {
 }
 
 impl Desk {
-    /// A desk over an open store and log; `node` and `boot` are how others know this one.
-    pub fn new(
-        store: Store,
-        history: History,
-        node: NodeId,
-        boot: u64,
-        window: Duration,
-        memory: usize,
-    ) -> Self {
+    /// A desk over an open store and log; `boot` identifies this start of the node.
+    pub fn new(store: Store, history: History, boot: u64, window: Duration, memory: usize) -> Self {
         Self {
             store,
             history,
-            home: Home {
-                node,
-                boot,
-                connection: 0,
-            },
+            boot,
             connections: AtomicU64::new(0),
             window,
             memory,
@@ -105,7 +94,7 @@ impl Desk {
 
     /// This node's id in the log.
     pub fn node(&self) -> NodeId {
-        self.home.node
+        self.history.node()
     }
 
     /// The log.
@@ -202,8 +191,9 @@ impl Desk {
 
     fn new_home(&self) -> Home {
         Home {
+            node: self.node(),
+            boot: self.boot,
             connection: self.connections.fetch_add(1, Relaxed) + 1,
-            ..self.home
         }
     }
 

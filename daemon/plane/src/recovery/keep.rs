@@ -1,12 +1,12 @@
 //! The store as the cluster sees it: where logs, promises and the roster are kept, and what of them
 //! is read at a start.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use tidings_cluster::BoxFuture;
 use tidings_history::{
     HistoryStore, HistoryStoreError,
-    slots::{NodeId, StoredSlot, rows},
+    slots::{Membership, NodeId, StoredSlot, rows},
 };
 use tidings_storage::{LogBatch, OpenReport, Store, StoreError};
 use tokio::sync::watch;
@@ -21,10 +21,8 @@ pub struct Found {
     pub node: NodeId,
     /// What is stored of each slot.
     pub slots: Vec<StoredSlot>,
-    /// Ids that were ever ready, less those that were forgotten.
-    pub roster: BTreeSet<NodeId>,
-    /// Ids that are not to be heard again.
-    pub forgotten: BTreeSet<NodeId>,
+    /// Who belongs to the cluster.
+    pub membership: Membership,
     /// The newest part may be missing.
     pub unclean: bool,
 }
@@ -43,7 +41,9 @@ pub async fn find(store: &Store, report: &OpenReport) -> Result<Found, StoreErro
         .collect();
     let states: Vec<_> = dump.state.iter().map(|(key, _)| key.clone()).collect();
     let slots = rows::load(dump.entries, dump.state, table.as_deref());
-    let roster = roster.map_or(Ok(Default::default()), |bytes| rows::decode_roster(&bytes));
+    let roster = roster.map_or(Ok(Default::default()), |bytes| {
+        rows::decode_membership(&bytes)
+    });
     let (node, read) = match slots.and_then(|slots| Ok((slots, roster?))) {
         Ok(read) => (node_id(store).await?, Some(read)),
         Err(error) => {
@@ -53,12 +53,11 @@ pub async fn find(store: &Store, report: &OpenReport) -> Result<Found, StoreErro
         }
     };
     let unclean = unclean && read.is_some();
-    let (slots, (roster, forgotten)) = read.unwrap_or_default();
+    let (slots, membership) = read.unwrap_or_default();
     Ok(Found {
         node,
         slots,
-        roster,
-        forgotten,
+        membership,
         unclean,
     })
 }
@@ -89,8 +88,8 @@ async fn clear(
     store
         .put_slot_table(rows::Table::default().encode())
         .await?;
-    let none = BTreeSet::new();
-    store.put_roster(rows::encode_roster(&none, &none)).await
+    let membership = rows::encode_membership(&Membership::default());
+    store.put_roster(membership).await
 }
 
 async fn node_id(store: &Store) -> Result<NodeId, StoreError> {
@@ -155,6 +154,11 @@ impl HistoryStore for Disk {
 
     fn roster(&self, roster: Arc<[u8]>) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
         Box::pin(async move { told(self.store.put_roster(roster.to_vec()).await) })
+    }
+
+    fn node_id(&self, id: NodeId) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
+        let id = id.0.to_be_bytes().to_vec();
+        Box::pin(async move { told(self.store.put_meta(NODE, id).await) })
     }
 }
 

@@ -38,6 +38,7 @@ pub(in crate::http) async fn view(node: &Node) -> Value {
         "counted": counted,
         "size": roster.size,
         "quorum": roster.quorum,
+        "rosterVersion": roster.version,
         "failing": failing,
         "figures": Value::Object(figures.collect()),
         "slots": slots.iter().map(of_slot).collect::<Vec<_>>(),
@@ -98,13 +99,17 @@ pub(in crate::http) async fn forget(api: &Api, id: &str) -> Outcome {
     ))
 }
 
-const FIGURES: [Figure<Counts>; 13] = figures! {
+const FIGURES: [Figure<Counts>; 15] = figures! {
     "history_opens_total" = |it| it.opens as f64, "Slots that this node came to own.";
     "history_aborted_total" = |it| it.aborted as f64, "Failed attempts to own a slot.";
     "history_cuts_total" = |it| it.cuts as f64,
         "Slots opened without their earlier events; clients were told.";
     "history_rooms_cut_total" = |it| it.rooms_cut as f64,
         "Rooms whose clients here had to start again.";
+    "history_gaps_total" = |it| it.gaps as f64,
+        "Rooms whose clients were told of events that a partition has lost.";
+    "history_unconfirmed_rooms" = |it| it.unconfirmed_rooms as f64,
+        "Rooms with events that this node accepted without a majority, and no majority has seen.";
     "history_refused_total" = |it| it.refused as f64, "Emits and records that nobody kept in time.";
     "history_kept_total" = |it| it.kept as f64,
         "Recoverable emits of this node that were answered as kept.";

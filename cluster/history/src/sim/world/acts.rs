@@ -27,12 +27,15 @@ impl World {
             0..500 => self.emit_something(host)?,
             500..600 => self.emit_again(host)?,
             600..640 => self.hosts[host].disk.settle(),
+            640..760 if self.odds.is_elastic => self.orchestrate(host)?,
+            760..800 if self.odds.is_elastic => {}
             640..660 => self.grow()?,
             660..690 => self.shrink(drains.unwrap_or(host))?,
             690..800 => self.idle()?,
             _ if !self.random.percent(self.bad_luck) => {}
             _ if gentle && self.is_well().is_err() => {}
             _ if gentle && drains.is_some() => {}
+            _ if self.has_clone() => {}
             800..880 => self.cut_a_way(),
             880..910 => self.distrust(host),
             910..940 => self.kill(host),
@@ -80,7 +83,7 @@ impl World {
 
     /// Cuts the ways between two halves, in both directions.
     fn cut_in_halves(&mut self) {
-        let lasts = 300 + self.random.below(6000);
+        let lasts = 300 + self.random.below(self.odds.cut_ms);
         let sides: Vec<bool> = self.hosts.iter().map(|_| self.random.percent(50)).collect();
         for (from, side) in sides.iter().enumerate() {
             for (to, other) in sides.iter().enumerate() {
@@ -103,7 +106,7 @@ impl World {
         let other = self.random.below(hosts as u64) as usize;
         let is_whole = self.random.percent(40);
         let directions = 1 + self.random.below(3);
-        let lasts = 300 + self.random.below(6000);
+        let lasts = 300 + self.random.below(self.odds.cut_ms);
         for to in (0..hosts).filter(|to| *to != host && (is_whole || *to == other)) {
             for (bit, way) in [(1, (host, to)), (2, (to, host))] {
                 if directions & bit != 0 {
@@ -123,7 +126,7 @@ impl World {
         }
     }
 
-    fn start_later(&mut self, host: usize) {
+    pub(super) fn start_later(&mut self, host: usize) {
         let after = self.random.below(3) * self.random.below(self.odds.down_ms);
         self.after(after, Event::Start(host));
     }
@@ -157,6 +160,7 @@ impl World {
             self.end(host);
             self.hosts[host].disk.cut_power(&mut self.random);
             self.hosts[host].is_unclean = true;
+            self.lost_writes.insert(self.hosts[host].id, self.now_ms);
             self.start_later(host);
         }
     }
@@ -235,8 +239,9 @@ impl World {
                 core.resize(size as u64);
                 self.act_on(other)?;
             } else {
-                self.hosts[other].disk.roster.0.remove(&id);
-                self.hosts[other].disk.roster.1.insert(id);
+                let membership = &mut self.hosts[other].disk.membership;
+                membership.counted.remove(&id);
+                membership.forgotten.insert(id);
             }
         }
         Ok(())

@@ -75,7 +75,7 @@ impl World {
         let Some(core) = self.core(host) else {
             return Ok(());
         };
-        let peek = core.peek(slot);
+        let (peek, membership) = (core.peek(slot), core.membership().clone());
         if peek.chain.last() != Some(eid) {
             return Err(format!("{eid:?} is opened on {:?}", peek.chain));
         }
@@ -84,6 +84,7 @@ impl World {
         truth.opened(eid, &peek.chain, kept)?;
         if kept {
             truth.reigns(eid, copies);
+            self.check_reign_is_known(slot)?;
         }
         let Some((last, copies)) = last.filter(|_| self.truths[usize::from(slot)].cuts > cuts)
         else {
@@ -93,7 +94,10 @@ impl World {
         if self.truths[usize::from(slot)].is_noted_between(last, eid) {
             return Ok(());
         }
-        match copies.into_iter().find(|node| self.has(*node, slot, last)) {
+        // The copy of a node that was removed is given up.
+        let is_counted = |node: &NodeId| !self.odds.is_elastic || membership.counted.contains(node);
+        let mut copies = copies.into_iter().filter(is_counted);
+        match copies.find(|node| self.has(*node, slot, last)) {
             Some(node) => Err(format!("3: {eid:?} is a cut, and {node:?} has {last:?}")),
             None => Ok(()),
         }

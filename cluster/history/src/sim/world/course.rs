@@ -33,6 +33,7 @@ impl HeldMessages {
             way: (_, to),
             slot: SLOT,
             message,
+            ..
         } = event
         else {
             return false;
@@ -62,7 +63,30 @@ impl World {
         started: &[usize],
         rules: Rules,
     ) -> Result<Self, String> {
-        let odds = Odds::fair(hosts);
+        Self::scripted(seed, Odds::fair(hosts), started, rules)
+    }
+
+    /// So many hosts with automatic membership and this configured size, once all are voters.
+    pub(in crate::sim) fn elastic_course(
+        seed: u64,
+        hosts: usize,
+        size: usize,
+        rules: Rules,
+    ) -> Result<Self, String> {
+        let odds = Odds {
+            is_elastic: true,
+            ..Odds::fair(size)
+        };
+        let mut world = Self::scripted(seed, odds, &Vec::from_iter(1..=size), rules)?;
+        world.go_on_until_well()?;
+        for _ in size..hosts {
+            world.join()?;
+            world.go_on_until_well()?;
+        }
+        Ok(world)
+    }
+
+    fn scripted(seed: u64, odds: Odds, started: &[usize], rules: Rules) -> Result<Self, String> {
         let mut world = Self::new(Random::new(seed), Kind::Wild, odds, rules);
         world.events.clear();
         world.clients.clear();
@@ -123,6 +147,23 @@ impl World {
         self.emit(id - 1, emit)
     }
 
+    /// An event with a name of its own.
+    pub(in crate::sim) fn emit_numbered(&mut self, id: usize) -> Checked {
+        self.count += 1;
+        let emit = Emit {
+            slot: SLOT,
+            room: room(ROOM),
+            id: Bytes::from(format!("id{}", self.count)),
+        };
+        self.emit(id - 1, emit)
+    }
+
+    /// Checks what holds after one failure at a time: every kept event can be read.
+    pub(in crate::sim) fn has_lost_nothing(&mut self) -> Checked {
+        self.kind = Kind::Gentle;
+        self.is_all_there()
+    }
+
     /// What is on the disk of a host stays there, whatever happens next.
     pub(in crate::sim) fn settle(&mut self, id: usize) {
         let disk = &mut self.hosts[id - 1].disk;
@@ -144,6 +185,48 @@ impl World {
 
     pub(in crate::sim) fn start_one(&mut self, id: usize) -> Checked {
         self.start(id - 1)
+    }
+
+    /// Lets a host start to open the slot, whether or not it is its turn.
+    pub(in crate::sim) fn open_now(&mut self, id: usize) -> Checked {
+        if let Some(core) = self.core(id - 1) {
+            core.open_now(SLOT);
+        }
+        self.act_now(id - 1)
+    }
+
+    /// Sends a host SIGTERM, after which it never comes back.
+    pub(in crate::sim) fn terminate(&mut self, id: usize) {
+        self.hosts[id - 1].is_doomed = true;
+        self.start_leaving(id - 1);
+    }
+
+    /// Kills a host and deletes its disk.
+    pub(in crate::sim) fn destroy_one(&mut self, id: usize) {
+        self.destroy(id - 1);
+    }
+
+    /// Starts a new host from a snapshot of another's disk.
+    pub(in crate::sim) fn clone_one(&mut self, id: usize) -> Checked {
+        self.clone_host(id - 1)
+    }
+
+    /// Restarts all hosts with another time after which dead voters are removed.
+    pub(in crate::sim) fn remove_after(&mut self, ms: u64) -> Checked {
+        self.odds.remove_after_ms = ms;
+        for host in 0..self.hosts.len() {
+            self.stop(host);
+            self.start(host)?;
+        }
+        self.go_on(3000)?;
+        self.go_on_until_well()
+    }
+
+    /// The voters of the latest roster.
+    pub(in crate::sim) fn voters(&self) -> Vec<u64> {
+        let latest = self.rosters.values().next_back();
+        let voters = latest.into_iter().flat_map(|roster| &roster.voters);
+        voters.map(|id| id.0).collect()
     }
 
     /// So many writes of a hundred take long, on all disks.

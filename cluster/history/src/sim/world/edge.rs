@@ -2,7 +2,7 @@
 
 use super::host::Emit;
 use super::{Checked, Event, Kind, World};
-use crate::slots::{Action, Request, SlotAnswer, Slots, Write};
+use crate::slots::{Action, Request, SlotAnswer, Slots, Token, Write};
 
 impl World {
     /// How long the disk takes this time.
@@ -45,6 +45,10 @@ impl World {
         loop {
             let actions = self.core(host).map(Slots::actions).unwrap_or_default();
             if actions.is_empty() {
+                let process = self.hosts[host].process.as_mut();
+                if let Some(cause) = process.and_then(|it| it.reset.take()) {
+                    self.reset(host, cause)?;
+                }
                 return self.check(host);
             }
             for action in actions {
@@ -56,13 +60,15 @@ impl World {
     fn act_one(&mut self, host: usize, action: Action) -> Checked {
         let by = (host, self.hosts[host].boot);
         self.trace(|| match &action {
-            Action::Deliver { .. } | Action::Roster { .. } => String::new(),
+            Action::Deliver { .. } => String::new(),
             other => format!("host{host} {other:?}"),
         });
         match action {
             Action::Send { to, slot, message } => {
                 self.check_send(host, slot, &message)?;
-                self.send(host, (to.0 - 1) as usize, slot, message);
+                if let Some(to) = self.route(host, to) {
+                    self.send(host, to, slot, message);
+                }
             }
             Action::Store {
                 slot,
@@ -103,9 +109,26 @@ impl World {
                 }
                 self.after(after, Event::Synced { by, upto, token });
             }
-            Action::Roster { roster, forgotten } => {
-                self.hosts[host].disk.roster = (roster, forgotten);
+            Action::Membership { membership, .. } if !self.odds.is_elastic => {
+                self.hosts[host].disk.membership = *membership;
             }
+            Action::Membership { membership, token } => {
+                if let Some(roster) = &membership.agreed {
+                    self.check_roster(roster)?;
+                }
+                self.count += 1;
+                let (upto, token) = (self.count, token.unwrap_or(Token(0)));
+                let disk = &mut self.hosts[host].disk;
+                disk.syncing_memberships.push((upto, *membership));
+                let after = self.disk_ms();
+                self.after(after, Event::Synced { by, upto, token });
+            }
+            Action::Reset { cause } => {
+                if let Some(process) = &mut self.hosts[host].process {
+                    process.reset = Some(cause);
+                }
+            }
+            Action::Gap { .. } => self.seen_elastic.gaps += 1,
             Action::Opening { slot, eid } => {
                 let id = self.hosts[host].id;
                 self.truths[usize::from(slot)].opening(eid, id)?;
@@ -138,7 +161,8 @@ impl World {
             } => {
                 self.seen.committed += 1;
                 self.truths[usize::from(slot)].commit(position, kept)?;
-                if kept {
+                // An agreed roster has invariant 13 instead.
+                if kept && !self.odds.is_elastic {
                     self.check_records(slot, position)?;
                 }
             }
@@ -191,8 +215,11 @@ impl World {
             return Ok(());
         };
         match answer {
-            SlotAnswer::Done { position, .. } => {
+            SlotAnswer::Done { position, kept, .. } => {
                 self.seen.emitted += 1;
+                if !kept && self.odds.is_elastic {
+                    self.not_kept.push((emit.clone(), position));
+                }
                 let truth = &self.truths[usize::from(emit.slot)];
                 let fact = truth.fact(position);
                 if fact.is_none_or(|it| (&it.room, &it.id) != (&Some(emit.room), &emit.id)) {

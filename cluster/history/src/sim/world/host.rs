@@ -6,8 +6,11 @@ use bytes::Bytes;
 
 use super::gateway::{Socket, Wanted};
 use super::{Checked, Event, SLOTS, World};
+use crate::identity::{CloneDetector, Identities};
 use crate::sim::disk::Disk;
-use crate::slots::{Action, Eid, Message, NodeId, Now, Room, SlotNo, Slots, Token, View};
+use crate::slots::{
+    Action, Eid, Message, NodeId, Now, ResetCause, Room, SlotNo, Slots, Token, View,
+};
 
 const TICK_MS: u64 = 100;
 
@@ -25,6 +28,8 @@ pub(super) struct Host {
     pub(super) disk: Disk,
     /// Starts so far, processes and machines.
     pub(super) boot: u64,
+    /// The boot before this one with the same disk.
+    pub(super) previous_boot: Option<u64>,
     pub(super) process: Option<Process>,
     /// The size that it is configured with.
     pub(super) size: usize,
@@ -35,6 +40,12 @@ pub(super) struct Host {
     pub(super) is_draining: bool,
     /// It will not come back.
     pub(super) is_gone: bool,
+    /// Whether it will be gone after its hand-over, however that ends.
+    pub(super) is_doomed: bool,
+    /// Whether it was added to a running cluster.
+    pub(super) is_joiner: bool,
+    /// Whether it is such a host and has not met its cluster yet.
+    pub(super) is_new: bool,
 }
 
 pub(super) struct Process {
@@ -59,6 +70,14 @@ pub(super) struct Process {
     pub(super) latest: Vec<Option<Eid>>,
     /// The highest epoch sealed for, as others were told.
     pub(super) promised: Vec<Eid>,
+    pub(super) clones: CloneDetector,
+    pub(super) identities: Identities,
+    /// The host of each live peer.
+    pub(super) routes: BTreeMap<NodeId, usize>,
+    /// Set when it is to take a new identity.
+    pub(super) reset: Option<ResetCause>,
+    /// The deadline of its hand-over, once it drains.
+    pub(super) deadline_ms: Option<u64>,
 }
 
 impl Process {
@@ -87,14 +106,18 @@ impl World {
         self.seen.starts += 1;
         let (settings, seed, now) = (self.settings(host), self.random.next(), self.now(host));
         let rules = self.rules;
+        // With clones, boots of different hosts are compared.
+        let latest = self.hosts.iter().map(|it| it.boot).max();
+        let latest = latest.filter(|_| self.odds.is_elastic);
         let it = &mut self.hosts[host];
-        it.boot += 1;
+        it.is_new = it.is_joiner && !it.disk.membership.has_had_peers();
+        it.previous_boot = Some(it.boot);
+        it.boot = latest.unwrap_or(it.boot) + 1;
         it.is_draining = false;
         let (boot, stored) = (it.boot, it.disk.stored().map_err(|why| why.to_string())?);
         let unclean = std::mem::take(&mut it.is_unclean);
         let mut core = Slots::new(it.id, boot, settings, stored, unclean, seed, rules);
-        let (roster, forgotten) = it.disk.roster.clone();
-        core.load_roster(roster, forgotten);
+        core.load_membership(it.disk.membership.clone());
         core.tick(now);
         if unclean {
             // That the newest part may be missing is noted before anything else.
@@ -121,6 +144,11 @@ impl World {
             in_turn: false,
             latest,
             promised: vec![Eid::default(); SLOTS.into()],
+            clones: CloneDetector::default(),
+            identities: Identities::default(),
+            routes: BTreeMap::new(),
+            reset: None,
+            deadline_ms: None,
         });
         self.look(host, boot)?;
         let after = self.random.below(TICK_MS);
@@ -165,7 +193,9 @@ impl World {
             0
         };
         self.after(TICK_MS + late, Event::Tick(host, boot));
-        self.act_now(host)
+        self.act_now(host)?;
+        self.finish_leaving(host);
+        Ok(())
     }
 
     fn end_turn(&mut self, host: usize) -> Checked {
@@ -201,18 +231,24 @@ impl World {
         let mut view = View::default();
         let mut claims = Vec::new();
         let mut forgotten = BTreeSet::new();
-        for other in 0..self.hosts.len() {
-            if !self.trusts(host, other) {
-                continue;
-            }
+        let visible = (0..self.hosts.len()).filter(|other| self.trusts(host, *other));
+        let visible = match (visible.collect(), self.odds.is_elastic) {
+            (visible, true) => self.identify(host, visible),
+            (visible, false) => visible,
+        };
+        for other in visible {
             let it = &self.hosts[other];
+            if let Some(process) = it.process.as_ref().filter(|_| self.odds.is_elastic) {
+                let roster = process.core.membership().roster_id();
+                view.rosters.insert(it.id, roster);
+            }
             view.alive.insert(it.id);
             view.boots.insert(it.id, it.boot);
             // Every fourth is of an earlier version.
             if !it.id.0.is_multiple_of(4) {
                 view.hears_ahead.insert(it.id);
             }
-            if !it.is_draining {
+            if self.is_ready(other) && !(other == host && self.is_contested(host)) {
                 view.ready.insert(it.id);
             }
             if other != host
@@ -222,7 +258,7 @@ impl World {
                     claims.push((it.id, slot, process.claims.get(&slot).copied()));
                 }
             }
-            forgotten.extend(it.disk.roster.1.iter().copied());
+            forgotten.extend(it.disk.membership.forgotten.iter().copied());
         }
         let now = self.now(host);
         if let Some(core) = self.core(host) {
@@ -237,16 +273,36 @@ impl World {
         self.act_now(host)
     }
 
+    fn is_contested(&self, host: usize) -> bool {
+        let process = self.hosts[host].process.as_ref();
+        process.is_some_and(|process| process.identities.is_contested)
+    }
+
+    /// The host that a message for a node is sent to, if any.
+    pub(super) fn route(&self, host: usize, to: NodeId) -> Option<usize> {
+        if !self.odds.is_elastic {
+            return Some((to.0 - 1) as usize);
+        }
+        let routes = &self.hosts[host].process.as_ref()?.routes;
+        routes
+            .get(&to)
+            .copied()
+            .filter(|_| !self.is_contested(host))
+    }
+
     pub(super) fn arrive(
         &mut self,
-        from: usize,
+        (from, boot): (NodeId, u64),
         to: usize,
         slot: SlotNo,
         message: Message,
     ) -> Checked {
-        let (from, now) = (self.hosts[from].id, self.now(to));
-        if let Some(core) = self.core(to) {
-            core.message(from, slot, message, now);
+        let (own, now) = (self.hosts[to].id, self.now(to));
+        if let Some(process) = &mut self.hosts[to].process
+            && from != own
+            && process.identities.accepts(from, boot)
+        {
+            process.core.message(from, slot, message, now);
         }
         self.act_on(to)
     }

@@ -4,6 +4,7 @@
 //! thing: so courses that take several of one kind in a row do not happen. Worlds at odds have
 //! their odds drawn from the seed, each by itself (swarm testing: Groce and others 2012).
 
+use super::Kind;
 use tidings_bounds::sim::Random;
 
 /// In one world. Percentages, and milliseconds at most.
@@ -40,6 +41,13 @@ pub(in crate::sim) struct Odds {
     pub(super) halves: u64,
     /// Nothing to do is a reason to grow.
     pub(super) grows: u64,
+    /// Whether nodes run a version with automatic membership. If not, they behave as during an
+    /// upgrade from one without.
+    pub(super) is_elastic: bool,
+    /// Time after which a dead voter is removed even without a replacement.
+    pub(super) remove_after_ms: u64,
+    /// How long a way stays cut.
+    pub(super) cut_ms: u64,
 }
 
 impl Default for Odds {
@@ -61,6 +69,9 @@ impl Default for Odds {
             down_ms: 3000,
             halves: 0,
             grows: 0,
+            is_elastic: false,
+            remove_after_ms: 300_000,
+            cut_ms: 6000,
         }
     }
 }
@@ -102,6 +113,26 @@ impl Odds {
             down_ms: *random.pick(&[3000, 100, 500]),
             halves: *random.pick(&[0, 50, 90]),
             grows: *random.pick(&[0, 0, 40]),
+            ..Self::default()
+        }
+    }
+
+    /// Odds for a world with automatic membership: the usual ones, or drawn.
+    pub(in crate::sim) fn draw_elastic(random: &mut Random, kind: Kind) -> Self {
+        // A single copy is no match for a power cut.
+        let least = if kind == Kind::Gentle { 2 } else { 1 };
+        let odds = match random.percent(50) {
+            true => Self::default(),
+            false => Self::draw(random),
+        };
+        Self {
+            hosts: Some(*random.pick(&[least, 2, 3, 3, 3, 4])),
+            act_ms: *random.pick(&[60, 120, 400]),
+            halves: *random.pick(&[0, 50, 90]),
+            is_elastic: true,
+            remove_after_ms: *random.pick(&[10_000, 300_000]),
+            cut_ms: *random.pick(&[6000, 6000, 16_000]),
+            ..odds
         }
     }
 }

@@ -11,7 +11,11 @@ impl World {
         self.stuck.clear();
         self.deaf.clear();
         for host in 0..self.hosts.len() {
-            self.hosts[host].is_draining = false;
+            let it = &mut self.hosts[host];
+            it.is_draining = it
+                .process
+                .as_ref()
+                .is_some_and(|it| it.deadline_ms.is_some());
             self.start(host)?;
         }
         Ok(())
@@ -24,6 +28,9 @@ impl World {
         let count = hosts.clone().count();
         if !self.cut.is_empty() {
             return Err("ways are cut".into());
+        }
+        if self.odds.is_elastic {
+            self.is_roster_settled()?;
         }
         for slot in 0..SLOTS as u8 {
             let (mut owners, mut copies, mut followed) = (0, 0, None);
@@ -38,7 +45,8 @@ impl World {
                     if !kept {
                         return Err(format!("slot {slot}: {eid:?} is not kept"));
                     }
-                    if peek.size < count as u64 && self.rules.keep(Rule::OpenWhenGrown) {
+                    let must_reopen = !self.odds.is_elastic && self.rules.keep(Rule::OpenWhenGrown);
+                    if peek.size < count as u64 && must_reopen {
                         return Err(format!("slot {slot}: {eid:?} is of {}", peek.size));
                     }
                     if copies < 2 && hosts.clone().filter(|it| !it.is_draining).count() > 1 {

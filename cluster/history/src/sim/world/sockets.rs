@@ -72,6 +72,10 @@ impl World {
     pub(super) fn frame(&mut self, host: usize, conn: u64, client: usize, frame: Frame) {
         let boot = self.hosts[host].boot;
         self.trace(|| format!("host{host} to client{client} on {conn}: {frame:?}"));
+        if let Frame::Joined { room, start, .. } = &frame {
+            let member = (client, room.clone(), *start);
+            self.joined_ms.insert(member, self.now_ms);
+        }
         if self.clients[client].home == Some((host, boot, conn)) {
             self.clients[client].pipe.push_back(frame);
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::super::{Chain, Entry, KeptRecord, Pid, Room};
+use super::super::{Chain, Eid, Entry, KeptRecord, Pid, Room};
 use super::{LimitsOf, Log};
 
 /// A change of what is stored of a slot's log. Those of one action are stored as one piece, and
@@ -26,6 +26,8 @@ pub(crate) enum Write {
     Record(Pid, Option<KeptRecord>),
     /// Whether the newest part may be missing.
     Suspect(bool),
+    /// The number of a room's latest unconfirmed event in an epoch, or none.
+    Unconfirmed(Room, Eid, Option<u64>),
 }
 
 /// A slot's log as it is stored, or what [`Write`]s have made of it.
@@ -39,6 +41,7 @@ pub struct Stored {
     pub marks: BTreeMap<Room, u64>,
     pub records: BTreeMap<Pid, KeptRecord>,
     pub suspect: bool,
+    pub unconfirmed: BTreeMap<(Room, Eid), u64>,
 }
 
 impl Log {

@@ -54,8 +54,8 @@ pub(super) fn choose(answers: &Answers, context: &Context) -> Choice {
 
 /// Rule *install*: no other branch can come to be known to a quorum, and none that is can be lost.
 pub(super) fn may_install(answers: &Answers, context: &Context) -> bool {
-    let quorum = super::install::quorum(answers, context);
-    if (answers.len() as u64) < quorum && context.rules.keep(Rule::QuorumSealed) {
+    if !super::install::is_quorum_sealed(answers, context) && context.rules.keep(Rule::QuorumSealed)
+    {
         return false;
     }
     let Some(record) = record(answers) else {
@@ -66,7 +66,10 @@ pub(super) fn may_install(answers: &Answers, context: &Context) -> bool {
     let has = |sealed: &Sealed| !sealed.suspect && (sealed.chain.has(record.eid) || !strict);
     let sealed = |node: &NodeId| answers.get(node).is_some_and(has);
     let hopeless = |node: &NodeId| {
-        answers.get(node).is_some_and(|it| !has(it)) || context.forgotten.contains(node)
+        let is_removed = !context.is_voter(*node) && !context.is_alive(*node);
+        answers.get(node).is_some_and(|it| !has(it))
+            || is_removed
+            || context.membership.forgotten.contains(node)
     };
     record.copies.iter().any(sealed)
         || record.copies.iter().all(hopeless)

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use super::super::context::Context;
 use super::super::machine::{Machine, Role};
 use super::super::owner::Ownership;
-use super::super::{Action, Eid, Message, NodeId, Reign, Sealed};
+use super::super::rules::Rule;
+use super::super::{Action, Eid, Message, NodeId, QuorumBasis, Reign, Sealed};
 use super::{Stage, base};
 
 impl Machine {
@@ -15,7 +16,10 @@ impl Machine {
             return;
         };
         let copied = opening.in_step || context.size() == 1;
-        if copied && base::may_install(&opening.answers, context) {
+        let mut copies = opening.copies(context.id).into_iter();
+        let by_voters =
+            copies.all(|node| context.is_voter(node)) || !context.rules.keep(Rule::VotersHold);
+        if copied && by_voters && base::may_install(&opening.answers, context) {
             self.enter(Stage::Installing, context);
             self.ask_installs(context);
         } else {
@@ -32,11 +36,9 @@ impl Machine {
             eid: opening.eid,
             copies: opening.copies(context.id),
         };
-        let missing = opening
-            .answers
-            .keys()
-            .filter(|it| !opening.installed.contains(it));
-        for node in missing.copied().collect::<Vec<_>>() {
+        let sealed = under_own_roster(&opening.answers, context);
+        let missing = sealed.filter(|node| !opening.installed.contains(node));
+        for node in missing.collect::<Vec<_>>() {
             let reign = reign.clone();
             context.send(node, self.slot, Message::Install { reign });
         }
@@ -84,8 +86,30 @@ impl Machine {
 
 /// How many nodes the cluster has, by what all that were sealed know.
 fn size(answers: &BTreeMap<NodeId, Sealed>, context: &Context) -> u64 {
-    let sizes = answers.values().map(|sealed| sealed.size);
+    let sizes = answers.values().filter_map(|sealed| match sealed.basis {
+        QuorumBasis::Provisional(size) if context.membership.agreed.is_none() => Some(size),
+        _ => None,
+    });
     sizes.fold(context.size(), u64::max)
+}
+
+/// The nodes that gave their promise under the opener's roster.
+fn under_own_roster<'a>(
+    answers: &'a BTreeMap<NodeId, Sealed>,
+    context: &'a Context,
+) -> impl Iterator<Item = NodeId> + 'a {
+    let own = context.membership.roster_id();
+    let is_own = move |sealed: &Sealed| {
+        sealed.basis.roster_id() == own || !context.rules.keep(Rule::FenceSeal)
+    };
+    let answers = answers.iter().filter(move |(_, sealed)| is_own(sealed));
+    answers.map(|(node, _)| *node)
+}
+
+/// Whether a quorum of the voters has promised.
+pub(super) fn is_quorum_sealed(answers: &BTreeMap<NodeId, Sealed>, context: &Context) -> bool {
+    let voters = under_own_roster(answers, context).filter(|node| context.is_voter(*node));
+    voters.count() as u64 >= quorum(answers, context)
 }
 
 pub(super) fn quorum(answers: &BTreeMap<NodeId, Sealed>, context: &Context) -> u64 {

@@ -8,7 +8,7 @@ use super::memory::Rows;
 use super::*;
 use crate::slots::Stored;
 use crate::slots::samples::Sample;
-use crate::slots::{Chain, KeptRecord};
+use crate::slots::{AgreedRoster, Chain, KeptRecord, NodeId};
 
 fn seqs() -> impl Strategy<Value = u64> {
     prop_oneof![1..20_u64, 0..=MAX_SEQ]
@@ -29,6 +29,8 @@ fn writes() -> impl Strategy<Value = Vec<Write>> {
         Bytes::sample().prop_map(|room| Write::Mark(room, 0)),
         <(Bytes, Option<KeptRecord>)>::sample().prop_map(|(pid, kept)| Write::Record(pid, kept)),
         any::<bool>().prop_map(Write::Suspect),
+        <(Bytes, Eid, Option<u64>)>::sample()
+            .prop_map(|(room, eid, seq)| Write::Unconfirmed(room, eid, seq)),
     ];
     collection::vec(write, 0..8)
 }
@@ -46,6 +48,10 @@ fn apply(stored: &mut Stored, write: &Write) {
         Write::Record(pid, Some(kept)) => drop(stored.records.insert(pid, kept)),
         Write::Record(pid, None) => drop(stored.records.remove(&pid)),
         Write::Suspect(suspect) => stored.suspect = suspect,
+        Write::Unconfirmed(room, eid, Some(seq)) => {
+            stored.unconfirmed.insert((room, eid), seq);
+        }
+        Write::Unconfirmed(room, eid, None) => drop(stored.unconfirmed.remove(&(room, eid))),
     }
 }
 
@@ -105,7 +111,7 @@ proptest! {
     #[test]
     fn no_bytes_make_it_panic(
         key in collection::vec(any::<u8>(), 0..6),
-        kind in prop_oneof![Just(CHAIN), Just(END), Just(FROM), Just(MARK), Just(RECORD)],
+        kind in prop_oneof![Just(CHAIN), Just(END), Just(FROM), Just(MARK), Just(RECORD), Just(UNCONFIRMED)],
         value in collection::vec(any::<u8>(), 0..60),
     ) {
         let row = [&[VERSION], &value[..]].concat();
@@ -113,16 +119,36 @@ proptest! {
         let _ = load([], [(key.clone(), row.clone())], Some(&table));
         let _ = load([], [(vec![kind, 1], row.clone())], Some(&table));
         let _ = load([(1, 1, row.clone())], [], Some(&table));
-        let _ = (Table::decode(&row), decode_roster(&row), Table::decode(&value));
+        let _ = (Table::decode(&row), decode_membership(&row), Table::decode(&value));
     }
 
     #[test]
-    fn rosters_round_trip(ids in collection::btree_set(any::<u64>(), 0..5), split: u64) {
-        let ids = ids.into_iter().map(NodeId);
-        let (roster, forgotten) = ids.partition(|id| id.0 < split);
-        let bytes = encode_roster(&roster, &forgotten);
-        prop_assert_eq!(decode_roster(&bytes), Ok((roster, forgotten)));
+    fn memberships_round_trip(
+        (counted, forgotten) in <(std::collections::BTreeSet<NodeId>, _)>::sample(),
+        (agreed, promised, accepted) in <(Option<AgreedRoster>, _, _)>::sample(),
+    ) {
+        let membership = Membership { counted, forgotten, agreed, promised, accepted };
+        prop_assert_eq!(decode_membership(&encode_membership(&membership)), Ok(membership));
     }
+}
+
+/// The bytes are what `encode_roster` of commit d454573 makes of the ids 1 and 2, with 7 forgotten.
+#[test]
+fn a_roster_of_an_earlier_version_is_provisional() {
+    let ids = |ids: &[u64]| {
+        let bytes = ids.iter().flat_map(|id| id.to_be_bytes());
+        [0, 0, 0, ids.len() as u8]
+            .into_iter()
+            .chain(bytes)
+            .collect()
+    };
+    let membership = Membership {
+        counted: [NodeId(1), NodeId(2)].into(),
+        forgotten: [NodeId(7)].into(),
+        ..Membership::default()
+    };
+    let bytes = [vec![2], ids(&[1, 2]), ids(&[7])].concat();
+    assert_eq!(decode_membership(&bytes), Ok(membership));
 }
 
 #[test]

@@ -10,6 +10,8 @@ pub(super) fn settings() -> Settings {
     Settings {
         slots: 2,
         size: 1,
+        remove_after_ms: u64::MAX,
+        requires_quorum: false,
         window_ms: 120_000,
         limits: Limits {
             known_ms: 120_000,

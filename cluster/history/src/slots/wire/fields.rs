@@ -3,15 +3,16 @@
 //! `fields!` and `kinds!` name the fields of structures and of enumerations once: for both directions,
 //! and for tests, which try arbitrary values of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::slots::ids::MAX_SEQ;
+use crate::slots::message::{HeldSlot, HoldingsReport, RosterPromise};
 use crate::slots::{
-    After, Basis, Body, Chain, Eid, Entry, Home, KeptRecord, NodeId, Position, Record, Reign, Rest,
-    Sealed,
+    After, AgreedRoster, Basis, Body, Chain, Eid, Entry, Home, KeptRecord, NodeId, Position,
+    QuorumBasis, Record, Reign, Rest, RosterId, Sealed,
 };
 
 /// What is still to be read.
@@ -181,6 +182,20 @@ impl<K: Field + Ord, V: Field> Field for BTreeMap<K, V> {
     }
 }
 
+impl<T: Field + Ord> Field for BTreeSet<T> {
+    fn put(&self, out: &mut BytesMut) {
+        out.put_u32(self.len() as u32);
+        self.iter().for_each(|value| value.put(out));
+    }
+
+    /// Values ascend, so that a set has one encoding.
+    fn take(input: &mut Input) -> Option<Self> {
+        let values = Vec::<T>::take(input)?;
+        let ascends = values.is_sorted_by(|a, b| a < b);
+        ascends.then(|| values.into_iter().collect())
+    }
+}
+
 impl<T: Field> Field for Arc<T> {
     const LEAST: usize = T::LEAST;
 
@@ -278,7 +293,11 @@ fields! {
     Record 42 { home, change, rooms, stale, gone_ms, data }
     KeptRecord 50 { record, seq }
     Entry 38 { position, at_ms, body }
-    Sealed 30 { record, chain, end, from, suspect, size }
+    Sealed 30 { record, chain, end, from, suspect, basis }
+    AgreedRoster 28 { id, founded_at_ms, voters, epoch_floor }
+    RosterPromise 17 { accepted, counted, reigns, highest_epoch }
+    HoldingsReport 20 { roster, size, slots }
+    HeldSlot 19 { slot, eid, follower, kept }
 }
 
 kinds! {
@@ -316,6 +335,43 @@ impl Field for Eid {
     fn take(input: &mut Input) -> Option<Self> {
         let (counter, Name(random)) = Field::take(input)?;
         Some(Self { counter, random })
+    }
+}
+
+impl Field for RosterId {
+    const LEAST: usize = 8;
+
+    fn put(&self, out: &mut BytesMut) {
+        (self.lineage, self.version).put(out);
+    }
+
+    fn take(input: &mut Input) -> Option<Self> {
+        let (lineage, version) = Field::take(input)?;
+        (lineage < Self::LINEAGES).then_some(Self { lineage, version })
+    }
+}
+
+/// Marks a [`QuorumBasis`] as agreed. A version without agreed rosters reads the number as the size
+/// of the cluster, finds no quorum for it, and so keeps no epoch behind the voters' backs.
+const AGREED: u64 = 1 << 61;
+
+impl Field for QuorumBasis {
+    const LEAST: usize = 8;
+
+    fn put(&self, out: &mut BytesMut) {
+        out.put_u64(match *self {
+            Self::Provisional(size) => size,
+            Self::Agreed(id) => AGREED | (u64::from(id.lineage) << 32) | u64::from(id.version),
+        });
+    }
+
+    fn take(input: &mut Input) -> Option<Self> {
+        let number = u64::take(input)?;
+        let Some(id) = number.checked_sub(AGREED) else {
+            return Some(Self::Provisional(number));
+        };
+        let (lineage, version) = ((id >> 32) as u32, id as u32);
+        (lineage < RosterId::LINEAGES).then_some(Self::Agreed(RosterId { lineage, version }))
     }
 }
 

@@ -1,0 +1,254 @@
+//! Hand-over: a draining node learns from its successors when they no longer need it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::context::Context;
+use super::machine::{Machine, Role};
+use super::message::{HeldSlot, HoldingsReport};
+use super::rules::Rule;
+use super::{Message, NodeId, SlotNo, Slots};
+
+/// Interval at which the successors are queried.
+const QUERY_INTERVAL_MS: u64 = 200;
+/// Time for which successors are awaited that fell silent without draining.
+const SILENT_SUCCESSOR_TIMEOUT_MS: u64 = 10_000;
+/// Time without a request for entries after which a successor that cannot report is assumed to have
+/// all of them.
+const LEGACY_QUIET_MS: u64 = 1000;
+
+/// The state of this node's hand-over.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Handover {
+    /// From this time on the node leaves the roster unfinished, rather than break the quorum.
+    overdue_at_ms: u64,
+    queried_at_ms: Option<u64>,
+    /// When a peer last fetched entries.
+    served_at_ms: u64,
+    reports: BTreeMap<NodeId, HoldingsReport>,
+    /// Nodes that were ready during the hand-over and did not drain since, with when they last were.
+    successors: BTreeMap<NodeId, u64>,
+    progress: HandoverProgress,
+}
+
+/// The remaining work of a hand-over.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HandoverProgress {
+    /// Slots whose history the remaining nodes may not have in full.
+    pub slots: Vec<SlotNo>,
+    /// Events in the history that this node has of those slots.
+    pub events: usize,
+    /// Rooms with events that were accepted without a quorum, and that no quorum has seen since.
+    pub unconfirmed_rooms: usize,
+    /// Whether the node still counts towards the quorum although it could be removed.
+    pub is_counted: bool,
+    /// Whether more waiting would achieve nothing.
+    pub is_finished: bool,
+}
+
+impl Slots {
+    /// Starts the hand-over unless it has begun. It has until `deadline_ms`. The node must no longer
+    /// be ready.
+    pub(crate) fn start_handover(&mut self, deadline_ms: u64) {
+        let now_ms = self.context.now.ms;
+        self.context.rests = false;
+        self.handover.get_or_insert(Handover {
+            overdue_at_ms: deadline_ms - deadline_ms.saturating_sub(now_ms) / 4,
+            served_at_ms: now_ms,
+            ..Handover::default()
+        });
+    }
+
+    /// The remaining work as of the last tick.
+    pub(crate) fn handover_progress(&self) -> Option<&HandoverProgress> {
+        Some(&self.handover.as_ref()?.progress)
+    }
+
+    /// Records that a peer is still fetching entries.
+    pub(super) fn record_served(&mut self) {
+        if let Some(handover) = &mut self.handover {
+            handover.served_at_ms = self.context.now.ms;
+        }
+    }
+
+    pub(super) fn on_holdings_query(&mut self, from: NodeId, is_leaving: bool) {
+        // Gossip may go from `ready` to `left` without a word of draining in between.
+        if let Some(boot) = self.context.view.boots.get(&from) {
+            self.draining.insert(from, *boot);
+        }
+        if let Some(handover) = &mut self.handover {
+            handover.successors.remove(&from);
+        }
+        if is_leaving {
+            self.autopilot.record_leaving(from, &self.context);
+        }
+        // Only a successor's holdings matter.
+        let is_ready = self.context.view.ready.contains(&self.context.id);
+        let held = self.machines.iter().filter(|_| is_ready);
+        let report = HoldingsReport {
+            roster: self.context.membership.roster_id(),
+            size: self.context.settings.size,
+            slots: held.filter_map(Machine::held_slot).collect(),
+        };
+        self.context.send(from, 0, Message::Holdings { report });
+    }
+
+    pub(super) fn on_holdings(&mut self, from: NodeId, report: HoldingsReport) {
+        if let Some(handover) = &mut self.handover {
+            handover.reports.insert(from, report);
+        }
+    }
+
+    pub(super) fn advance_handover(&mut self) {
+        let context = &mut self.context;
+        let handover = self.handover.as_mut();
+        let ready = handover.map(|it| (it.track_successors(&self.draining, context), it));
+        self.draining
+            .retain(|node, boot| context.is_home_alive(*node, *boot));
+        let Some((ready, handover)) = ready else {
+            return;
+        };
+        handover.progress = handover.assess(&ready, &self.machines, context);
+        let now_ms = context.now.ms;
+        if (handover.queried_at_ms).is_some_and(|at| now_ms < at + QUERY_INTERVAL_MS) {
+            return;
+        }
+        handover.queried_at_ms = Some(now_ms);
+        let ready_voters = ready.iter().filter(|node| context.is_counted(**node));
+        let breaks_quorum = ready_voters.count() as u64 <= context.size() / 2;
+        let is_leaving = !ready.is_empty()
+            && (handover.progress.slots.is_empty()
+                || (now_ms >= handover.overdue_at_ms && breaks_quorum));
+        for node in context.live_nodes() {
+            context.send(node, 0, Message::HoldingsQuery { is_leaving });
+        }
+    }
+}
+
+impl Handover {
+    /// Updates the successors, and returns those that are ready now.
+    fn track_successors(
+        &mut self,
+        draining: &BTreeMap<NodeId, u64>,
+        context: &Context,
+    ) -> BTreeSet<NodeId> {
+        let stays = |node: &NodeId| *node != context.id && !draining.contains_key(node);
+        let mut ready = context.live_nodes();
+        ready.retain(|node| stays(node) && context.view.ready.contains(node));
+        self.successors
+            .retain(|node, _| stays(node) && !context.is_alive(*node));
+        let now_ms = context.now.ms;
+        self.successors.extend(ready.iter().map(|it| (*it, now_ms)));
+        self.reports.retain(|node, _| ready.contains(node));
+        ready
+    }
+
+    /// Rule *hand-over*.
+    fn assess(
+        &self,
+        ready: &BTreeSet<NodeId>,
+        machines: &[Machine],
+        context: &Context,
+    ) -> HandoverProgress {
+        let unconfirmed_rooms = machines.iter().map(|it| it.unconfirmed.len()).sum();
+        // If all nodes drain, nobody takes over, and each keeps its history on its disk.
+        let has_successors = !self.successors.is_empty();
+        let can_keep = context.has_quorum() && ready.len() > 1;
+        let pending = machines.iter().filter(|machine| {
+            has_successors && !self.is_handed_over(machine, ready, can_keep, context)
+        });
+        let pending: Vec<&Machine> = pending.collect();
+        let events = pending.iter().map(|machine| machine.log.held().0).sum();
+        let is_counted = !ready.is_empty() && self.awaits_removal(ready, context);
+        let is_finished = if ready.is_empty() {
+            let mut last_seen = self.successors.values();
+            events == 0 || last_seen.all(|ms| context.now.ms >= ms + SILENT_SUCCESSOR_TIMEOUT_MS)
+        } else {
+            let can_confirm = can_keep && ready.iter().all(|it| context.supports_rosters(*it));
+            pending.is_empty() && !is_counted && (unconfirmed_rooms == 0 || !can_confirm)
+        };
+        HandoverProgress {
+            slots: pending.iter().map(|machine| machine.slot).collect(),
+            events,
+            unconfirmed_rooms,
+            is_counted,
+            is_finished,
+        }
+    }
+
+    /// Whether successors own and follow the slot, with all of its history.
+    fn is_handed_over(
+        &self,
+        machine: &Machine,
+        ready: &BTreeSet<NodeId>,
+        can_keep: bool,
+        context: &Context,
+    ) -> bool {
+        let Some((eid, owner)) = machine.owner(context).filter(|it| ready.contains(&it.1)) else {
+            return false;
+        };
+        if !context.rules.keep(Rule::AwaitSuccessors) {
+            return true;
+        }
+        let is_quiet = context.now.ms >= self.served_at_ms + LEGACY_QUIET_MS;
+        if !context.supports_rosters(owner) {
+            return matches!(machine.role, Role::None) && is_quiet;
+        }
+        let report_of = |node: NodeId| {
+            let slots = &self.reports.get(&node)?.slots;
+            let at = slots.binary_search_by_key(&machine.slot, |it| it.slot);
+            slots.get(at.ok()?).filter(|held| held.eid == eid)
+        };
+        let Some(held) = report_of(owner) else {
+            return false;
+        };
+        let is_copied = match held.follower {
+            Some(follower) if !ready.contains(&follower) => false,
+            Some(follower) if !context.supports_rosters(follower) => is_quiet,
+            Some(follower) => report_of(follower).is_some(),
+            None => ready.len() == 1,
+        };
+        // Without the latest reign in its log, this node cannot help the slot to be kept.
+        let record = machine.record.as_ref();
+        let has_reign = record.is_some_and(|reign| machine.log.chain.has(reign.eid));
+        is_copied && (held.kept || !can_keep || !has_reign || machine.suspect)
+    }
+
+    /// Whether this node can be removed from the roster, and a successor does not know that it is.
+    fn awaits_removal(&self, ready: &BTreeSet<NodeId>, context: &Context) -> bool {
+        let all_agree = || (context.live_nodes().iter()).all(|it| context.supports_rosters(*it));
+        if !context.has_live_majority() || !all_agree() {
+            return false;
+        }
+        let own = context.membership.roster_id();
+        if !context.is_counted(context.id) {
+            let knows = |node| {
+                let report = self.reports.get(node);
+                report.is_some_and(|report| !own.supersedes(report.roster))
+            };
+            return !ready.iter().all(knows);
+        }
+        let sizes = self.reports.values().map(|report| report.size);
+        let size = sizes.fold(context.settings.size, u64::max);
+        // Successors that are no voters yet are about to be promoted.
+        let voters = context.membership.counted.union(ready).count() as u64;
+        let can_agree = own.is_agreed() || ready.len() as u64 >= size;
+        can_agree && voters > size && context.rules.keep(Rule::AwaitRemoval)
+    }
+}
+
+impl Machine {
+    /// This node's role in the slot, if it has one and needs no more entries from others.
+    fn held_slot(&self) -> Option<HeldSlot> {
+        let (eid, follower, kept) = match &self.role {
+            Role::Open(owned) => (owned.eid, owned.follower(), owned.kept),
+            Role::Following(eid) => (*eid, None, false),
+            _ => return None,
+        };
+        self.fill.is_none().then_some(HeldSlot {
+            slot: self.slot,
+            eid,
+            follower,
+            kept,
+        })
+    }
+}

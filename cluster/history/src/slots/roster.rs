@@ -1,0 +1,259 @@
+//! The roster: the nodes that count towards a quorum.
+//!
+//! A new cluster, and one that still has nodes of a version without agreed rosters, counts every
+//! node that was ever ready. Such a *provisional* roster is local to each node. It is replaced by
+//! an *agreed* roster as soon as possible, which then changes by one voter at a time.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `policy` | decides which change is due, after Consul's autopilot |
+//! | `agreement` | has a majority of the current voters agree on the next roster |
+//! | `reset` | starts over under a new identity |
+
+mod agreement;
+mod policy;
+mod reset;
+
+use std::collections::BTreeSet;
+
+use super::machine::Role;
+use super::{Action, Eid, NodeId, Slots};
+pub(super) use agreement::Proposer;
+pub(super) use policy::Autopilot;
+pub(crate) use reset::ResetCause;
+
+/// Interval at which a peer with an outdated roster is sent the current one.
+const ANNOUNCE_INTERVAL_MS: u64 = 500;
+
+/// Identifies an agreed roster. The default value stands for a provisional one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct RosterId {
+    /// Random number that all versions of one cluster's roster share; below [`RosterId::LINEAGES`].
+    pub lineage: u32,
+    /// Starts at 1, and rises with each change.
+    pub version: u32,
+}
+
+impl RosterId {
+    /// Number of possible lineages; limited by the encoding in [`Sealed`](super::Sealed).
+    pub(crate) const LINEAGES: u32 = 1 << 29;
+
+    pub(crate) fn is_agreed(self) -> bool {
+        self.version > 0
+    }
+
+    /// Whether the two rosters belong to clusters that were founded independently.
+    pub(crate) fn is_foreign_to(self, other: Self) -> bool {
+        self.is_agreed() && other.is_agreed() && self.lineage != other.lineage
+    }
+
+    /// Whether this roster replaces `other`.
+    pub(crate) fn supersedes(self, other: Self) -> bool {
+        self.version > other.version && !self.is_foreign_to(other)
+    }
+}
+
+/// One version of the agreed roster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct AgreedRoster {
+    pub id: RosterId,
+    /// Unix milliseconds of version 1. When two clusters meet, the older one prevails.
+    pub founded_at_ms: u64,
+    /// Nodes that count towards a quorum and hold slots.
+    pub voters: BTreeSet<NodeId>,
+    /// Epochs that are opened under this roster have a higher counter. A node that joined later
+    /// thus honours the promises of nodes that have left.
+    pub epoch_floor: u64,
+}
+
+/// A node's durable knowledge of who belongs to the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Membership {
+    /// Nodes that count towards a quorum, without the forgotten ones.
+    pub(crate) counted: BTreeSet<NodeId>,
+    /// Nodes that an operator has declared gone for good. Their messages are ignored.
+    pub(crate) forgotten: BTreeSet<NodeId>,
+    /// The latest roster that is known to be agreed.
+    pub(crate) agreed: Option<AgreedRoster>,
+    /// The highest ballot that this node has promised for the next roster.
+    pub(crate) promised: Eid,
+    /// The proposal for the next roster that this node accepted last, with its ballot.
+    pub(crate) accepted: Option<(Eid, AgreedRoster)>,
+}
+
+impl Membership {
+    /// Whether this node has ever been in a cluster with another.
+    pub fn has_had_peers(&self) -> bool {
+        self.counted.len() > 1 || self.agreed.is_some() || !self.forgotten.is_empty()
+    }
+
+    pub(crate) fn roster_id(&self) -> RosterId {
+        self.agreed.as_ref().map(|it| it.id).unwrap_or_default()
+    }
+
+    /// The voters of a roster that are not forgotten.
+    fn voters_of(&self, roster: &AgreedRoster) -> BTreeSet<NodeId> {
+        &roster.voters - &self.forgotten
+    }
+
+    fn set_agreed(&mut self, roster: Option<AgreedRoster>) {
+        let voters = roster.as_ref().map(|roster| self.voters_of(roster));
+        self.counted = voters.unwrap_or_default();
+        (self.agreed, self.promised, self.accepted) = (roster, Eid::default(), None);
+    }
+}
+
+impl Slots {
+    /// Restores the membership that was stored.
+    pub(crate) fn load_membership(&mut self, membership: Membership) {
+        self.context.membership = membership;
+        self.context.count();
+    }
+
+    #[cfg(test)]
+    pub(crate) fn membership(&self) -> &Membership {
+        &self.context.membership
+    }
+
+    /// Whether this node is about to become a voter.
+    pub(crate) fn awaits_promotion(&self) -> bool {
+        let context = &self.context;
+        match &context.membership.agreed {
+            Some(_) => !context.is_counted(context.id) && context.has_live_majority(),
+            None => context.sees_agreed_roster(),
+        }
+    }
+
+    /// Stops counting a node at once, without agreement, and ignores it from now on. The edge
+    /// gossips this to all nodes.
+    pub(crate) fn forget(&mut self, node: NodeId) {
+        self.context.rests = false;
+        let membership = &mut self.context.membership;
+        if !membership.forgotten.insert(node) {
+            return;
+        }
+        membership.counted.remove(&node);
+        if membership.counted.is_empty() {
+            // No voter is left to agree on a successor, so the remaining nodes start over.
+            membership.set_agreed(None);
+        }
+        self.context.count();
+        self.context.store_membership(None);
+    }
+
+    /// Adds every ready node to a provisional roster.
+    pub(super) fn count_ready_nodes(&mut self) {
+        let context = &mut self.context;
+        if context.membership.agreed.is_some() {
+            return;
+        }
+        let before = context.membership.counted.len();
+        let ready = context.view.ready.difference(&context.membership.forgotten);
+        context.membership.counted.extend(ready);
+        if context.membership.counted.len() != before {
+            context.store_membership(None);
+        }
+    }
+
+    /// Sends the agreed roster to the peers that gossip an older or a foreign one.
+    pub(super) fn announce_roster(&mut self) {
+        let context = &mut self.context;
+        let Some(roster) = &context.membership.agreed else {
+            return;
+        };
+        if context.now.ms < self.announced_ms + ANNOUNCE_INTERVAL_MS {
+            return;
+        }
+        let needs_it = |id: RosterId| roster.id.supersedes(id) || roster.id.is_foreign_to(id);
+        let peers = context.view.rosters.iter();
+        let peers = peers.filter(|(node, id)| **node != context.id && needs_it(**id));
+        let peers: Vec<NodeId> = peers.map(|(node, _)| *node).collect();
+        for peer in peers {
+            self.announced_ms = context.now.ms;
+            context.send_roster(peer);
+        }
+    }
+
+    /// Handles the news that a roster was agreed.
+    pub(super) fn on_roster(&mut self, roster: AgreedRoster) {
+        let context = &self.context;
+        let (own, voters) = (
+            context.membership.roster_id(),
+            context.membership.voters_of(&roster),
+        );
+        if voters.is_empty() {
+            return;
+        }
+        if roster.id.is_foreign_to(own) {
+            if self.must_yield_to(&roster) {
+                self.request_reset(ResetCause::OtherCluster(roster));
+            }
+        } else if roster.id.supersedes(own) {
+            let has_reigns = self.machines.iter().any(|it| it.record.is_some());
+            if !own.is_agreed() && !voters.contains(&context.id) && has_reigns {
+                // Its reigns were stored by another quorum, and must not compete with these.
+                return self.request_reset(ResetCause::OtherCluster(roster));
+            }
+            self.adopt_roster(roster);
+        }
+    }
+
+    /// Rule *merge*: whether this node is to leave its cluster for one that was founded apart.
+    fn must_yield_to(&self, other: &AgreedRoster) -> bool {
+        let context = &self.context;
+        let Some(own) = &context.membership.agreed else {
+            return true;
+        };
+        let has_majority = |roster: &AgreedRoster| {
+            let voters = context.membership.voters_of(roster);
+            let is_member = |node: &&NodeId| {
+                let id = context.view.rosters.get(*node);
+                id.is_some_and(|id| id.is_agreed() && !id.is_foreign_to(roster.id))
+            };
+            voters.iter().filter(is_member).count() > voters.len() / 2
+        };
+        let age = |roster: &AgreedRoster| (roster.founded_at_ms, roster.id.lineage);
+        has_majority(other) && (!has_majority(own) || age(other) < age(own))
+    }
+
+    fn adopt_roster(&mut self, roster: AgreedRoster) {
+        let context = &mut self.context;
+        context.membership.set_agreed(Some(roster));
+        context.count();
+        context.store_membership(None);
+        self.proposer = Proposer::default();
+        for machine in &mut self.machines {
+            machine.not_before_ms = 0;
+            // Rule *fence*: the promises that it has collected were given under another roster.
+            if matches!(machine.role, Role::Opening(_)) {
+                machine.start_open(context);
+            }
+        }
+    }
+
+    fn request_reset(&mut self, cause: ResetCause) {
+        self.context.actions.push(Action::Reset { cause });
+    }
+
+    /// Advances the agreement on the next roster, or starts one if a change is due. Returns whether
+    /// anything is pending.
+    pub(super) fn maintain_roster(&mut self) -> bool {
+        if !self.context.supports_rosters(self.context.id) {
+            return false;
+        }
+        self.autopilot.observe(&self.context);
+        self.announce_roster();
+        if self.proposer.is_active() {
+            self.advance_proposal();
+            return true;
+        }
+        if let Some(node) = self.autopilot.prunable(&self.context, &self.machines) {
+            self.context.membership.counted.remove(&node);
+            self.context.store_membership(None);
+        }
+        if self.autopilot.is_change_due(&self.context) {
+            self.start_proposal();
+        }
+        self.autopilot.is_waiting(&self.context)
+    }
+}

@@ -1,0 +1,114 @@
+//! A cluster whose nodes are replaced, added and removed under load, with no operator command.
+
+use std::path::PathBuf;
+
+use tidings_tests::node::binary;
+
+use super::fleet::Fleet;
+
+/// Replaces the oldest replica. Even rounds start the new one first and send SIGTERM, as a rolling
+/// update does. Odd rounds kill it and start the new one afterwards, as after a crash.
+async fn replace(fleet: &mut Fleet, round: usize) {
+    if round.is_multiple_of(2) {
+        fleet.add(1).await;
+        fleet.terminate(0..1).await;
+    } else {
+        // One failure at a time is what two copies can bear.
+        fleet.copied().await;
+        fleet.kill_oldest().await;
+        fleet.add(1).await;
+    }
+}
+
+async fn partition_and_heal(fleet: &Fleet, minority: usize) {
+    fleet.settled().await;
+    fleet.partition(minority).await;
+    fleet.heal();
+    fleet.settled().await;
+}
+
+#[tokio::test]
+async fn nodes_come_and_go_and_nothing_is_lost() {
+    let mut fleet = Fleet::of_three(8).await;
+    fleet.start_clients(12).await;
+    for round in 0..3 {
+        replace(&mut fleet, round).await;
+    }
+    partition_and_heal(&fleet, 1).await;
+    fleet.add(2).await;
+    fleet.terminate(0..2).await;
+    fleet.settled().await;
+    let result = fleet.audit().await;
+    assert!(result["notKept"].as_u64() > Some(0), "{result}");
+}
+
+#[tokio::test]
+#[ignore = "minutes; tests/run --long runs it"]
+async fn fifty_replacements_and_scaling_to_twelve_lose_nothing() {
+    let mut fleet = Fleet::of_three(62).await;
+    fleet.start_clients(24).await;
+    for round in 0..50 {
+        replace(&mut fleet, round).await;
+        match round {
+            9 | 39 => partition_and_heal(&fleet, 1).await,
+            19 => {
+                fleet.add(9).await;
+                partition_and_heal(&fleet, 5).await;
+            }
+            25 => {
+                fleet.settled().await;
+                fleet.terminate(0..9).await;
+            }
+            _ => {}
+        }
+        eprintln!("round {round}: {} nodes", fleet.replicas.len());
+    }
+    fleet.settled().await;
+    assert_eq!(fleet.replicas.len(), 3);
+    let result = fleet.audit().await;
+    assert!(result["notKept"].as_u64() > Some(0), "{result}");
+}
+
+/// Three nodes of commit d454573, the last with a fixed roster, under load. Nodes that start from
+/// now on run the current program.
+async fn previous_version(capacity: usize) -> Fleet {
+    let previous = std::env::var_os("TIDINGS_PREVIOUS").expect("tests/run --long sets it");
+    let mut fleet = Fleet::new(capacity);
+    fleet.use_program(&PathBuf::from(previous));
+    fleet.add(3).await;
+    fleet.settled().await;
+    fleet.start_clients(24).await;
+    fleet.use_program(&binary());
+    fleet
+}
+
+#[tokio::test]
+#[ignore = "needs the previous version; tests/run --long runs it"]
+async fn an_upgrade_in_place_loses_nothing() {
+    let mut fleet = previous_version(4).await;
+    for at in 0..3 {
+        fleet.replicas[at].node.restart().await;
+        fleet.settled().await;
+    }
+    // The upgraded cluster maintains its roster.
+    replace(&mut fleet, 0).await;
+    fleet.settled().await;
+    assert_eq!(fleet.audit().await["toldFalse"], 0);
+}
+
+#[tokio::test]
+#[ignore = "needs the previous version; tests/run --long runs it"]
+async fn an_upgrade_by_replacement_loses_nothing() {
+    let mut fleet = previous_version(5).await;
+    // The previous version cannot list its sessions, so one node brings them along on its disk.
+    fleet.replicas[2].node.restart().await;
+    fleet.settled().await;
+    for _ in 0..2 {
+        fleet.add(1).await;
+        fleet.copied().await;
+        fleet.terminate(0..1).await;
+        fleet.copied().await;
+    }
+    fleet.settled().await;
+    fleet.audit().await;
+}
