@@ -116,7 +116,7 @@ impl Machine {
             let renews = old.change == record.change && record.renews(old);
             if old.change >= record.change && !renews {
                 // Late takes of this home and another raise the count without this change.
-                if !old.rooms.keys().eq(record.rooms.keys()) {
+                if notice && !old.rooms.keys().eq(record.rooms.keys()) {
                     return Some(SlotAnswer::Lost);
                 }
                 self.answer_at(seq, asker, Outcome::Done, context);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::kit::{Host, Three, bytes, text};
-use crate::slots::{Cursor, Home, NodeId, Presented, Record, slot_of};
+use crate::slots::{Cursor, Home, Presented, Record, slot_of};
 use crate::{RecoveryOutcome, Refused};
 use tidings_cluster::ClusterKey;
 
@@ -164,14 +164,19 @@ async fn a_forgotten_node_is_counted_by_nobody_and_returns_under_a_new_id() {
     let back = gone.join(&three.key, &seeds).await;
     back.until("slots", |it| it.owned > 0 && it.under_copied == 0)
         .await;
-    let new_id = back.history.node();
-    assert_ne!(new_id, gone.id);
-    let counted = [NodeId(1), NodeId(2), NodeId(4), new_id].into();
-    let expected = (counted, [gone.id].into());
+    let nodes = || three.nodes.iter().chain([&back]);
+    let expected = || {
+        (
+            nodes().map(|it| it.history.node()).collect(),
+            [gone.id].into(),
+        )
+    };
     for (host, node) in three.hosts.iter().zip(&three.nodes) {
-        node.until("the roster", |_| host.stored_roster() == expected)
+        node.until("the roster", |_| host.stored_roster() == expected())
             .await;
     }
+    let new_id = back.history.node();
+    assert_ne!(new_id, gone.id);
     // The new id lasts.
     back.history.close().await;
     assert_eq!(gone.start(None).history.node(), new_id);
@@ -187,11 +192,10 @@ async fn a_cluster_of_one_keeps_events_and_grows() {
     // Once it has met another, both count.
     let mut other = Host::new(2, 1);
     let other = other.join(&key, &[lone.address()]).await;
-    node.until("two copies", |it| it.owned > 0 && it.under_copied == 0)
-        .await;
-    other
-        .until("two copies", |it| it.owned > 0 && it.under_copied == 0)
-        .await;
+    for node in [&other, &node] {
+        node.until("two copies", |it| it.owned > 0 && it.under_copied == 0)
+            .await;
+    }
     let done = other.emit("trades:u1", "b").await;
     assert!(done.kept && done.copies == 2, "{done:?}");
 }
