@@ -32,8 +32,9 @@ fn is_taken(asked: &Asked, said: &Said) -> bool {
 /// What of the certificate `tidings doctor` says.
 fn doctor(node: &RunningNode) -> String {
     let (_, said, _) = node.command(&["doctor"], "");
-    let mut lines = said.lines().filter(|line| line.contains("certificate"));
-    lines.next().expect("it looks at it").to_owned()
+    let is_about_it = |line: &&str| line.split_whitespace().nth(1) == Some("certificate");
+    let line = said.lines().find(is_about_it);
+    line.expect("it looks at it").to_owned()
 }
 
 /// Company CAs have people look at orders, and some issue in batches: RFC 8555, section 7.4, has such
