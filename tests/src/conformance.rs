@@ -137,6 +137,15 @@ impl Conformance {
     }
 }
 
+impl Drop for Conformance {
+    /// Stops all servers at once. Stopped in turn, each would first hand its slots over to the rest.
+    fn drop(&mut self) {
+        for process in self.processes.iter().filter(|it| it.is_running()) {
+            process.signal_term();
+        }
+    }
+}
+
 /// True when the tests run against the reference implementation.
 pub fn is_reference() -> bool {
     std::env::var_os("TIDINGS_REFERENCE").is_some_and(|value| value == "1")
