@@ -353,13 +353,24 @@ mod polls {
 
     #[tokio::test]
     async fn that_are_cancelled_end_the_session() {
-        let (_server, polling) = polled().await;
-        let waiting = polling.hanging_get().await;
-        tokio::time::sleep(Duration::from_millis(30)).await;
-        drop(waiting);
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        // The session would have lived for another 400 ms.
-        assert_eq!(polling.get().await.status, 400);
+        let server = server().await;
+        // A client cannot see when its poll has reached the session, and one that is cancelled
+        // earlier ends nothing. So retry with a new session and a longer delay.
+        let mut delay = Duration::from_millis(30);
+        loop {
+            let (polling, _) = EnginePolling::open(server.address(), PATH).await;
+            let waiting = polling.hanging_get().await;
+            tokio::time::sleep(delay).await;
+            drop(waiting);
+            tokio::time::sleep(delay).await;
+            // A GET alone would also be refused for overlapping with the first.
+            if polling.post("4a").await.status == 400 {
+                assert_eq!(polling.get().await.status, 400);
+                break;
+            }
+            delay *= 2;
+            assert!(delay < PATIENCE / 4, "no cancelled poll ended its session");
+        }
     }
 
     #[tokio::test]
