@@ -207,7 +207,7 @@ impl Slots {
         }
     }
 
-    /// Who is there, as gossip has it.
+    /// Updates the view of the live nodes from gossip.
     pub(crate) fn view(&mut self, view: View, now: Now) {
         self.context.pass(now);
         self.context.look(view);

@@ -35,15 +35,15 @@ pub struct Session {
 /// The outcome of storing a peer's copy of a session.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Copied {
-    /// It was stored, and nothing was known of it.
+    /// The copy was stored; the session was unknown here.
     Added,
-    /// It was stored, and an earlier version was here or may have been.
+    /// The copy was stored; an earlier version was here or may have been.
     Renewed,
-    /// It was here already.
+    /// This version of the session was already stored.
     Known,
     /// A later version is here.
     Outdated,
-    /// It was ended by this revocation.
+    /// The session was ended by this revocation.
     Revoked(Revocation),
 }
 

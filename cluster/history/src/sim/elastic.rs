@@ -266,7 +266,7 @@ fn the_last_copy_is_awaited() {
     });
 }
 
-/// The same two never return, and are replaced.
+/// Both nodes that hold the slot are destroyed, and a new node joins.
 #[test]
 fn replaced_nodes_are_removed_even_with_the_last_copy() -> Result<(), String> {
     let mut world = World::elastic_course(1, 5, 3, Rules::default())?;

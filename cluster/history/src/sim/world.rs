@@ -30,7 +30,7 @@ use tidings_bounds::sim::Random;
 
 /// How long things go wrong.
 const STORM_MS: u64 = 15_000;
-/// The same with automatic membership, whose timeouts are longer.
+/// How long faults are injected with automatic membership, whose timeouts are longer.
 const ELASTIC_STORM_MS: u64 = 30_000;
 /// How long it may take at most until all is well again.
 const QUIET_MS: u64 = 60_000;

@@ -60,7 +60,7 @@ pub(super) struct Context {
     orders: Vec<Vec<NodeId>>,
     /// How many live nodes count towards a quorum, this one too.
     pub(super) alive: u64,
-    /// Who belongs to the cluster.
+    /// The cluster's membership, as this node knows it.
     pub(super) membership: Membership,
     pub(super) actions: Vec<Action>,
     /// The number of slots that this node is opening, as of the current tick.

@@ -21,7 +21,7 @@ pub struct Found {
     pub node: NodeId,
     /// What is stored of each slot.
     pub slots: Vec<StoredSlot>,
-    /// Who belongs to the cluster.
+    /// The stored cluster membership.
     pub membership: Membership,
     /// The newest part may be missing.
     pub unclean: bool,

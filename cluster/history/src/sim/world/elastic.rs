@@ -168,7 +168,7 @@ impl World {
         }
     }
 
-    /// Those of the `visible` hosts that act under their ids, as the edge decides it.
+    /// Filters `visible` to the hosts that may use their node ids, as the driver does.
     pub(super) fn identify(&mut self, host: usize, mut visible: Vec<usize>) -> Vec<usize> {
         let (own, now_ms) = (self.boot_of(host), self.now(host).ms);
         visible.retain(|other| *other != host);
