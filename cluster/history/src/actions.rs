@@ -62,6 +62,7 @@ impl Driver {
                 self.reigns.opened(slot, owned, now_ms, figures);
                 self.peers.opened(slot, eid);
             }
+            Action::Demoted { slot } => self.reigns.demoted(slot),
             Action::Closed { slot, eid } => {
                 self.reigns.closed(slot);
                 self.peers.closed(slot, eid);

@@ -143,6 +143,12 @@ impl Reigns {
         self.owned.insert(slot, owned);
     }
 
+    pub(super) fn demoted(&mut self, slot: SlotNo) {
+        if let Some((_, kept)) = self.owned.get_mut(&slot) {
+            *kept = false;
+        }
+    }
+
     pub(super) fn closed(&mut self, slot: SlotNo) {
         self.owned.remove(&slot);
     }

@@ -34,10 +34,11 @@ async fn nodes_come_and_go_and_nothing_is_lost() {
     for round in 0..3 {
         replace(&mut fleet, round).await;
     }
-    partition_and_heal(&fleet, 1).await;
     fleet.add(2).await;
+    // Some slots have both copies in a minority of two.
+    partition_and_heal(&fleet, 2).await;
     fleet.terminate(0..2).await;
-    fleet.settled().await;
+    partition_and_heal(&fleet, 1).await;
     let result = fleet.audit().await;
     assert!(result["notKept"].as_u64() > Some(0), "{result}");
 }

@@ -4,7 +4,7 @@
 //! that chance does not bring about.
 
 use super::world::World;
-use crate::slots::{Message, Rule, Rules};
+use crate::slots::{Message, Request, Rule, Rules};
 
 pub(super) type Course = fn(u64, Rules) -> Result<(), String>;
 
@@ -231,6 +231,38 @@ fn an_offset_is_voided() {
         world.go_on(1000)?;
         world.reads()?;
         world.start_one(3)?;
+        world.ends_with(&["known"])
+    });
+}
+
+/// A client moves twice, and both takes of its record arrive again. They raise the count of changes,
+/// so that the home's next change looks like one that was written.
+#[test]
+fn a_fork_is_noticed() {
+    takes(Rule::NoticeFork, |seed, rules| {
+        let mut world = World::course(seed, 3, &[1, 2, 3], rules)?;
+        world.go_on_until_well()?;
+        world.client_at(1)?;
+        let is_take = |it: &Message| match it {
+            Message::Ask { request, .. } => matches!(request, Request::Take { .. }),
+            _ => false,
+        };
+        world.note(&[1], is_take);
+        world.say(1, "known")?;
+        for id in [2, 3] {
+            world.go_on(100)?;
+            world.reads()?;
+            world.breaks(0)?;
+            world.comes(0, id)?;
+        }
+        world.go_on(100)?;
+        world.hold(&[3], |it| matches!(it, Message::Evict { .. }));
+        world.repeat();
+        world.go_on(100)?;
+        world.lose_held();
+        world.changes(0, "b:0")?;
+        world.go_on(300)?;
+        world.reads()?;
         world.ends_with(&["known"])
     });
 }

@@ -61,6 +61,24 @@ fn a_loss_in_a_partition_is_reported() {
     }
 }
 
+/// The owner appends an event just after it is cut off, while it still takes its epoch for kept. It
+/// accepts the retry in its next epoch, and the room gets no other event.
+#[test]
+fn a_loss_at_the_start_of_a_partition_is_reported() {
+    takes(Rule::TrackRetried, |seed, rules| {
+        let mut world = World::elastic_course(seed, 3, 3, rules)?;
+        world.client_at(2)?;
+        world.part(&[1]);
+        for _ in 0..2 {
+            world.say(1, "answered, and lost")?;
+            world.go_on(5000)?;
+        }
+        world.heal();
+        world.go_on(3000)?;
+        world.ends_with(&[])
+    });
+}
+
 #[test]
 fn the_roster_changes_by_one_voter() {
     takes(Rule::OneChange, |seed, rules| {
@@ -331,6 +349,17 @@ fn a_draining_node_waits_for_its_removal() {
         world.go_on(4000)?;
         world.lose_held();
         world.ends_with(&[])
+    });
+}
+
+/// Messages wait as they do at nodes that are short of CPU.
+#[test]
+fn slow_nodes_open_kept_epochs() {
+    takes(Rule::AdaptTimeout, |seed, rules| {
+        let mut world = World::elastic_course(seed, 3, 3, rules)?;
+        world.slow_links(550);
+        world.open_now(1)?;
+        world.go_on_until_well()
     });
 }
 

@@ -62,6 +62,8 @@ pub(crate) enum Action {
         /// Whether nothing from before is known.
         cut: bool,
     },
+    /// This node's epoch of a slot has lost its quorum, and is no longer kept: for metrics.
+    Demoted { slot: SlotNo },
     /// This node owns a slot no more: gossip that.
     Closed { slot: SlotNo, eid: Eid },
     /// Another epoch is known to be open: homes put their records of this slot again.

@@ -15,9 +15,12 @@ use base::Choice;
 
 /// How long all nodes that are seen alive are waited for.
 const SEAL_MS: u64 = 3000;
-/// How long one node is waited for in a later step.
-const STEP_MS: u64 = 1000;
-/// How often what is not answered is asked again.
+/// How long one node is waited for in a later step, at least.
+const MIN_STEP_MS: u64 = 1000;
+/// A step may take this many times as long as all nodes took to promise, up to [`SEAL_MS`]. With a
+/// fixed timeout, nodes that are short of CPU would time out and start over for ever.
+const STEP_ROUND_TRIPS: u64 = 4;
+/// How often a promise that is missing is requested again.
 const AGAIN_MS: u64 = 250;
 
 /// How far an opener has come.
@@ -41,6 +44,8 @@ pub(super) struct Opening {
     began_ms: u64,
     stage: Stage,
     stage_since_ms: u64,
+    /// The timeout of each step after the promises.
+    step_ms: u64,
     asked_ms: u64,
     answers: BTreeMap<NodeId, Sealed>,
     fetching: Option<Fetching>,
@@ -181,6 +186,10 @@ impl Machine {
                 let enough =
                     install::is_quorum_sealed(&opening.answers, context) || !context.is_patient();
                 if own && enough && (all || waited >= SEAL_MS) {
+                    let is_measured = all && context.rules.keep(Rule::AdaptTimeout);
+                    let round_trip_ms = if is_measured { waited } else { 0 };
+                    opening.step_ms =
+                        (STEP_ROUND_TRIPS * round_trip_ms).clamp(MIN_STEP_MS, SEAL_MS);
                     self.choose(context);
                 } else if waited >= 2 * SEAL_MS {
                     self.abort(context);
@@ -190,15 +199,15 @@ impl Machine {
                 }
             }
             Stage::Fetching => match &mut opening.fetching {
-                Some(it) if context.now.ms < it.since_ms + STEP_MS => {
+                Some(it) if context.now.ms < it.since_ms + opening.step_ms => {
                     it.ask_again(self.slot, &self.log, context);
                 }
                 _ => self.abort(context),
             },
             Stage::Copying if opening.adopted => {
-                if opening.in_step || opening.follower.is_none() || waited >= STEP_MS {
+                if opening.in_step || opening.follower.is_none() || waited >= opening.step_ms {
                     self.install(context);
-                } else if context.now.ms >= opening.asked_ms + AGAIN_MS {
+                } else if context.now.ms >= opening.retry_at_ms() {
                     self.ask_follower(context);
                 }
             }
@@ -206,9 +215,9 @@ impl Machine {
                 let voters = opening.installed.iter().filter(|it| context.is_voter(**it));
                 let enough = voters.count() as u64 >= install::quorum(&opening.answers, context)
                     || !context.rules.keep(Rule::QuorumInstalled);
-                if enough || waited >= STEP_MS {
+                if enough || waited >= opening.step_ms {
                     self.finish(enough, context);
-                } else if context.now.ms >= opening.asked_ms + AGAIN_MS {
+                } else if context.now.ms >= opening.retry_at_ms() {
                     self.ask_installs(context);
                 }
             }
@@ -364,6 +373,11 @@ impl Machine {
 }
 
 impl Opening {
+    /// When the request of a step after the promises is sent again.
+    fn retry_at_ms(&self) -> u64 {
+        self.asked_ms + self.step_ms / STEP_ROUND_TRIPS
+    }
+
     fn copies(&self, own: NodeId) -> Vec<NodeId> {
         let follower = self.follower.filter(|_| self.in_step);
         [own].into_iter().chain(follower).collect()

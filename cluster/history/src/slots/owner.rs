@@ -368,9 +368,9 @@ impl Machine {
             return;
         };
         let later = owned.waiting.split_off(&(owned.commit + 1));
-        let (copies, kept, eid) = (owned.copies.len() as u8, owned.kept, owned.eid);
+        let (copies, kept, own) = (owned.copies.len() as u8, owned.kept, owned.eid);
         for (seq, waiting) in std::mem::replace(&mut owned.waiting, later) {
-            let eid = self.log.chain.name(seq).unwrap_or(eid);
+            let eid = self.log.chain.name(seq).unwrap_or(own);
             let position = Position { eid, seq };
             for Waiting { asker, outcome } in waiting {
                 let (answer, evict) = match outcome {
@@ -394,7 +394,12 @@ impl Machine {
                     Outcome::Invalid => (SlotAnswer::Invalid, None),
                 };
                 let rid = asker.rid;
-                context.send(asker.node, self.slot, Message::Told { rid, answer });
+                let response = Message::Told { rid, answer };
+                if kept || eid == own {
+                    context.send(asker.node, self.slot, response);
+                } else {
+                    self.respond_to_retry(seq, asker.node, response, context);
+                }
                 if let Some((pid, home)) = evict {
                     context.send(home.node, self.slot, Message::Evict { pid, home });
                 }

@@ -105,6 +105,8 @@ pub(crate) enum Rule {
     VoidOffset,
     /// Events that are accepted without a quorum are tracked until they are confirmed.
     TrackUnconfirmed,
+    /// So is an event of an earlier epoch, once a retry of it is accepted without a quorum.
+    TrackRetried,
     /// Only the owner of a kept epoch confirms them.
     ConfirmWhenKept,
     /// A gap disconnects the room's clients.
@@ -139,6 +141,8 @@ pub(crate) enum Rule {
     AwaitSuccessors,
     /// A draining node waits until it is removed from the roster.
     AwaitRemoval,
+    /// The timeouts of an opener grow with the time that the promises took.
+    AdaptTimeout,
     /// A node on a cloned disk takes a new identity.
     #[cfg(test)]
     DetectClones,

@@ -1,14 +1,15 @@
 //! Triggers that time brings: when a slot is opened, and what else is due.
 
+use super::Action;
 use super::context::Context;
 use super::machine::{Machine, Role};
 use super::rules::Rule;
 
 /// How long a node must be the first in the order of a slot before it opens it.
 const FIRST_MS: u64 = 1000;
-/// Maximum number of slots that a node opens at once although they have an owner. With more, the
-/// steps of each time out on a node that is short of CPU, and all start over.
-const MAX_REBALANCING: usize = 16;
+/// Maximum number of slots that a node opens at once although they have an owner. Emits to a slot
+/// wait while it is being opened, and on a node that is short of CPU all take longer with each.
+const MAX_REBALANCING: usize = 32;
 
 impl Machine {
     pub(super) fn tick(&mut self, context: &mut Context) {
@@ -74,8 +75,9 @@ impl Machine {
             // Rule *demote*: the majority may remove both copies, and go on without them.
             // After a pause of this process, the others' silence says nothing.
             let is_cut_off = !context.has_quorum() && !context.is_patient();
-            if has_agreed_roster && is_cut_off && context.rules.keep(Rule::Demote) {
+            if owned.kept && has_agreed_roster && is_cut_off && context.rules.keep(Rule::Demote) {
                 owned.kept = false;
+                context.actions.push(Action::Demoted { slot: self.slot });
             }
             if owner.is_some_and(|(eid, _)| eid > owned.eid) {
                 // Another could open without this node; what is appended here has no future.
@@ -91,10 +93,19 @@ impl Machine {
         }
         let since = *self.due_since_ms.get_or_insert(now_ms);
         let wait_ms = if context.size() == 1 { 0 } else { FIRST_MS };
-        let may_open = owner.is_none() || context.openings < MAX_REBALANCING;
+        let may_open = owner.is_none() || context.openings < self.max_openings(context);
         if may_open && now_ms >= since + wait_ms && now_ms >= self.not_before_ms {
             context.openings += 1;
             self.start_open(context);
+        }
+    }
+
+    /// A slot whose copies are all on draining nodes goes first: it is lost if their time runs out.
+    fn max_openings(&self, context: &Context) -> usize {
+        let is_ready = |node| context.view.ready.contains(node);
+        match &self.record {
+            Some(reign) if !reign.copies.iter().any(is_ready) => 2 * MAX_REBALANCING,
+            _ => MAX_REBALANCING,
         }
     }
 
@@ -107,7 +118,7 @@ impl Machine {
         let Role::Open(owned) = &self.role else {
             return true;
         };
-        let can_be_kept = context.has_quorum();
+        let can_be_kept = context.has_quorum() && (order.len() > 1 || context.size() == 1);
         // A quorum of the larger cluster must know who held the slot, too. A change of an agreed
         // roster sees to that itself.
         let has_grown = context.size() > owned.size

@@ -94,10 +94,39 @@ impl Machine {
         writes: &mut Vec<Write>,
         context: &Context,
     ) {
+        self.mark_unconfirmed(seq, self.log.end, writes, context);
+    }
+
+    /// Rule *unconfirmed*: responds, without a quorum, to a retried emit whose event an earlier epoch
+    /// appended. That epoch may have been kept and never have committed the event, so the event is
+    /// tracked first.
+    pub(super) fn respond_to_retry(
+        &mut self,
+        seq: u64,
+        to: NodeId,
+        response: Message,
+        context: &mut Context,
+    ) {
+        let mut writes = Vec::new();
+        if context.rules.keep(Rule::TrackRetried) {
+            self.mark_unconfirmed(seq.saturating_sub(1), seq, &mut writes, context);
+        }
+        let then = context.send_stored(to, self.slot, response);
+        context.store(self.slot, writes, Some(then));
+    }
+
+    /// Tracks the events in `(after, upto]`.
+    fn mark_unconfirmed(
+        &mut self,
+        after: u64,
+        upto: u64,
+        writes: &mut Vec<Write>,
+        context: &Context,
+    ) {
         if !context.supports_rosters(context.id) || !context.rules.keep(Rule::TrackUnconfirmed) {
             return;
         }
-        for entry in self.log.range(seq, self.log.end) {
+        for entry in self.log.range(after, upto) {
             self.unconfirmed.track(entry, &self.log.chain, writes);
         }
     }

@@ -129,11 +129,18 @@ async fn a_drained_node_hands_over_its_slots() {
     assert!(done.kept && done.copies == 2, "{done:?}");
     node.history.close().await;
     three.settle(2).await;
+    // The last node cannot keep its slots, and opens each only once all the same.
+    let last = &three.nodes[1].history;
+    let opens_before = last.counts().opens;
+    let second = &three.nodes[0].history;
+    let progress = second.hand_over(Duration::from_secs(10)).await;
+    assert!(progress.is_finished, "{progress:?}");
+    assert!(
+        last.counts().opens - opens_before <= 256,
+        "{:?}",
+        last.counts()
+    );
     // With nobody left there is nothing to wait for.
-    three.nodes[0]
-        .history
-        .hand_over(Duration::from_secs(10))
-        .await;
     let began = Instant::now();
     let left = three.nodes[1]
         .history

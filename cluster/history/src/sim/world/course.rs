@@ -234,6 +234,11 @@ impl World {
         self.odds.slow = percent;
     }
 
+    /// Each message takes up to so long.
+    pub(in crate::sim) fn slow_links(&mut self, delay_ms: u64) {
+        self.delay_ms = delay_ms;
+    }
+
     /// The disk of a host does not write anything through.
     pub(in crate::sim) fn stick(&mut self, id: usize) {
         self.stuck.insert(id - 1);

@@ -149,6 +149,7 @@ impl World {
                     process.claims.insert(slot, eid);
                 }
             }
+            Action::Demoted { .. } => {}
             Action::Closed { slot, .. } => {
                 if let Some(process) = &mut self.hosts[host].process {
                     process.claims.remove(&slot);

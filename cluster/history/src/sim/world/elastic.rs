@@ -46,7 +46,7 @@ impl World {
             80..85 if is_well && is_agreed && is_running && count < MAX_HOSTS => {
                 self.clone_host(host)?;
             }
-            85..90 if is_well && is_running && count >= 3 => self.forget_for_a_while(host)?,
+            85..95 if is_well && is_running && count >= 3 => self.forget_for_a_while(host)?,
             _ => {}
         }
         Ok(())
