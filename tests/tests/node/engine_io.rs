@@ -342,11 +342,12 @@ mod polls {
     #[tokio::test]
     async fn that_overlap_end_the_session() {
         let (_server, polling) = polled().await;
-        let mut first = polling.hanging_get().await;
-        tokio::time::sleep(Duration::from_millis(30)).await;
-        let second = polling.get().await;
+        // Either may reach the session first.
+        let (one, other) = tokio::join!(polling.get(), polling.get());
+        let mut responses = [one, other];
+        responses.sort_by_key(|response| response.status);
+        let [first, second] = responses;
         assert!(matches!(second.status, 400 | 500), "{second:?}");
-        let first = first.response().await.expect("the first poll is answered");
         assert_eq!((first.status, first.text()), (200, "1"));
         assert_eq!(polling.get().await.status, 400);
     }
@@ -375,13 +376,23 @@ mod polls {
 
     #[tokio::test]
     async fn are_answered_with_noop_when_the_client_closes() {
-        let (_server, polling) = polled().await;
-        let mut waiting = polling.hanging_get().await;
-        tokio::time::sleep(Duration::from_millis(30)).await;
-        polling.send(&["1"]).await;
-        let response = waiting.response().await.expect("the poll is answered");
-        assert_eq!((response.status, response.text()), (200, "6"));
-        assert_eq!(polling.get().await.status, 400);
+        let server = server().await;
+        // A poll that arrives after the close is refused. Retry then, as above.
+        let mut delay = Duration::from_millis(30);
+        loop {
+            let (polling, _) = EnginePolling::open(server.address(), PATH).await;
+            let mut waiting = polling.hanging_get().await;
+            tokio::time::sleep(delay).await;
+            polling.send(&["1"]).await;
+            let response = waiting.response().await.expect("the poll is answered");
+            assert_eq!(polling.get().await.status, 400);
+            if response.status != 400 {
+                assert_eq!((response.status, response.text()), (200, "6"));
+                break;
+            }
+            delay *= 2;
+            assert!(delay < PATIENCE / 4, "every poll was refused");
+        }
     }
 
     #[tokio::test]
