@@ -23,18 +23,23 @@ class = "recoverable"
 """
 
 
-class _Node(Tidings):
-    """One of several; told by its maker where the others are."""
-
-    def join(self, folder: Path, key: Path, name: str, seeds: list[str], more: str) -> None:
-        self.config = f"""
+def member_config(name: str, key: Path, seeds: list[str]) -> str:
+    """Returns the settings of a cluster node on loopback. They end in the `[cluster]` table."""
+    return f"""
 [node]
 name = "{name}"
 [cluster]
 key = "{key}"
 listen = "127.0.0.1:0"
 seeds = {json.dumps(seeds)}
-{more}{Tidings.config}"""
+"""
+
+
+class _Node(Tidings):
+    """One of several; told by its maker where the others are."""
+
+    def join(self, folder: Path, key: Path, name: str, seeds: list[str], more: str) -> None:
+        self.config = member_config(name, key, seeds) + more + Tidings.config
         self.data = folder / "data"
         self.launch(folder, self.data)
         self.cluster = json.loads((self.data / "listening.json").read_text())["cluster"]

@@ -6,7 +6,6 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from itertools import count
-from pathlib import Path
 from typing import Any
 
 from ..backup import Sessions
@@ -15,6 +14,7 @@ from ..load import Invalid
 from ..model import Bar, Entry, Figure, Scenario
 from ..pace import Pace
 from ..paths import TIDINGS
+from ..servers.cluster import member_config
 from ..servers.stored import StoredTidings
 from ..servers.tidings import HEADERS
 from ..session import Session
@@ -67,7 +67,7 @@ def _run(first: StoredTidings, options: Mapping[str, Any]) -> dict[str, Any]:
         second, new = (
             stack.enter_context(StoredTidings(first.setup, first.supplies)) for _ in range(2)
         )
-        _configure(first, "first", key, [])
+        first.config += member_config("first", key, [])
         first.fill(sessions)
         # The first start after a restore has more to do than others.
         first.begin()
@@ -75,10 +75,10 @@ def _run(first: StoredTidings, options: Mapping[str, Any]) -> dict[str, Any]:
         first.begin()
         start_peak = _peak_bytes(first)
         seeds = [json.loads((first.data / "listening.json").read_text())["cluster"]]
-        _configure(second, "second", key, seeds)
+        second.config += member_config("second", key, seeds)
         second.fill(sessions)
         second.begin()
-        _configure(new, "new", key, seeds)
+        new.config += member_config("new", key, seeds)
         with Pace(_emitter(first), EMITS_PER_S) as emits:
             seconds = new.begin() / 1000
         pulled = _metric(new, "tidings_cluster_state_pulled_rows_total")
@@ -92,17 +92,6 @@ def _run(first: StoredTidings, options: Mapping[str, Any]) -> dict[str, Any]:
         "start_peak": start_peak,
         "emit": emits.report(),
     }
-
-
-def _configure(node: StoredTidings, name: str, key: Path, seeds: list[str]) -> None:
-    node.config += f"""
-[node]
-name = "{name}"
-[cluster]
-key = "{key}"
-listen = "127.0.0.1:0"
-seeds = {json.dumps(seeds)}
-"""
 
 
 def _peak_bytes(node: StoredTidings) -> int:
