@@ -80,12 +80,12 @@ fn is_literal(seed: &str) -> bool {
     HostPort::parse_seed(seed).is_some_and(|seed| seed.ip().is_some())
 }
 
-/// Whether the settings allow a new node to begin a cluster by itself. A name that resolves to this
-/// node alone is not enough, as the other replicas may not be listed yet.
+/// Whether a new node may begin a cluster by itself: its seeds name no other node. A name that
+/// resolves to this node alone counts only in a cluster of one, as other replicas may not be listed yet.
 fn is_founder(config: &Config, seeds: &BTreeSet<SocketAddr>) -> bool {
-    let is_own = |address: &SocketAddr| is_own(config, *address);
     let are_literal = config.seeds.iter().all(|seed| is_literal(seed));
-    (are_literal && seeds.iter().all(is_own)) || (config.size == 1 && seeds.iter().any(is_own))
+    let is_complete = are_literal || (config.size == 1 && !seeds.is_empty());
+    is_complete && seeds.iter().all(|address| is_own(config, *address))
 }
 
 /// Whether a seed's address leads to this node.
@@ -219,7 +219,8 @@ mod tests {
             (3, &["name"], &[], false),
             (1, &["name"], &[own], true),
             (1, &["name"], &[], false),
-            (1, &[own, other], &[own, other], true),
+            (1, &[own, other], &[own, other], false),
+            (1, &["name"], &[own, other], false),
             (1, &[other], &[other], false),
         ] {
             let config = Config {

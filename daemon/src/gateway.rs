@@ -247,6 +247,9 @@ where
     let relay = Relay::new(peers.clone());
     relay.keep_sessions(store.clone());
     relay.expect_nodes(config.cluster.size);
+    if report.fresh {
+        relay.mark_new();
+    }
     let channels = Live::new(config.channels.clone());
     let mongo = open_mongo(config)?;
     let shared = shared_sessions(config, mongo.as_ref(), &store);

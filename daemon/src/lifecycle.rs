@@ -167,13 +167,14 @@ async fn live(config: Config, purpose: Purpose, handed: Handed) -> Result<bool, 
         };
         gateway.spawn(reloader.run(hangup, reloads));
     }
-    // Cancel-safe: a node that is told to stop joins no more.
-    let is_watched = tokio::select! {
-        joined = joining::wait(&gateway, &mut public) => Some(joined.map_err(StartError::Thread)?),
-        () = stop.first() => None,
+    // Cancel-safe: a node that is to stop joins no more.
+    let joined = tokio::select! {
+        joined = joining::wait(&gateway, &mut public) => Ok(joined.map_err(StartError::Thread)?),
+        cause = ending::cause(&mut stop, gateway.node()) => Err(cause),
     };
-    let Some(is_watched) = is_watched else {
-        return Ok(gateway.drain().await.is_clean());
+    let is_watched = match joined {
+        Ok(is_watched) => is_watched,
+        Err(cause) => return Ok(gateway.drain().await.is_clean() && cause == Cause::Told),
     };
     gateway.ready();
     for listener in public {

@@ -371,8 +371,8 @@ settings! {
     /// Several nodes that behave as one. All need the same key; nothing else must be told of a node that comes or
     /// goes.
     cluster: Cluster {
-        /// The same on every node: the file that `tidings cluster key` makes, its text, or a random secret. Without
-        /// it this node is alone.
+        /// The key that all nodes share: the file that `tidings cluster key` makes, its text, or a random secret.
+        /// Without it this node is alone.
         key: Option<KeySource> = None, CLUSTER_KEY, secret;
         /// The cluster's name. Nodes of a cluster of another name are refused.
         name: String = "tidings".into(), NAME;

@@ -1,6 +1,8 @@
 //! The admin socket's routes: users, sessions and keys, for whoever may write to the socket. What
 //! they are is said by [`crate::app::console`], which the command line speaks.
 
+use std::time::Duration;
+
 use hyper::StatusCode;
 use serde_json::{Value, json};
 
@@ -15,6 +17,9 @@ use crate::{
     },
     clock::now_ms,
 };
+
+/// How long a command waits for a joining node to copy the cluster's accounts.
+const COPY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Status, code and message.
 type Refused = (u16, &'static str, String);
@@ -62,6 +67,12 @@ async fn of_accounts(api: &Api, method: &str, path: &str, body: &[u8]) -> Result
         CallError::NotFound(_) => (404, "not_found", error.to_string()),
         CallError::Body(_) => (400, "invalid_params", error.to_string()),
     })?;
+    // A name would seem free that the cluster has, and the new entry would replace that one.
+    if api.node.relay().is_still_copying(COPY_TIMEOUT).await {
+        let message = "this node is still copying the cluster's users, keys and sessions; \
+                       retry when it is ready";
+        return Err((503, "unavailable", message.to_owned()));
+    }
     let done = perform(&api.accounts, call, now_ms()).await;
     done.map_err(|error| (error.status(), error.code(), error.to_string()))
 }

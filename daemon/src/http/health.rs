@@ -100,14 +100,14 @@ pub fn status(node: &Node) -> Status {
 pub(crate) fn report(node: &Node) -> Report {
     let mut reasons = Vec::new();
     let status = match (node.phase(), node.recovery.store().health()) {
+        (Phase::Draining | Phase::Closed, _) => Status::Draining,
+        (Phase::Ready, _) if node.is_stuck() => Status::Stuck,
+        (_, Health::Stuck(_)) => Status::Stuck,
+        (_, Health::Failed(_)) => Status::Failed,
         (Phase::Starting, _) => {
             reasons.extend(node.relay().cluster().map(|_| NOT_JOINED));
             Status::Starting
         }
-        (Phase::Draining | Phase::Closed, _) => Status::Draining,
-        (Phase::Ready, _) if node.is_stuck() => Status::Stuck,
-        (Phase::Ready, Health::Stuck(_)) => Status::Stuck,
-        (Phase::Ready, Health::Failed(_)) => Status::Failed,
         (Phase::Ready, Health::Ok | Health::Degraded(_)) => {
             let applying = DEGRADATIONS.iter().filter(|(_, applies)| applies(node));
             reasons.extend(applying.map(|(name, _)| *name));

@@ -8,8 +8,8 @@ use crate::embedded::{
     sessions::Session,
 };
 
-/// Name of the single value that is set once the store has been synchronized with a cluster. A restore leaves
-/// it out.
+/// Name of the single value that is set once the store holds a cluster's rows. It is empty if the store has been
+/// synchronized, and not while its first copy is incomplete. A restore leaves it out.
 pub const SYNCHRONIZED: &str = "synchronized";
 
 /// Maximum number of rows or digests that one call reads or merges.

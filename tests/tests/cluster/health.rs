@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tidings_tests::cluster::{member, new_key};
 use tidings_tests::netns::Network;
-use tidings_tests::{Cluster, Manager, RawHttp, RunningNode, eventually, port};
+use tidings_tests::{Cluster, Manager, RawHttp, RunningNode, Script, eventually, port};
 
 /// The status codes of `/health`, `/health/ready` and `/health/live`.
 async fn codes(address: &str) -> Vec<u16> {
@@ -69,6 +69,23 @@ async fn a_new_node_is_alive_but_not_ready_until_it_has_met_another() {
     becomes(&first, &json!({"status": "ok"})).await;
     assert_eq!(codes(&public).await, [200; 3]);
     first.guest("ann").await;
+}
+
+#[tokio::test]
+async fn a_joining_node_whose_storage_hangs_is_not_alive_and_exits() {
+    let [private, seed] = [(); 2].map(|()| port::address());
+    let mut node = member("a", &new_key())
+        .config("cluster.seeds", json!([seed]))
+        .config("listen.private", private.as_str())
+        .launch();
+    eventually("it waits", async || node.log().contains("no answer")).await;
+    let id = node.id().to_string();
+    let holder = Script::python("hold_thread.py").args([&*id, "tidings-store"]);
+    let mut holder = holder.start();
+    holder.says("held").await;
+    eventually("liveness fails", async || codes(&private).await == [503; 3]).await;
+    let status = node.ended(Duration::from_secs(60)).await;
+    assert_eq!(status.code(), Some(1), "{}", node.log());
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
-use tidings_storage::{Record, Session, Store, StoreConfig};
+use tidings_storage::{Record, SYNCHRONIZED, Session, Store, StoreConfig};
 use tidings_tests::raw_http::Response;
 use tidings_tests::sio::{End, Failure};
 use tidings_tests::{Cluster, Network, PATIENCE, RawHttp, RunningCluster, RunningNode, eventually};
@@ -297,6 +297,39 @@ async fn a_new_node_is_ready_only_with_all_of_many_sessions() {
     let (store, _) = Store::open(config(&new)).expect("the store opens");
     assert_eq!(store.table_digests().await, Ok(expected));
     store.close().await.expect("the store closes");
+}
+
+#[tokio::test]
+async fn nodes_that_were_stopped_during_their_first_copy_wait_for_a_complete_one() {
+    let mut cluster = start(["a", "b", "c"]).await;
+    set_password(&cluster["c"], ["user", "add", "ann"], PASSWORD);
+    for name in ["a", "b", "c"] {
+        cluster[name].kill9();
+    }
+    for name in ["a", "b"] {
+        let config = StoreConfig::new(cluster[name].data_dir().join("store"));
+        let (store, _) = Store::open(config).expect("the store opens");
+        let marked = store.put_meta(SYNCHRONIZED, b"copying".to_vec()).await;
+        marked.expect("the store works");
+        store.close().await.expect("the store closes");
+        cluster[name].launch_again();
+    }
+    eventually("a takes commands", async || {
+        cluster["a"].command(&["cluster", "status"], "").0.success()
+    })
+    .await;
+    let add = ["user", "add", "bob", "--password-stdin"];
+    let (status, _, error) = cluster["a"].command(&add, PASSWORD);
+    assert!(
+        !status.success() && error.contains("still copying"),
+        "{error}"
+    );
+    let health = RawHttp::get(cluster["a"].private(), "/health").await;
+    assert_eq!(health.json()["status"], "starting");
+
+    cluster["c"].start_again().await;
+    cluster["a"].wait_until_listening().await;
+    cluster["a"].does(&add, PASSWORD);
 }
 
 /// Needs root.

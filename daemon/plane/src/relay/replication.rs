@@ -43,8 +43,11 @@ use members::{Members, Signals};
 pub(super) use message::SyncRequest;
 use message::{SyncError, SyncResponse};
 
-/// How long a node that has been synchronized before waits to catch up before it serves what it has.
+/// How long a node that has been synchronized before waits without progress before it serves what it has.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The value of [`SYNCHRONIZED`] while the first copy is incomplete.
+const COPYING: &[u8] = b"copying";
 
 /// First and longest delay before a failed request is retried.
 const MIN_BACKOFF: Duration = Duration::from_millis(25);
@@ -97,6 +100,11 @@ impl Relay {
         self.replication.members.send_modify(|it| it.size = size);
     }
 
+    /// Records that the node has started with an empty store.
+    pub fn mark_new(&self) {
+        self.replication.members.send_modify(|it| it.is_new = true);
+    }
+
     /// Registers the observer of accounts. To be called before the cluster starts.
     pub fn observe_accounts(&self, observer: Weak<dyn AccountObserver>) {
         let _ = self.replication.observer.set(observer);
@@ -105,6 +113,14 @@ impl Relay {
     /// Whether the store has caught up with the cluster since the start. True without a cluster.
     pub fn is_synchronized(&self) -> bool {
         self.cluster().is_none() || self.replication.members.borrow().is_synchronized
+    }
+
+    /// Waits up to `limit` for the store to catch up. Returns whether it still lacks rows that a live peer may have.
+    pub async fn is_still_copying(&self, limit: Duration) -> bool {
+        let mut members = self.replication.members.subscribe();
+        !self.is_synchronized()
+            && (timeout(limit, members.wait_for(|it| it.is_synchronized)).await).is_err()
+            && !members.borrow().names().is_empty()
     }
 
     /// Whether a row that neither this node nor a live peer has can be taken not to exist.
@@ -138,33 +154,48 @@ impl Relay {
             return;
         };
         let started_at = Instant::now();
-        let is_returning = matches!(store.meta(SYNCHRONIZED).await, Ok(Some(_)));
+        let stored = store.meta(SYNCHRONIZED).await.ok().flatten();
+        let is_returning = stored.as_deref().is_some_and(|it| it != COPYING);
         let mut members = self.replication.members.subscribe();
+        if stored.is_some() && !is_returning {
+            // Only a source can complete the copy that the last run began.
+            (self.replication.members).send_modify(|it| it.has_met_source = true);
+        }
+        let (mut is_marked, mut rows_before) = (stored.is_some(), 0);
         loop {
-            let caught_up = members.wait_for(Members::has_caught_up);
-            if timeout(CATCH_UP_TIMEOUT, caught_up).await.is_ok() {
-                break;
+            let changed =
+                members.wait_for(|it| it.has_caught_up() || it.has_met_source && !is_marked);
+            if timeout(CATCH_UP_TIMEOUT, changed).await.is_ok() {
+                if members.borrow().has_caught_up() {
+                    break;
+                }
+                is_marked = true;
+                store_progress(store, COPYING).await;
+                continue;
             }
             let (peers, rows) = (members.borrow().names(), self.replication_metrics().pulled);
-            if is_returning {
+            if std::mem::replace(&mut rows_before, rows) < rows {
+                tracing::info!(rows, "not ready: copying the shared state");
+            } else if is_returning {
                 tracing::warn!(
                     ?peers,
                     rows,
                     "shared state has not caught up; serving what is stored"
                 );
                 break;
+            } else {
+                tracing::warn!(
+                    ?peers,
+                    rows,
+                    "not ready: waiting for a full copy of the shared state"
+                );
             }
-            tracing::warn!(
-                ?peers,
-                rows,
-                "not ready: waiting for a full copy of the shared state"
-            );
         }
         if let Some(observer) = self.observer() {
             observer.synchronized().await;
         }
-        if !is_returning && let Err(error) = store.put_meta(SYNCHRONIZED, Vec::new()).await {
-            tracing::warn!(%error, "failed to record that the store is synchronized");
+        if !is_returning {
+            store_progress(store, &[]).await;
         }
         self.replication.members.send_modify(|members| {
             members.is_synchronized = true;
@@ -208,10 +239,13 @@ impl Relay {
     }
 
     async fn try_hand_over(self: &Arc<Self>) -> bool {
+        let is_confirmed = self.replication.unconfirmed.load(Relaxed) == 0;
+        if is_confirmed && self.replication.members.borrow().has_only_partial_copy() {
+            return true;
+        }
         let peers = self.replication.members.borrow().names();
         if peers.is_empty() {
-            let has_lost_peers = self.replication.members.borrow().lost(Instant::now()) > 0;
-            return !has_lost_peers || self.replication.unconfirmed.load(Relaxed) == 0;
+            return is_confirmed || self.replication.members.borrow().lost(Instant::now()) == 0;
         }
         let mut requests = JoinSet::new();
         for peer in peers {
@@ -272,6 +306,12 @@ impl Relay {
 
     fn sync_cluster(&self) -> Result<&Cluster, SyncError> {
         self.cluster().ok_or(SyncError::Starting)
+    }
+}
+
+async fn store_progress(store: &Store, value: &[u8]) {
+    if let Err(error) = store.put_meta(SYNCHRONIZED, value.to_vec()).await {
+        tracing::warn!(%error, "failed to record whether the store is synchronized");
     }
 }
 

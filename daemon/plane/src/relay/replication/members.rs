@@ -20,6 +20,8 @@ const LOST_BY_MINORITY: Duration = Duration::from_secs(600);
 pub(super) struct Members {
     /// The setting `cluster.size`.
     pub(super) size: usize,
+    /// Whether this node has started with an empty store.
+    pub(super) is_new: bool,
     /// Whether this node has caught up since its start.
     pub(super) is_synchronized: bool,
     /// Whether a synchronized peer was met.
@@ -112,6 +114,11 @@ impl Members {
         self.has_copied_source || has_copied_all && !self.has_met_source && !self.has_missed_peer
     }
 
+    /// Whether this node has nothing but a part of a source's rows, which no peer needs from it.
+    pub(super) fn has_only_partial_copy(&self) -> bool {
+        self.is_new && self.has_met_source && !self.has_copied_source && !self.is_synchronized
+    }
+
     /// Whether this node and its live peers are more than half of the cluster.
     pub(super) fn has_majority(&self, now: Instant) -> bool {
         self.is_majority_with(self.lost(now))
@@ -197,6 +204,17 @@ mod tests {
         members.up("unreachable".into(), Arc::default(), now);
         members.record("other", Progress::CopiedSource);
         assert!(members.has_caught_up());
+    }
+
+    #[test]
+    fn only_a_new_node_in_the_middle_of_its_copy_has_nothing_to_hand_over() {
+        let mut members = members(3, &["source"], Instant::now());
+        members.has_met_source = true;
+        assert!(!members.has_only_partial_copy());
+        members.is_new = true;
+        assert!(members.has_only_partial_copy());
+        members.record("source", Progress::CopiedSource);
+        assert!(!members.has_only_partial_copy());
     }
 
     #[test]

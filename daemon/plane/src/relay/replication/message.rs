@@ -130,7 +130,10 @@ impl Relay {
             }
             SyncRequest::HandOver => {
                 self.replication.members.send_modify(|it| it.leaves(from));
-                self.pull(from, &mut Depth::HandOver).await?;
+                if let Some(progress) = self.pull(from, &mut Depth::HandOver).await? {
+                    // The sender may be the last source, and be gone before the regular pull ends.
+                    (self.replication.members).send_if_modified(|it| it.record(from, progress));
+                }
                 // Read after the pull: a drain that begins later hands these rows on.
                 let is_leaving = self.sync_cluster()?.lifecycle() == Lifecycle::Draining;
                 SyncResponse::TakenOver { is_leaving }

@@ -7,7 +7,9 @@ use std::{
 };
 
 use tidings_cluster::beat;
-use tidings_storage::{Digest, Merged, Record, ReplicatedTable, Scan, group_of, window_of};
+use tidings_storage::{
+    Digest, Merged, Record, RecordPage, ReplicatedTable, Scan, group_of, window_of,
+};
 
 use super::{
     MAX_BACKOFF, MIN_BACKOFF, back_off,
@@ -25,6 +27,9 @@ const BULK_THRESHOLD: u64 = 20_000;
 
 /// Maximum number of pages that are being stored while the next is fetched.
 const PAGES_IN_FLIGHT: usize = 2;
+
+/// How often a page is requested before the transfer fails, and has to start over from its first row.
+const PAGE_ATTEMPTS: u32 = 3;
 
 /// Windows that differ: table, window, and the peer's digest.
 type Differences = HashSet<(ReplicatedTable, u64, Digest)>;
@@ -125,9 +130,10 @@ impl Relay {
         };
         let mut wants_sessions = is_source || matches!(depth, Depth::HandOver);
         replication.members.send_if_modified(|members| {
+            let is_first_source = is_source && !members.has_met_source;
             members.has_met_source |= is_source;
             wants_sessions |= !(members.is_synchronized || members.has_met_source);
-            false
+            is_first_source
         });
         let ours = self.sync_store()?.table_digests().await?;
         if ours == tables {
@@ -230,10 +236,7 @@ impl Relay {
         };
         let mut in_flight = VecDeque::new();
         loop {
-            let response = self.request(peer, SyncRequest::Records(scan.clone()));
-            let SyncResponse::Records(page) = response.await? else {
-                return Err(SyncError::Unexpected);
-            };
+            let page = self.request_page(peer, &scan).await?;
             in_flight.push_back(self.apply_records(page.records, true));
             scan.after = page.next;
             let allowed = scan.after.as_ref().map_or(0, |_| PAGES_IN_FLIGHT);
@@ -245,6 +248,19 @@ impl Relay {
             if scan.after.is_none() {
                 return Ok(());
             }
+        }
+    }
+
+    async fn request_page(&self, peer: &str, scan: &Scan) -> Result<RecordPage, SyncError> {
+        let (mut attempts, mut backoff) = (1, MIN_BACKOFF);
+        loop {
+            match self.request(peer, SyncRequest::Records(scan.clone())).await {
+                Ok(SyncResponse::Records(page)) => return Ok(page),
+                Ok(_) => return Err(SyncError::Unexpected),
+                Err(SyncError::Link(_)) if attempts < PAGE_ATTEMPTS => attempts += 1,
+                Err(error) => return Err(error),
+            }
+            back_off(&mut backoff).await;
         }
     }
 
