@@ -80,12 +80,17 @@ fn is_literal(seed: &str) -> bool {
     HostPort::parse_seed(seed).is_some_and(|seed| seed.ip().is_some())
 }
 
-/// Whether a new node may begin a cluster by itself: its seeds name no other node. A name that
-/// resolves to this node alone counts only in a cluster of one, as other replicas may not be listed yet.
+/// Whether the settings allow a new node to begin a cluster by itself. A name counts only in a
+/// cluster of one, as other replicas may not be listed yet, and only if it lists no other node.
 fn is_founder(config: &Config, seeds: &BTreeSet<SocketAddr>) -> bool {
+    let is_own = |address: &SocketAddr| is_own(config, *address);
     let are_literal = config.seeds.iter().all(|seed| is_literal(seed));
-    let is_complete = are_literal || (config.size == 1 && !seeds.is_empty());
-    is_complete && seeds.iter().all(|address| is_own(config, *address))
+    let is_alone = seeds.iter().all(is_own);
+    let is_sufficient = config.size == 1 && seeds.iter().any(is_own);
+    match are_literal {
+        true => is_alone || is_sufficient,
+        false => is_alone && is_sufficient,
+    }
 }
 
 /// Whether a seed's address leads to this node.
@@ -219,7 +224,7 @@ mod tests {
             (3, &["name"], &[], false),
             (1, &["name"], &[own], true),
             (1, &["name"], &[], false),
-            (1, &[own, other], &[own, other], false),
+            (1, &[own, other], &[own, other], true),
             (1, &["name"], &[own, other], false),
             (1, &[other], &[other], false),
         ] {
