@@ -16,6 +16,7 @@ use crate::{
     figures::Figures,
     http::{self, Disconnected, HttpRequest, HttpResponse},
     journal::{self, Journal},
+    limits::Role,
     notifier,
     oauth::{NoLogin, OAuth},
     order::{Order, Wish},
@@ -27,10 +28,13 @@ use crate::{
 mod flatten;
 mod health;
 mod requests;
+mod strict;
 mod trades;
 
 use requests::{Back, Settled};
 pub(crate) use requests::{Change, Wanted};
+pub(crate) use strict::from_object;
+use strict::{body, reject_ignored_input};
 
 /// Orders that a list has, unless it is asked for more; and at most.
 const LISTED: (usize, usize) = (100, 1_000);
@@ -139,6 +143,9 @@ impl Api {
         if path == ["health"] {
             return Ok(self.health());
         }
+        if path == ["health", "live"] {
+            return Ok((StatusCode::OK, json!({"status": "ok"})));
+        }
         if path == ["api", "health", "detailed"] || path == ["api", "v1", "health"] {
             self.admit(asked)?;
             return Ok(self.detailed_health());
@@ -150,6 +157,7 @@ impl Api {
         let ["api", "v1", path @ ..] = &path[..] else {
             return Err(missing("such route"));
         };
+        reject_ignored_input(asked)?;
         match (asked.method.as_str(), path) {
             ("GET", ["accounts"]) => {
                 let accounts = self.desks.iter().map(|desk| self.account(desk)).collect();
@@ -171,7 +179,7 @@ impl Api {
                 Ok((StatusCode::OK, json!({ "url": url })))
             }
             ("POST", ["login"]) => {
-                let back: Back = asked.json().map_err(wrong)?;
+                let back: Back = body(asked)?;
                 let number = back.number.as_deref();
                 let ended = self.oauth.end(&back.state, back.code(), number).await;
                 let ended = ended.map_err(no_login)?;
@@ -185,7 +193,7 @@ impl Api {
             }
             ("POST", ["accounts", name, "orders"]) => {
                 let desk = self.desk(name)?;
-                let mut wanted: Wanted = asked.json().map_err(wrong)?;
+                let mut wanted: Wanted = body(asked)?;
                 let new = || Uuid::from_u128(fastrand::u128(..)).to_string();
                 wanted.id.get_or_insert_with(new);
                 self.place(desk, wanted).await
@@ -213,12 +221,11 @@ impl Api {
             }
             ("PATCH", ["orders", id]) => {
                 let (desk, order) = self.order(id)?;
-                self.replace(desk, &order, &asked.json().map_err(wrong)?)
-                    .await
+                self.replace(desk, &order, &body(asked)?).await
             }
             ("POST", ["orders", id, "settle"]) => {
                 let (desk, _) = self.order(id)?;
-                let Settled { broker_id } = asked.json().map_err(wrong)?;
+                let Settled { broker_id } = body(asked)?;
                 let order = desk.settle(id, broker_id).await.map_err(refused)?;
                 let order = order.ok_or_else(|| missing("such order"))?;
                 Ok((StatusCode::OK, shown(desk, &order)))
@@ -226,7 +233,7 @@ impl Api {
             ("GET", ["orders", id, "story"]) => Ok((StatusCode::OK, self.story(id).await?)),
             ("POST", ["reload"]) => self.reload().await,
             (method, ["accounts", name, "flatten"]) => {
-                self.flatten(method, self.desk(name)?, asked)
+                self.flatten(method, self.desk(name)?, asked).await
             }
             ("POST", [word @ ("halt" | "resume")]) => self.halt(*word == "halt", asked),
             _ => Err(missing("such route")),
@@ -275,12 +282,15 @@ impl Api {
         let is_elsewhere =
             |other: &&Arc<Desk>| other.name != desk.name && other.book().order(id).is_some();
         let is_taken = self.desks.iter().any(|other| is_elsewhere(&other));
+        let _admission = desk.admit(&wish).await;
         // A repeat is the same order, and was allowed.
         if !is_taken && desk.book().order(id).is_none() {
             if let Some(why) = desk.leaves() {
                 return Err((StatusCode::CONFLICT, "flattening", why));
             }
-            desk.check(&wish).await.map_err(forbidden)?;
+            desk.check(id, &wish, Role::Order)
+                .await
+                .map_err(forbidden)?;
         }
         let placed = match is_taken {
             true => Err(OrderRefusal::Taken),
@@ -298,13 +308,21 @@ impl Api {
 
     pub(crate) async fn replace(&self, desk: &Desk, order: &Order, change: &Change) -> Outcome {
         let terms = change.terms(order).map_err(wrong)?;
-        if !order.is_leg && !order.state.is_final() && !order.is_meant(&terms) {
-            let wish = Wish {
-                kind: terms.kind,
-                quantity: terms.quantity,
-                ..order.wish.clone()
+        let wish = Wish {
+            kind: terms.kind,
+            quantity: terms.quantity,
+            ..order.wish.clone()
+        };
+        let _admission = desk.admit(&wish).await;
+        if !order.state.is_final() && !order.is_meant(&terms) {
+            let role = if order.is_leg {
+                Role::Exit
+            } else {
+                Role::Order
             };
-            desk.check(&wish).await.map_err(forbidden)?;
+            desk.check(&order.id, &wish, role)
+                .await
+                .map_err(forbidden)?;
         }
         let order = desk.replace(&order.id, terms).await.map_err(refused)?;
         let order = order.ok_or_else(|| missing("such order"))?;
@@ -386,6 +404,7 @@ fn account(desk: &Desk) -> Value {
         "isShown": desk.is_shown.load(Relaxed),
         "limits": desk.account.limits.shown(),
         "flattening": desk.leaves().is_some(),
+        "flattenResult": desk.flatten_result(),
         "reason": reason,
         "number": desk.number(),
         "restriction": desk.restriction(),

@@ -12,8 +12,9 @@ use crate::{
     fees::Charge,
     form::Number,
     hours::Hours,
+    instrument::{Instrument, USD},
     order::{Listed, Order, Touched, View},
-    order_types::Kind,
+    order_types::{Kind, Side},
 };
 
 mod account;
@@ -71,6 +72,16 @@ pub(crate) trait Broker: Send + Sync {
     /// The last price of a share, where the broker says it.
     async fn price(&self, _symbol: &str) -> Result<Option<Decimal>, Failure> {
         Ok(None)
+    }
+
+    /// The id of the instrument that orders for a symbol go to, where a symbol may stand for several.
+    async fn instrument_id(&self, _symbol: &str) -> Result<Option<String>, Failure> {
+        Ok(None)
+    }
+
+    /// Today's deposits less withdrawals, as far as [`Funds::day_change`] includes them.
+    async fn net_deposits_today(&self) -> Result<Decimal, Failure> {
+        Ok(Decimal::ZERO)
     }
 
     /// Whether its market is open, where the broker says it.
@@ -168,11 +179,23 @@ pub(crate) struct Funds {
     pub(crate) cash: Decimal,
     /// What new positions may cost, where the broker says it.
     pub(crate) power: Option<Decimal>,
+    /// The price of a dollar in its currency, if that is another and the broker says it.
+    pub(crate) dollar_rate: Option<Decimal>,
     pub(crate) total: Decimal,
     pub(crate) day_change: Decimal,
     /// Whether the broker does not say what was won today.
     pub(crate) lacks_day_change: bool,
     pub(crate) positions: Vec<Position>,
+}
+
+impl Funds {
+    /// Converts dollars into the account's currency, if the rate is known.
+    pub(crate) fn convert_dollars(&self, dollars: Decimal) -> Option<Decimal> {
+        match self.currency.as_deref() {
+            None | Some(USD) => Some(dollars),
+            Some(_) => dollars.checked_mul(self.dollar_rate?),
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -182,10 +205,29 @@ pub(crate) struct Position {
     pub(crate) price: Decimal,
     pub(crate) value: Decimal,
     pub(crate) change: Decimal,
-    /// In which its price and value are, where the broker says it.
-    pub(crate) currency: Option<String>,
+    pub(crate) instrument: Instrument,
     /// Whether the broker does not say what it is worth: then these are no numbers.
     pub(crate) lacks_price: bool,
+}
+
+impl Position {
+    /// The side of the order that closes it.
+    pub(crate) fn closing_side(&self) -> Side {
+        match self.quantity > Decimal::ZERO {
+            true => Side::Sell,
+            false => Side::Buy,
+        }
+    }
+}
+
+/// The quantity that is held of the US stock with a symbol and, if the broker has ids, this id.
+pub(crate) fn held(positions: &[Position], symbol: &str, id: Option<&str>) -> Decimal {
+    let is_it = |position: &&Position| {
+        let mut instrument = position.instrument.clone();
+        instrument.compare_listing(id);
+        position.symbol == symbol && instrument.is_tradable()
+    };
+    positions.iter().filter(is_it).map(|it| it.quantity).sum()
 }
 
 /// The header by which an exchange with play money says that it is one.
@@ -206,10 +248,24 @@ impl From<tungstenite::Error> for Failure {
     }
 }
 
+/// Larger numbers from a broker count as missing, so that no product of two overflows.
+const MAX_NUMBER: i64 = 10_000_000_000_000;
+
 /// A number, if there is one.
 fn perhaps(value: &Value) -> Option<Decimal> {
-    let number = Number::try_from(value.clone());
-    number.map(|Number(number)| number).ok()
+    let Number(number) = Number::try_from(value.clone()).ok()?;
+    (number.abs() <= MAX_NUMBER.into()).then_some(number)
+}
+
+/// An id that is written as a text or as a number.
+fn id_text(value: &Value) -> Option<String> {
+    match value {
+        Value::Number(number) => Some(number.to_string()),
+        other => other
+            .as_str()
+            .filter(|it| !it.is_empty())
+            .map(str::to_owned),
+    }
 }
 
 /// A number, or 0 where there is none.

@@ -133,11 +133,20 @@ enum Command {
         /// Also cancel all open orders, those made elsewhere included
         #[arg(long)]
         cancel: bool,
+        /// Only this account; without it, all
+        #[arg(long, value_name = "NAME")]
+        account: Option<String>,
         #[command(flatten)]
         config: Config,
     },
     /// Send new orders again
-    Resume(Config),
+    Resume {
+        /// Lift the halt of this account; without it, the halt of all
+        #[arg(long, value_name = "NAME")]
+        account: Option<String>,
+        #[command(flatten)]
+        config: Config,
+    },
     /// A broker to try things on: speaks the APIs of all three, moves prices, fills orders
     #[command(after_long_help = "\
 Any key and secret open an account of their own, with play money. Point a program there:
@@ -215,8 +224,12 @@ pub async fn run() -> ExitCode {
         } => drill::drill(&config.config, &account, &symbol).await,
         Command::Onboard { user, config } => onboard::onboard(&config.config, &user).await,
         Command::Flatten(options) => flatten::flatten(options).await,
-        Command::Halt { cancel, config } => flatten::halt(&config.config, cancel).await,
-        Command::Resume(Config { config }) => flatten::resume(&config).await,
+        Command::Halt {
+            cancel,
+            account,
+            config,
+        } => flatten::halt(&config.config, account, cancel).await,
+        Command::Resume { account, config } => flatten::resume(&config.config, account).await,
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

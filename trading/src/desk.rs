@@ -1,8 +1,6 @@
 //! The desk of one account: it carries out the account's orders.
 
 use std::{
-    fs::{self, File},
-    io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, OnceLock, atomic::AtomicBool},
     time::Duration,
@@ -13,6 +11,7 @@ use tokio::sync::Notify;
 mod fees;
 mod flatten;
 mod foreign;
+mod halt;
 mod market;
 mod notices;
 mod positions;
@@ -25,8 +24,10 @@ mod work;
 
 pub(crate) use flatten::Flattening;
 pub(crate) use foreign::Foreign;
+pub(crate) use halt::HaltScope;
 pub(crate) use notices::Notice;
 
+use self::halt::Halt;
 use crate::{
     book::{Book, Record},
     broker::{Broker, Failure, Funds},
@@ -92,6 +93,8 @@ pub(crate) struct Desk {
     changed: Notify,
     figures: Arc<Figures>,
     recent: rules::Recent,
+    /// Held from the check of an order until it is in the book, so that the next check counts it.
+    admission: tokio::sync::Mutex<()>,
     flattenings: flatten::Flattenings,
     market: market::Market,
     foreigners: foreign::Foreigners,
@@ -99,8 +102,7 @@ pub(crate) struct Desk {
     notices: notices::Notices,
     /// Whether the gateway has the last portfolio.
     pub(crate) is_shown: AtomicBool,
-    /// Present while nothing new is to be sent.
-    halt: PathBuf,
+    halt: Halt,
     /// Holds the broker's number for the account.
     number: PathBuf,
 }
@@ -115,7 +117,7 @@ impl Desk {
         folder: &Path,
         figures: Arc<Figures>,
     ) -> Self {
-        let halt = folder.join("halted");
+        let halt = Halt::new(folder, name);
         let mut book = Book::new(account.rate);
         book.capabilities = Capabilities {
             is_repeatable: broker.is_repeatable(),
@@ -124,7 +126,7 @@ impl Desk {
         let mine = records.iter().filter(|record| record.account == name);
         mine.for_each(|record| book.apply(record));
         book.loaded(now_ms());
-        book.may_send = !halt.exists();
+        book.may_send = !halt.is_active();
         let flattenings = flatten::Flattenings::open(folder, name);
         book.leaves = flattenings.prefix();
         Self {
@@ -144,6 +146,7 @@ impl Desk {
             changed: Notify::new(),
             figures,
             recent: rules::Recent::default(),
+            admission: tokio::sync::Mutex::default(),
             flattenings,
             market: market::Market::default(),
             foreigners: foreign::Foreigners::open(folder, name),
@@ -286,22 +289,6 @@ impl Desk {
     /// Open orders at the broker that this program has not sent.
     pub(crate) fn elsewhere(&self) -> Vec<Listed> {
         lock(&self.elsewhere).clone()
-    }
-
-    /// Sends nothing new, or does again; also after a restart.
-    pub(crate) fn halt(&self, is_halted: bool) -> io::Result<()> {
-        match is_halted {
-            true => File::create(&self.halt)?.sync_all()?,
-            false if self.halt.exists() => fs::remove_file(&self.halt)?,
-            false => {}
-        }
-        files::sync_folder(self.halt.parent().unwrap_or(Path::new("/")))?;
-        self.decide();
-        Ok(())
-    }
-
-    pub(crate) fn is_halted(&self) -> bool {
-        self.halt.exists()
     }
 
     /// Decides anew whether anything new may be sent.

@@ -6,6 +6,10 @@ use serde_json::{Value, json};
 
 use crate::order_types::{Exits, Kind, Side, TimeInForce, Trail, limit_at, stop_at};
 
+/// The highest price of an order, in dollars. With the largest quantity, no value comes near an overflow.
+const MAX_PRICE: u32 = 10_000_000;
+const MAX_QUANTITY: u32 = 1_000_000_000;
+
 /// A number, as a number or as text: programs send both.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 #[serde(try_from = "Value")]
@@ -113,6 +117,7 @@ pub(crate) fn price(field: PriceField<'_>) -> Result<Decimal, String> {
     let digits = if price < Decimal::ONE { 4 } else { 2 };
     match price.scale() <= digits {
         _ if price <= Decimal::ZERO => Err(format!("{name} must be above 0")),
+        _ if price > MAX_PRICE.into() => Err(format!("{name} may be at most {MAX_PRICE}")),
         true => Ok(price),
         false => Err(format!(
             "invalid {name} {price}. sub-penny increment does not fulfill minimum pricing criteria"
@@ -152,7 +157,7 @@ pub(crate) fn exits(
 }
 
 pub(crate) fn quantity(name: &str, Number(quantity): Number) -> Result<Decimal, String> {
-    let is_sound = quantity > Decimal::ZERO && quantity <= Decimal::from(1_000_000_000);
+    let is_sound = quantity > Decimal::ZERO && quantity <= MAX_QUANTITY.into();
     match is_sound && quantity.scale() <= 9 {
         true => Ok(quantity),
         false => Err(format!("invalid {name} {quantity}")),

@@ -2,12 +2,12 @@
 
 use hmac::{Hmac, KeyInit, Mac};
 use hyper::StatusCode;
-use serde::{Deserialize, de::DeserializeOwned};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use sha2::Sha256;
 
 use crate::{
-    api::{Api, ApiFailure, Outcome, list, missing, wrong},
+    api::{Api, ApiFailure, Outcome, from_object, list, missing, wrong},
     desk::Desk,
     http::HttpRequest,
     order::Order,
@@ -29,6 +29,14 @@ struct Event {
     user: String,
     #[serde(default)]
     args: Vec<Value>,
+}
+
+/// The argument of `order:cancel`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Cancel {
+    id: String,
+    account: Option<String>,
 }
 
 impl Api {
@@ -58,6 +66,9 @@ impl Api {
     }
 
     async fn obey(&self, event: &Event) -> Result<Value, ApiFailure> {
+        if event.args.len() > 1 {
+            return Err(wrong("an event takes one argument: an object".into()));
+        }
         let mut wanted = event.args.first().cloned().unwrap_or_default();
         match event.event.as_str() {
             "order:place" => {
@@ -70,19 +81,22 @@ impl Api {
                     let message = "you have several accounts: name one as `account`";
                     return Err(wrong(message.into()));
                 }
-                let (_, order) = self.place(desk, read(wanted)?).await?;
+                let (_, order) = self.place(desk, from_object(wanted)?).await?;
                 Ok(json!({"ok": true, "order": order}))
             }
             "order:cancel" => {
-                let id = wanted["id"].as_str().unwrap_or_default();
-                let (desk, _) = self.theirs(event, id)?;
-                let (_, order) = self.cancel(desk, id).await?;
+                let Cancel { id, account } = from_object(wanted)?;
+                let (desk, _) = self.theirs(event, &id)?;
+                if account.is_some_and(|account| account != desk.name) {
+                    return Err(missing("such order in that account"));
+                }
+                let (_, order) = self.cancel(desk, &id).await?;
                 Ok(json!({"ok": true, "order": order}))
             }
             "order:replace" => {
                 let id = taken(&mut wanted, "id");
                 let id = id.as_ref().and_then(Value::as_str).unwrap_or_default();
-                let change = read(wanted)?;
+                let change = from_object(wanted)?;
                 let (desk, order) = self.theirs(event, id)?;
                 let (_, order) = self.replace(desk, &order, &change).await?;
                 Ok(json!({"ok": true, "order": order}))
@@ -94,13 +108,11 @@ impl Api {
             }
             "order:flatten" => {
                 let named = taken(&mut wanted, "account");
-                let wanted = match wanted {
-                    Value::Null => json!({}),
-                    wanted => wanted,
-                };
                 let mut exits = Vec::new();
                 for desk in self.desks_of(event, named) {
-                    exits.push(desk.flattening_shown(&self.leave(desk, read(wanted.clone())?)?));
+                    exits.push(
+                        desk.flattening_shown(&self.leave(desk, from_object(wanted.clone())?)?),
+                    );
                 }
                 match exits.is_empty() {
                     true => Err(missing("such account of yours")),
@@ -136,10 +148,6 @@ impl Api {
 /// Takes a field out of what is wanted.
 fn taken(wanted: &mut Value, name: &str) -> Option<Value> {
     wanted.as_object_mut()?.remove(name)
-}
-
-fn read<T: DeserializeOwned>(wanted: Value) -> Result<T, ApiFailure> {
-    serde_json::from_value(wanted).map_err(|error| wrong(error.to_string()))
 }
 
 /// Whether somebody who knows the secret has signed this body, a moment ago.

@@ -72,6 +72,10 @@ impl HttpRequest {
         form_urlencoded::parse(&self.body).into_owned().collect()
     }
 
+    pub(crate) fn has_query(&self) -> bool {
+        !self.query.is_empty()
+    }
+
     /// A value of the query.
     pub(crate) fn query<T: FromStr>(&self, name: &str) -> Result<Option<T>, String> {
         let mut all = form_urlencoded::parse(self.query.as_bytes());

@@ -9,6 +9,7 @@ use crate::{
     book::{Book, Record},
     fees::Fee,
     hours::in_new_york,
+    instrument::Instrument,
     order::{Event, NewsKind, Traded},
     order_types::Side,
     times,
@@ -26,6 +27,7 @@ pub(crate) struct Trade {
     pub(crate) id: String,
     pub(crate) order: String,
     pub(crate) symbol: String,
+    pub(crate) instrument: Instrument,
     pub(crate) side: Side,
     pub(crate) quantity: Decimal,
     pub(crate) cost: Decimal,
@@ -68,6 +70,7 @@ pub(crate) fn trades(records: &[Record]) -> Ledger {
                     id: news.id.clone(),
                     order: news.order.clone(),
                     symbol: order.wish.symbol.clone(),
+                    instrument: Instrument::default(),
                     side: order.wish.side,
                     quantity: traded.quantity,
                     cost: traded.cost,
@@ -125,6 +128,11 @@ pub(crate) fn entries(mut trades: Vec<Trade>) -> Vec<Entry> {
     trades.sort_by_key(|trade| trade.at);
     let mut open: BTreeMap<String, VecDeque<Lot>> = BTreeMap::new();
     let entries = trades.into_iter().map(|trade| {
+        // Multipliers, exercises and exchange rates are not followed.
+        if !trade.instrument.is_tradable() {
+            let (won, net) = (None, None);
+            return Entry { trade, won, net };
+        }
         let lots = open.entry(trade.symbol.clone()).or_default();
         let each = |sum: Decimal| sum.checked_div(trade.quantity).unwrap_or_default();
         let (price, fee) = (each(trade.cost), trade.fee.own().map(each));
@@ -182,6 +190,7 @@ pub(crate) mod tests {
 
     pub(crate) fn trade(at: u64, side: Side, quantity: i64, price: i64) -> Trade {
         Trade {
+            instrument: Instrument::default(),
             at,
             id: format!("{at}:{quantity}"),
             order: at.to_string(),

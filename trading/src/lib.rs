@@ -20,6 +20,7 @@
 //! | `hours` | PURE: when markets are open |
 //! | `ledger`, `fees` | PURE: trades for the books; what brokers charge for them |
 //! | `limits` | PURE: what an account forbids its own orders |
+//! | `instrument` | PURE: what a position or order is in, besides its symbol |
 //! | `show`, `form`, `order_types` | PURE: orders in JSON; what they are made of |
 //! | `exchange` | accounts, orders and prices, behind the API of a broker |
 //! | `http`, `client` | answers and requests |
@@ -43,6 +44,7 @@ mod form;
 mod hook;
 mod hours;
 mod http;
+mod instrument;
 mod journal;
 mod ledger;
 mod limits;

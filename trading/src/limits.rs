@@ -1,7 +1,8 @@
 //! PURE: limits that an account sets to its own orders, whoever asks for them.
 //!
 //! Sizes hold for every order. What would keep somebody in a position holds only for orders that open or enlarge
-//! one: the loss of the day, and the symbols. Exits of a bracket go with their entry.
+//! one: the loss of the day, and the symbols. An exit of a bracket has the size of its entry, so only its price
+//! is checked. What is not known refuses the order.
 
 use std::fmt::Write;
 
@@ -10,9 +11,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::{
-    form::{Number, shown},
+    form::{self, Number, shown},
     order::Wish,
-    order_types::{Kind, Side},
+    order_types::{Kind, Side, Trail},
 };
 
 /// The settings `accounts.NAME.limits`.
@@ -36,8 +37,10 @@ pub(crate) struct Limits {
 /// What the broker must be asked before it is clear whether an order is allowed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Needs {
-    /// The account: what it holds, and what the day has brought.
+    /// The account's positions.
     pub(crate) account: bool,
+    /// Its profit today.
+    pub(crate) day_change: bool,
     pub(crate) price: bool,
 }
 
@@ -46,10 +49,29 @@ pub(crate) struct Needs {
 pub(crate) struct KnownFacts {
     /// The last price of the symbol.
     pub(crate) price: Option<Decimal>,
-    /// What is held of it; below 0, if it was sold short.
-    pub(crate) held: Option<Decimal>,
-    /// What the account has won today.
+    /// The quantity that the order can trade without opening a position, whatever other orders do.
+    pub(crate) closable: Option<Decimal>,
+    /// What the account has won today, without deposits and withdrawals.
     pub(crate) day_change: Option<Decimal>,
+}
+
+impl KnownFacts {
+    /// Whether an order is known to only make a position smaller. Its exits would open one again.
+    pub(crate) fn closes(&self, wish: &Wish) -> bool {
+        wish.exits.is_none()
+            && self
+                .closable
+                .is_some_and(|closable| wish.quantity <= closable)
+    }
+}
+
+/// What is checked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// A new order, or the replacement of one.
+    Order,
+    /// New prices for an exit.
+    Exit,
 }
 
 impl Limits {
@@ -64,26 +86,38 @@ impl Limits {
         let is_wrong =
             |number: Option<Number>| number.is_some_and(|Number(it)| it <= Decimal::ZERO);
         let wrong = numbers.into_iter().find(|(_, number)| is_wrong(*number));
-        wrong.map(|(name, _)| format!("{name} must be above 0"))
+        if let Some((name, _)) = wrong {
+            return Some(format!("{name} must be above 0"));
+        }
+        let lists = [("symbols", &self.symbols), ("no_symbols", &self.no_symbols)];
+        lists.into_iter().find_map(|(name, list)| {
+            let mut entries = list.iter().flatten();
+            let entry = entries.find(|it| form::symbol(&it.to_uppercase()).is_err())?;
+            Some(format!(
+                "{name} has {entry:?}, which no order can match: write one symbol in each entry, such as \"BRK.B\""
+            ))
+        })
     }
 
-    pub(crate) fn needs(&self, wish: &Wish) -> Needs {
-        let is_limit = matches!(wish.kind, Kind::Limit { .. });
-        let named = wish.kind.limit().or(wish.kind.stop());
-        let is_worth_known = wish.side == Side::Buy && named.is_some();
+    pub(crate) fn needs(&self, wish: &Wish, role: Role) -> Needs {
+        let is_order = role == Role::Order;
+        let has_limit_price = matches!(wish.kind, Kind::Limit { .. }) || wish.exits.is_some();
+        let is_value_known = value(wish, None).is_some();
         Needs {
-            account: self.day_loss.is_some() || self.forbids(&wish.symbol).is_some(),
-            price: self.price_percent.is_some() && is_limit
-                || self.order_value.is_some() && !is_worth_known,
+            account: is_order && (self.day_loss.is_some() || self.forbids(&wish.symbol).is_some()),
+            day_change: is_order && self.day_loss.is_some(),
+            price: self.price_percent.is_some() && has_limit_price
+                || is_order && self.order_value.is_some() && !is_value_known,
         }
     }
 
     /// Refuses an order that exceeds a limit, or of which that cannot be told.
-    pub(crate) fn check(&self, wish: &Wish, known: &KnownFacts) -> Result<(), String> {
+    pub(crate) fn check(&self, wish: &Wish, role: Role, known: &KnownFacts) -> Result<(), String> {
         let symbol = &wish.symbol;
-        let unknown = |name: &str, number: Decimal, what: &str| {
-            format!("limits.{name} is {number}, and the broker does not say {what}")
-        };
+        let price = known.price.filter(|price| *price > Decimal::ZERO);
+        if role == Role::Exit {
+            return self.check_price(wish, wish.side, wish.kind, role, price);
+        }
         if let Some(Number(most)) = self.order_shares
             && wish.quantity > most
         {
@@ -92,29 +126,23 @@ impl Limits {
                 "limits.order_shares is {most}, and this order is for {shares}"
             ));
         }
-        let price = || known.price.filter(|price| *price > Decimal::ZERO);
-        let costs = format!("what {symbol} costs");
         if let Some(Number(most)) = self.order_value {
-            let worth = worth(wish, price());
-            let worth = worth.ok_or_else(|| unknown("order_value", most, &costs))?;
-            if worth > most {
-                let worth = worth.round_dp(2).normalize();
+            let value = value(wish, price);
+            let value = value
+                .ok_or_else(|| unknown("order_value", most, &format!("what {symbol} costs")))?;
+            if value > most {
+                let value = value.round_dp(2).normalize();
                 return Err(format!(
-                    "limits.order_value is {most}, and this order is worth {worth}"
+                    "limits.order_value is {most}, and this order is worth {value}"
                 ));
             }
         }
-        if let (Some(Number(most)), Kind::Limit { limit }) = (self.price_percent, wish.kind) {
-            let price = price().ok_or_else(|| unknown("price_percent", most, &costs))?;
-            let distance = (limit - price).abs() / price * Decimal::ONE_HUNDRED;
-            if distance > most {
-                let (distance, price) = (distance.round_dp(2).normalize(), price.normalize());
-                return Err(format!(
-                    "limits.price_percent is {most}, and {limit} is {distance} % from the last price, {price}"
-                ));
-            }
+        self.check_price(wish, wish.side, wish.kind, role, price)?;
+        // With a price of its own, the entry has its exits on the right sides of that.
+        if let (Some(exits), Kind::Market) = (wish.exits, wish.kind) {
+            self.check_price(wish, wish.side.other(), exits.profit, Role::Exit, price)?;
         }
-        if known.held.is_some_and(|held| closes(wish, held)) {
+        if known.closes(wish) {
             return Ok(());
         }
         if let Some(why) = self.forbids(symbol) {
@@ -133,11 +161,45 @@ impl Limits {
         Ok(())
     }
 
+    /// Refuses a limit price that is too far from the last price. An exit may wait at any distance, but may not
+    /// give that much away.
+    fn check_price(
+        &self,
+        wish: &Wish,
+        side: Side,
+        kind: Kind,
+        role: Role,
+        price: Option<Decimal>,
+    ) -> Result<(), String> {
+        let (Some(Number(most)), Kind::Limit { limit }) = (self.price_percent, kind) else {
+            return Ok(());
+        };
+        let symbol = &wish.symbol;
+        let price =
+            price.ok_or_else(|| unknown("price_percent", most, &format!("what {symbol} costs")))?;
+        let is_waiting = (limit - price) * side.closes() >= Decimal::ZERO;
+        let ratio = (limit - price)
+            .abs()
+            .checked_div(price)
+            .unwrap_or(Decimal::MAX);
+        let distance = ratio.saturating_mul(Decimal::ONE_HUNDRED);
+        if distance <= most || (role == Role::Exit && is_waiting) {
+            return Ok(());
+        }
+        let (distance, price) = (distance.round_dp(2).normalize(), price.normalize());
+        Err(format!(
+            "limits.price_percent is {most}, and {limit} is {distance} % from the last price, {price}"
+        ))
+    }
+
     /// Whether an order that has kept to these limits answers a question of Interactive Brokers with yes, by the
     /// broker's number for it. Whoever has set limits has said there how far, how many and how much; without the one
-    /// that the question is about, a person has to be asked.
-    pub(crate) fn answers(&self, question: &str) -> bool {
+    /// that the question is about, a person has to be asked. No size keeps anybody in a position, though.
+    pub(crate) fn answers(&self, question: &str, only_closes: bool) -> bool {
+        let has_size_limit = self.order_shares.is_some() || self.order_value.is_some();
         let limit = match question {
+            "o163" if only_closes && !has_size_limit => return true,
+            "o383" | "o451" if only_closes => return true,
             // The price is far from the last one.
             "o163" => self.price_percent,
             // More shares than usual.
@@ -183,131 +245,23 @@ impl Limits {
     }
 }
 
-/// Whether an order only makes smaller what is held.
-pub(crate) fn closes(wish: &Wish, held: Decimal) -> bool {
-    match wish.side {
-        Side::Sell => wish.quantity <= held,
-        Side::Buy => wish.quantity <= -held,
-    }
+fn unknown(name: &str, limit: Decimal, what: &str) -> String {
+    format!("limits.{name} is {limit}, and the broker does not say {what}")
 }
 
-/// What an order may move, at most: a purchase costs no more than its limit; a sale may bring more than its own.
-fn worth(wish: &Wish, price: Option<Decimal>) -> Option<Decimal> {
-    let named = wish.kind.limit().or(wish.kind.stop());
-    let price = match (wish.side, named) {
-        (Side::Buy, Some(named)) => named,
-        (Side::Sell, Some(named)) => named.max(price?),
-        (_, None) => price?,
+/// The value of an order at the highest price at which it can plausibly fill. Only the limit of a purchase bounds
+/// that without the last price: a stop that the price has passed is a market order.
+fn value(wish: &Wish, last_price: Option<Decimal>) -> Option<Decimal> {
+    let price = match (wish.side, wish.kind) {
+        (Side::Buy, Kind::Limit { limit } | Kind::StopLimit { limit, .. }) => limit,
+        (Side::Buy, Kind::Trail(Trail::Amount(amount))) => last_price?.saturating_add(amount),
+        (Side::Buy, Kind::Trail(Trail::Percent(percent))) => {
+            last_price?.saturating_mul(Decimal::ONE + percent / Decimal::ONE_HUNDRED)
+        }
+        (_, kind) => last_price?.max(kind.limit().max(kind.stop()).unwrap_or_default()),
     };
-    Some(price * wish.quantity)
+    Some(price.saturating_mul(wish.quantity))
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::order_types::limit_at;
-
-    fn limits(text: &str) -> Limits {
-        toml::from_str(text).unwrap()
-    }
-
-    fn wish(side: Side, quantity: i64, limit: Option<i64>) -> Wish {
-        let kind = limit.map_or(Kind::Market, limit_at);
-        Wish::new("AAPL", side, kind, quantity)
-    }
-
-    fn known(price: i64, held: i64, day_change: i64) -> KnownFacts {
-        let some = |number: i64| Some(Decimal::from(number));
-        KnownFacts {
-            price: some(price),
-            held: some(held),
-            day_change: some(day_change),
-        }
-    }
-
-    #[test]
-    fn what_exceeds_a_limit_is_refused_with_its_name_and_both_values() {
-        let buys = |quantity, limit| wish(Side::Buy, quantity, limit);
-        let sells = |quantity, limit| wish(Side::Sell, quantity, limit);
-        let refusal = |text: &str, wish: &Wish, day_change| {
-            let known = known(150, 0, day_change);
-            limits(text).check(wish, &known).unwrap_err()
-        };
-        for (text, wish, reason) in [
-            ("order_shares = 10", buys(11, None), "order is for 11"),
-            ("order_value = 1000", buys(7, None), "worth 1050"),
-            ("order_value = 1000", buys(10, Some(101)), "worth 1010"),
-            // Sold at 1 or more: that is 150.
-            ("order_value = 1000", sells(10, Some(1)), "worth 1500"),
-            ("price_percent = 2.5", buys(1, Some(154)), "154 is 2.67 %"),
-            ("price_percent = 2.5", sells(1, Some(146)), "146 is 2.67 %"),
-        ] {
-            let refusal = refusal(text, &wish, 0);
-            let limit = format!("limits.{}, and ", text.replace(" = ", " is "));
-            assert!(refusal.starts_with(&limit), "{refusal}");
-            assert!(refusal.contains(reason), "{refusal}");
-        }
-        let lost = refusal("day_loss = 500", &buys(1, None), -500);
-        assert!(lost.starts_with("limits.day_loss is 500, and 500 were lost"));
-        let other = refusal("symbols = ['SPY', 'QQQ']", &buys(1, None), 0);
-        assert_eq!(
-            other,
-            "limits.symbols is SPY QQQ, and this order is for AAPL"
-        );
-        let forbidden = refusal("no_symbols = ['aapl']", &buys(1, None), 0);
-        assert_eq!(forbidden, "limits.no_symbols has AAPL");
-        let all = "order_shares = 10\norder_value = 1600\nday_loss = 500\nprice_percent = 5\nsymbols = ['AAPL']";
-        let good = buys(10, Some(150));
-        assert_eq!(limits(all).check(&good, &known(150, 0, -499)), Ok(()));
-        assert_eq!(
-            Limits::default().check(&good, &KnownFacts::default()),
-            Ok(())
-        );
-    }
-
-    #[test]
-    fn no_limit_keeps_anybody_in_a_position() {
-        let limits = limits("day_loss = 500\nno_symbols = ['AAPL']");
-        let lost = |held| known(150, held, -900);
-        assert_eq!(limits.check(&wish(Side::Sell, 5, None), &lost(5)), Ok(()));
-        assert_eq!(limits.check(&wish(Side::Buy, 5, None), &lost(-5)), Ok(()));
-        // That would open one on the other side.
-        assert!(limits.check(&wish(Side::Sell, 6, None), &lost(5)).is_err());
-    }
-
-    #[test]
-    fn what_is_not_known_is_asked_for_and_refuses_the_orders_that_need_it() {
-        let market = wish(Side::Buy, 1, None);
-        let priced = wish(Side::Buy, 1, Some(100));
-        for (text, wish, price, reason) in [
-            ("order_value = 10", &market, true, "what AAPL costs"),
-            ("price_percent = 10", &priced, true, "what AAPL costs"),
-            ("day_loss = 10", &market, false, "what was lost today"),
-        ] {
-            let limits = limits(text);
-            let account = !price;
-            assert_eq!(limits.needs(wish), Needs { account, price });
-            let refusal = limits.check(wish, &KnownFacts::default()).unwrap_err();
-            assert!(refusal.contains(reason), "{refusal}");
-        }
-        // The order says it all.
-        let limits = limits("order_value = 100\norder_shares = 1");
-        assert_eq!(limits.needs(&priced), Needs::default());
-        assert_eq!(limits.check(&priced, &KnownFacts::default()), Ok(()));
-    }
-
-    #[test]
-    fn whoever_has_set_limits_has_answered_the_brokers_questions() {
-        let own = limits("order_shares = 10");
-        assert!(own.answers("o383") && own.answers("o354"));
-        assert!(!own.answers("o163") && !own.answers("o451"));
-        assert!(Limits::default().answers("o163"));
-    }
-
-    #[test]
-    fn a_limit_of_nothing_is_an_error_of_the_settings() {
-        let wrong = limits("day_loss = 0").wrong();
-        assert_eq!(wrong.as_deref(), Some("day_loss must be above 0"));
-        assert_eq!(limits("order_value = '2500.50'").wrong(), None);
-    }
-}
+mod tests;

@@ -37,7 +37,7 @@ fn notice(name: &str, ends: u64, open: usize, now: u64) -> Option<String> {
 
 /// Tells of logins that end.
 pub(crate) async fn run(api: &Live<Api>) -> Infallible {
-    // By account: for which end, and on which day.
+    // By account: for which end, on which day, and whether it had passed.
     let mut told = BTreeMap::new();
     loop {
         let (now, api) = (now_ms(), api.keep());
@@ -46,7 +46,7 @@ pub(crate) async fn run(api: &Live<Api>) -> Infallible {
                 continue;
             };
             let open = desk.book().open_orders();
-            let this = (ends, now / DAY);
+            let this = (ends, now / DAY, ends <= now);
             if let Some(text) = notice(&desk.name, ends, open, now)
                 && told.insert(desk.name.clone(), this) != Some(this)
             {

@@ -6,14 +6,14 @@ use std::{
     time::Duration,
 };
 
-use hyper::Method;
+use hyper::{Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use tokio::{sync::Notify, time::timeout};
 
 use crate::{
     broker::{Funds, Position},
-    client::Client,
+    client::{Client, NoAnswer},
     desk::{AccountStanding, Desk, Foreign},
     discord::Discord,
     form::shown,
@@ -29,6 +29,16 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from
 const TRIES: u32 = 20;
 /// Changes within this time make one portfolio.
 const JOINED: Duration = Duration::from_secs(1);
+
+/// Why a request to the node failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum GatewayError {
+    #[error(transparent)]
+    NoResponse(#[from] NoAnswer),
+    /// The status and the body of its response.
+    #[error("{0} {1}")]
+    Status(StatusCode, String),
+}
 
 pub(crate) struct Notifier {
     client: Client,
@@ -120,7 +130,7 @@ impl Notifier {
                 match self.post(desk, "notices", Some(&id), &body).await {
                     Ok(()) => break,
                     // A node of before knows no notices.
-                    Err(why) if why.starts_with("404") => break,
+                    Err(GatewayError::Status(StatusCode::NOT_FOUND, _)) => break,
                     Err(_) => tokio::time::sleep(PAUSES.1).await,
                 }
             }
@@ -131,7 +141,7 @@ impl Notifier {
     async fn insist(&self, desk: &Desk, route: &str, id: &Value, body: &Value) {
         let mut pause = PAUSES.0;
         while let Err(why) = self.post(desk, route, id.as_str(), body).await {
-            desk.is_heard(Some(why));
+            desk.is_heard(Some(why.to_string()));
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(PAUSES.1);
         }
@@ -148,12 +158,12 @@ impl Notifier {
                 traded.notify_one();
                 continue;
             }
-            let shown = match desk.recent_funds(Duration::ZERO).await {
-                Ok(funds) => self.post(desk, "portfolio", None, &portfolio(&funds)).await,
-                Err(failure) => Err(failure.to_string()),
+            let is_shown = match desk.recent_funds(Duration::ZERO).await {
+                Ok(funds) => (self.post(desk, "portfolio", None, &portfolio(&funds)).await).is_ok(),
+                Err(_) => false,
             };
-            desk.is_shown.store(shown.is_ok(), Relaxed);
-            if shown.is_err() {
+            desk.is_shown.store(is_shown, Relaxed);
+            if !is_shown {
                 tokio::time::sleep(PAUSES.1).await;
                 traded.notify_one();
             }
@@ -166,7 +176,7 @@ impl Notifier {
         route: &str,
         id: Option<&str>,
         body: &Value,
-    ) -> Result<(), String> {
+    ) -> Result<(), GatewayError> {
         let user = utf8_percent_encode(&desk.account.user, NON_ALPHANUMERIC);
         let path = format!("users/{user}/{route}");
         self.say(Method::POST, &path, id, body).await.map(drop)
@@ -174,7 +184,7 @@ impl Notifier {
 
     /// Says how this program does, for the node's admin page.
     /// Gives what the node says to that.
-    pub(crate) async fn report(&self, name: &str, report: &Value) -> Result<Value, String> {
+    pub(crate) async fn report(&self, name: &str, report: &Value) -> Result<Value, GatewayError> {
         let name = utf8_percent_encode(name, NON_ALPHANUMERIC);
         let path = format!("executors/{name}");
         self.say(Method::PUT, &path, None, report).await
@@ -186,29 +196,29 @@ impl Notifier {
         path: &str,
         id: Option<&str>,
         body: &Value,
-    ) -> Result<Value, String> {
+    ) -> Result<Value, GatewayError> {
         let url = format!("{}/api/v1/{path}", self.gateway.url);
         let bearer = format!("Bearer {}", self.gateway.api_key.expose());
         let mut headers = vec![("Authorization", &*bearer)];
         headers.extend(id.map(|id| ("Idempotency-Key", id)));
-        let answer = self.client.send(method, &url, &headers, Some(body)).await;
-        let answer = answer.map_err(|error| error.to_string())?;
+        let answer = self.client.send(method, &url, &headers, Some(body)).await?;
         match answer.status.is_success() {
             true => Ok(answer.json()),
-            false => Err(format!(
-                "{} {}",
-                answer.status,
-                String::from_utf8_lossy(&answer.body)
-            )),
+            false => {
+                let body = String::from_utf8_lossy(&answer.body).into_owned();
+                Err(GatewayError::Status(answer.status, body))
+            }
         }
     }
 }
 
 /// Whether the account holds shares that an order is about, as far as the broker says.
 async fn holds(desk: &Desk, order: &Order) -> bool {
-    let is_it = |held: &Position| held.symbol == order.wish.symbol && !held.quantity.is_zero();
-    let funds = desk.funds().await;
-    funds.map_or(true, |funds| funds.positions.iter().any(is_it))
+    let Ok(funds) = desk.funds().await else {
+        return true;
+    };
+    let held = desk.held(&funds.positions, &order.wish.symbol).await;
+    !held.is_ok_and(|held| held.is_zero())
 }
 
 /// The same for people who watch over it.
@@ -271,7 +281,7 @@ fn body(news: &News, order: &Order) -> (&'static str, Value) {
 /// What is said of a trade that was made elsewhere.
 fn foreign(trade: &Foreign) -> Value {
     let price = trade.cost.checked_div(trade.quantity);
-    json!({
+    let mut body = json!({
         "tradeId": trade.trade_id(),
         "orderId": trade.id,
         "elsewhere": true,
@@ -281,7 +291,9 @@ fn foreign(trade: &Foreign) -> Value {
         "price": shown(price.unwrap_or_default().round_dp(6)),
         "filled": shown(trade.filled),
         "time": moment(trade.at),
-    })
+    });
+    trade.instrument.describe(&mut body);
+    body
 }
 
 /// An account, as dashboards have it. What the broker does not say is null, and not 0.
@@ -295,9 +307,10 @@ pub(crate) fn portfolio(funds: &Funds) -> Value {
             "value": known(held.value, held.lacks_price),
             "change": known(held.change, held.lacks_price),
         });
-        if let Some(currency) = &held.currency {
+        if let Some(currency) = &held.instrument.currency {
             position["currency"] = json!(currency);
         }
+        held.instrument.describe(&mut position);
         position
     };
     let mut portfolio = json!({

@@ -246,10 +246,14 @@ impl Order {
     /// Whether it must be compared with what is held before it is sent: a sale closes that only, unless its user says
     /// otherwise. One with exits opens a position. Who replaces an order has been compared before.
     pub(crate) fn may_not_open(&self) -> bool {
-        let is_sale = self.wish.side == Side::Sell && self.wish.exits.is_none();
         let is_more = |former: &Former| self.quantity() > former.quantity - former.view.filled;
         let is_new = self.former.last().is_none_or(is_more);
-        self.capabilities.sells_short && is_new && self.wish.close_only.unwrap_or(is_sale)
+        self.capabilities.sells_short && is_new && self.wish.only_closes()
+    }
+
+    /// Whether it cannot open a position.
+    pub(crate) fn only_closes(&self) -> bool {
+        self.is_leg || self.wish.only_closes()
     }
 
     /// When the broker said that it has ended.

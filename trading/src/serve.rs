@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tidings_base::live::Live;
 use tokio::{
     net::TcpListener,
@@ -32,7 +33,7 @@ use crate::{
     figures::Figures,
     http,
     journal::{Journal, JournalError, Lost},
-    login_reminder,
+    log, login_reminder,
     logins::{self, Login},
     notifier::Notifier,
     oauth::{OAuth, OAuthAccount, PendingLogins},
@@ -79,6 +80,7 @@ pub(crate) async fn serve(
     announce: impl FnOnce(SocketAddr),
 ) -> Result<(), ServeError> {
     let settings = Settings::load(path)?;
+    raise_file_limit();
     let (journal, records) = Journal::open(&settings.data_dir)?;
     let listen = settings.listen;
     let listener = TcpListener::bind(listen).await;
@@ -107,6 +109,17 @@ pub(crate) async fn serve(
                 let _ = reply.send(house.reload_and_tell());
             }
         }
+    }
+}
+
+/// Raises the soft limit of open files to the hard one: each account holds several connections.
+fn raise_file_limit() {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let current = maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, maximum }) {
+        log::say(format_args!(
+            "the limit of open files cannot be raised: {error}"
+        ));
     }
 }
 

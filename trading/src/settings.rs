@@ -28,6 +28,9 @@ const REDIRECT: &str = "https://127.0.0.1:8182";
 /// Where a node listens for backends.
 const GATEWAY: &str = "http://127.0.0.1:8081";
 
+/// The shortest secret that a node takes for a hook.
+const MIN_HOOK_SECRET: usize = 16;
+
 /// Why the settings cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SettingsError {
@@ -51,6 +54,10 @@ pub(crate) enum SettingsError {
     Open(SocketAddr),
     #[error("{0} has fewer than 32 characters")]
     Short(String),
+    #[error("{0} is empty")]
+    Empty(String),
+    #[error("hook_secret has fewer than {MIN_HOOK_SECRET} characters, which the node refuses too")]
+    ShortHookSecret,
     #[error("there is no account: [accounts.NAME] describes one")]
     NoAccount,
     #[error("{0}.url must begin with http:// or https://")]
@@ -323,6 +330,9 @@ impl Settings {
                 .is_some_and(|key| key.expose().len() < SHORTEST) =>
             {
                 SettingsError::Short("token_key".into())
+            }
+            () if (hook_secret.as_ref()).is_some_and(|it| it.expose().len() < MIN_HOOK_SECRET) => {
+                SettingsError::ShortHookSecret
             }
             () if accounts.is_empty() => SettingsError::NoAccount,
             () => {

@@ -72,7 +72,7 @@ fn stage(order: &Order) -> &'static str {
 pub(crate) fn elsewhere(account: &str, listed: &Listed) -> Value {
     let view = &listed.view;
     let price = (!view.filled.is_zero()).then(|| (view.cost / view.filled).round_dp(6));
-    json!({
+    let mut order = json!({
         "elsewhere": true,
         "id": view.id,
         "account": account,
@@ -90,7 +90,9 @@ pub(crate) fn elsewhere(account: &str, listed: &Listed) -> Value {
         "price": price.map(shown),
         "brokerId": view.id,
         "brokerStatus": view.status,
-    })
+    });
+    listed.instrument.describe(&mut order);
+    order
 }
 
 /// Something that happened, with what proves it.

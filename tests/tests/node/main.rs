@@ -32,6 +32,7 @@ mod fees;
 mod first_request;
 mod flood;
 mod full_disk;
+mod halts;
 mod handler;
 mod hooks;
 mod kit;

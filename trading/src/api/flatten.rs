@@ -2,12 +2,12 @@
 //! account.
 
 use hyper::StatusCode;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use serde_json::json;
 
-use super::{Api, ApiFailure, Outcome, lost, missing, wrong};
+use super::{Api, ApiFailure, Outcome, body, lost, missing, wrong};
 use crate::{
-    desk::{Desk, Flattening},
+    desk::{Desk, Flattening, HaltScope},
     http::HttpRequest,
 };
 
@@ -21,28 +21,32 @@ pub(crate) struct Flatten {
     cancel_only: bool,
 }
 
-/// What else is wanted of a halt. It must not fail for a word that is not known.
-#[derive(Default, Deserialize)]
+/// The body of a halt or a resume.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct Halt {
+    /// All accounts, if it is missing. `null` is refused: it is more likely a name that the sender lacked.
+    #[serde(default, deserialize_with = "not_null")]
+    account: Option<String>,
     #[serde(default)]
     cancel: bool,
 }
 
+fn not_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
+    String::deserialize(deserializer).map(Some)
+}
+
 impl Api {
     /// Leaves an account, says how far that is, or calls it off.
-    pub(super) fn flatten(&self, method: &str, desk: &Desk, asked: &HttpRequest) -> Outcome {
+    pub(super) async fn flatten(&self, method: &str, desk: &Desk, asked: &HttpRequest) -> Outcome {
         let (status, flattening) = match method {
             "POST" => {
-                let wanted: Option<Flatten> = match asked.body() {
-                    [] => None,
-                    _ => asked.json().map_err(wrong)?,
-                };
-                let flattening = self.leave(desk, wanted.unwrap_or_default())?;
+                let flattening = self.leave(desk, body(asked)?)?;
                 (StatusCode::ACCEPTED, flattening)
             }
             "GET" => (StatusCode::OK, desk.last_flattening().ok_or_else(nothing)?),
             "DELETE" => {
-                let flattening = desk.stay().map_err(lost)?;
+                let flattening = desk.stay().await.map_err(lost)?;
                 (StatusCode::OK, flattening.ok_or_else(nothing)?)
             }
             _ => return Err(missing("such route")),
@@ -56,26 +60,41 @@ impl Api {
         flattening.map_err(lost)
     }
 
-    /// Halts all accounts, or resumes; with `cancel`, their orders are canceled, too.
+    /// Halts one account or all, or resumes; with `cancel`, their orders are canceled, too.
     pub(super) fn halt(&self, is_halted: bool, asked: &HttpRequest) -> Outcome {
-        for desk in &self.desks {
-            desk.halt(is_halted).map_err(lost)?;
+        let Halt { account, cancel } = body(asked)?;
+        if cancel && !is_halted {
+            return Err(wrong("a resume cancels nothing".into()));
         }
-        let Halt { cancel } = asked.json().unwrap_or_default();
-        let cancels = is_halted && cancel;
-        if cancels {
-            for desk in &self.desks {
-                let wanted = Flatten {
-                    cancel_only: true,
-                    ..Flatten::default()
-                };
-                self.leave(desk, wanted)?;
-            }
+        let (scope, desks) = match &account {
+            Some(name) => (HaltScope::Account, vec![self.desk(name)?]),
+            None => (
+                HaltScope::AllAccounts,
+                self.desks.iter().map(|desk| &**desk).collect(),
+            ),
+        };
+        let are_all_halted = desks.iter().any(|it| it.has_halt(HaltScope::AllAccounts));
+        if !is_halted && scope == HaltScope::Account && are_all_halted {
+            let message = "all accounts are halted: resume without an account first";
+            return Err((StatusCode::CONFLICT, "halted", message.into()));
         }
-        Ok((
-            StatusCode::OK,
-            json!({"halted": is_halted, "canceling": cancels}),
-        ))
+        for desk in &desks {
+            desk.halt(scope, is_halted).map_err(lost)?;
+        }
+        for desk in desks.iter().filter(|_| cancel) {
+            let wanted = Flatten {
+                cancel_only: true,
+                ..Flatten::default()
+            };
+            self.leave(desk, wanted)?;
+        }
+        let halted = self
+            .desks
+            .iter()
+            .filter(|it| it.has_halt(HaltScope::Account));
+        let halted: Vec<&str> = halted.map(|desk| &*desk.name).collect();
+        let response = json!({"halted": is_halted, "canceling": cancel, "haltedAccounts": halted});
+        Ok((StatusCode::OK, response))
     }
 }
 

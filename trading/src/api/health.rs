@@ -45,7 +45,7 @@ impl Api {
             api.remind(&mut reminded);
             let (_, mut shown) = api.detailed_health();
             if let Some(accounts) = shown["accounts"].as_array_mut() {
-                accounts.sort_by_key(|account| account["state"] == "ok");
+                accounts.sort_by_key(|it| it["state"] == "ok" && it["flattenResult"].is_null());
                 accounts.truncate(REPORTED.1);
             }
             shown["accountsInAll"] = json!(api.desks.len());
@@ -64,26 +64,34 @@ impl Api {
         }
     }
 
-    /// Tells users once a day that their login is about to end; `told` has for which end, and on which day.
-    fn remind(&self, told: &mut BTreeMap<String, (u64, u64)>) {
+    /// Tells users once a day that their login is about to end; `told` has for which end, on which
+    /// day, and whether it had passed.
+    fn remind(&self, told: &mut BTreeMap<String, (u64, u64, bool)>) {
         let now = now_ms();
         for desk in &self.desks {
             let ends = self.oauth.ends(&desk.name);
             let Some(ends) = ends.filter(|ends| *ends < now + REMINDED * DAY) else {
                 continue;
             };
-            let this = (ends, now / DAY);
+            let has_ended = ends <= now;
+            let this = (ends, now / DAY, has_ended);
             if told.insert(desk.name.clone(), this) == Some(this) {
                 continue;
             }
             let when = show::moment(ends);
             desk.notice(Notice {
-                id: format!("login:{ends}:{}", now / DAY),
+                id: format!(
+                    "login:{ends}:{}{}",
+                    now / DAY,
+                    if has_ended { ":ended" } else { "" }
+                ),
                 kind: "login",
                 order: None,
-                text: match ends > now {
-                    true => format!("your login at the broker ends at {when}: log in again before"),
-                    false => "your login at the broker has ended: log in again".into(),
+                text: match has_ended {
+                    false => {
+                        format!("your login at the broker ends at {when}: log in again before")
+                    }
+                    true => "your login at the broker has ended: log in again".into(),
                 },
                 at: now,
             });

@@ -341,6 +341,23 @@ mod tests {
     }
 
     #[test]
+    fn every_price_has_a_maximum() {
+        for fields in [
+            json!({"type": "limit", "limitPrice": 1e26}),
+            json!({"type": "stop", "stopPrice": 10_000_001}),
+            json!({"type": "trailing_stop", "trailAmount": "1e20"}),
+            json!({"takeProfit": {"limitPrice": 1e26}, "stopLoss": {"stopPrice": 1}}),
+        ] {
+            assert!(
+                read(&fields)
+                    .unwrap_err()
+                    .ends_with("may be at most 10000000"),
+                "{fields}"
+            );
+        }
+    }
+
+    #[test]
     fn exits_lie_on_both_sides_of_the_entry() {
         let bracket = |side, profit: i32, stop: i32, worst: Option<i32>| {
             read(&json!({

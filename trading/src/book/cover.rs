@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use rust_decimal::Decimal;
 
 use super::Book;
-use crate::order::{Event, LATE, News, NewsKind, Order, State};
+use crate::order::{Event, LATE, News, NewsKind, Order, State, Wish};
 
 /// The broker's list of positions may lack the trades of this time, in ms.
 const LAG: u64 = 30_000;
@@ -48,11 +48,9 @@ impl Book {
     ) -> Option<Event> {
         let order = self.orders.get(id)?;
         let (sign, symbol) = (order.wish.side.closes(), order.wish.symbol.clone());
-        let trades = self.trades.iter();
-        let new = trades.filter(|trade| trade.at + LAG > now && trade.symbol == symbol);
-        let new: Vec<Decimal> = new.map(|trade| trade.quantity * sign).collect();
+        let new = self.recent_trades(&order.wish, now);
         let (least, most) = may_hold(held * sign, &new);
-        let (promised, ending) = self.promised(order);
+        let (promised, ending) = self.promised(id, &order.wish, false);
         let wants = order.quantity();
         // A stop may be there before the shares that it is to guard.
         let is_early = order.wish.kind.is_stop()
@@ -76,17 +74,33 @@ impl Book {
         (!is_covered && !may_be).then_some(Event::Refused(why))
     }
 
+    /// The quantity that an order can trade without opening a position, at least, if the broker says that `held` is
+    /// held and all other orders from here are filled.
+    pub(crate) fn closable(&self, id: &str, wish: &Wish, held: Decimal, now: u64) -> Decimal {
+        let (least, _) = may_hold(held * wish.side.closes(), &self.recent_trades(wish, now));
+        least - self.promised(id, wish, true).0
+    }
+
+    /// The trades that the broker's positions may lack. Those on an order's side are negative.
+    fn recent_trades(&self, wish: &Wish, now: u64) -> Vec<Decimal> {
+        let trades = self.trades.iter();
+        let recent = trades.filter(|trade| trade.at + LAG > now && trade.symbol == wish.symbol);
+        recent
+            .map(|trade| trade.quantity * wish.side.closes())
+            .collect()
+    }
+
     /// What other orders may close of the same position, and how much of that is to be canceled.
-    fn promised(&self, order: &Order) -> (Decimal, Decimal) {
+    fn promised(&self, id: &str, wish: &Wish, counts_queued: bool) -> (Decimal, Decimal) {
         let mut pairs: BTreeMap<&str, (Decimal, Decimal)> = BTreeMap::new();
         for other in self.open() {
-            let wish = &other.wish;
-            let is_same = wish.symbol == order.wish.symbol && wish.side == order.wish.side;
-            let is_there = matches!(
-                other.state,
-                State::Unknown | State::AskPerson | State::Working
-            );
-            if other.id == order.id || !is_same || !is_there {
+            let is_same = other.wish.symbol == wish.symbol && other.wish.side == wish.side;
+            let is_there = match other.state {
+                State::Unknown | State::AskPerson | State::Working => true,
+                State::Queued => counts_queued,
+                _ => false,
+            };
+            if other.id == id || !is_same || !is_there {
                 continue;
             }
             let entry = match other.id.rsplit_once('.') {
@@ -98,7 +112,12 @@ impl Book {
                 Some(entry) if entry.wish.exits.is_some() && other.is_leg => entry.filled,
                 _ => other.left(),
             };
-            let left = other.left().min(opened);
+            let wanted = other
+                .wants
+                .as_ref()
+                .filter(|_| counts_queued && !other.is_leg);
+            let wanted = wanted.map_or(Decimal::ZERO, |terms| terms.quantity - other.filled);
+            let left = other.left().min(opened).max(wanted);
             // Of two exits only one is filled.
             let pair = pairs.entry(entry).or_default();
             pair.0 = pair.0.max(left);

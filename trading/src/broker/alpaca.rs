@@ -35,6 +35,7 @@ use crate::{
 mod fees;
 mod market;
 mod read;
+mod transfers;
 
 /// A stream that is silent for longer is dead: it answers pings.
 const SILENCE: Duration = Duration::from_secs(30);
@@ -290,6 +291,8 @@ impl Broker for Alpaca {
         let missing = || Failure::Unclear("the answer is no account: is `url` right?".into());
         let number = number.ok_or_else(missing)?;
         let total = decimal(&account["equity"]);
+        let equities = perhaps(&account["equity"]).zip(perhaps(&account["last_equity"]));
+        let day_change = equities.map(|(now, before)| now - before);
         Ok(Funds {
             number: number.to_owned(),
             // So the broker marks accounts on paper.
@@ -298,7 +301,8 @@ impl Broker for Alpaca {
             cash: decimal(&account["cash"]),
             power: perhaps(&account["buying_power"]),
             total,
-            day_change: total - decimal(&account["last_equity"]),
+            day_change: day_change.unwrap_or_default(),
+            lacks_day_change: day_change.is_none(),
             positions,
             ..Funds::default()
         })
@@ -313,6 +317,10 @@ impl Broker for Alpaca {
     async fn price(&self, symbol: &str) -> Result<Option<Decimal>, Failure> {
         self.ready().await;
         self.last_price(symbol).await
+    }
+
+    async fn net_deposits_today(&self) -> Result<Decimal, Failure> {
+        self.net_deposits(times::now_ms()).await
     }
 
     async fn hours(&self) -> Result<Option<Hours>, Failure> {

@@ -156,6 +156,7 @@ impl Ibkr {
         &self,
         path: &str,
         body: &Value,
+        order: &Order,
         read: impl Fn(&Value) -> Result<OrderAnswer, Failure> + Send + Sync,
     ) -> Result<(View, Vec<String>), Failure> {
         let alone = self.link.alone().await;
@@ -168,7 +169,7 @@ impl Ibkr {
             };
             self.ready().await;
             let path = format!("/iserver/reply/{}", question.id);
-            let is_yes = question.is_answered_with_yes(&self.limits);
+            let is_yes = question.is_answered_with_yes(&self.limits, order.only_closes());
             let reply = alone.post(&path, &json!({ "confirmed": is_yes })).await;
             if !is_yes {
                 // Without a yes, it is not taken.
@@ -231,7 +232,7 @@ impl Broker for Ibkr {
     async fn send(&self, order: &Order) -> Result<View, Failure> {
         let (path, body) = self.written(order).await.map_err(unsent)?;
         let (view, refused) = self
-            .submit(&path, &body, |answer| said(answer, order))
+            .submit(&path, &body, order, |answer| said(answer, order))
             .await?;
         if refused.len() > 1 {
             let legs = refused.iter().map(|why| no_exit(why)).collect();
@@ -252,7 +253,7 @@ impl Broker for Ibkr {
         let contract = self.contract(&order.wish.symbol).await?;
         let body = tickets::changed(order, kind, account, contract).map_err(Failure::Rejected)?;
         let path = format!("/iserver/account/{account}/order/{id}");
-        let answered = self.submit(&path, &body, answers::changed).await;
+        let answered = self.submit(&path, &body, order, answers::changed).await;
         self.lists.forget().await;
         answered.map(drop)
     }
@@ -321,6 +322,10 @@ impl Broker for Ibkr {
     async fn price(&self, symbol: &str) -> Result<Option<Decimal>, Failure> {
         self.ready().await;
         self.last_price(symbol).await
+    }
+
+    async fn instrument_id(&self, symbol: &str) -> Result<Option<String>, Failure> {
+        Ok(Some(self.contract(symbol).await?.to_string()))
     }
 
     async fn hours(&self) -> Result<Option<Hours>, Failure> {

@@ -22,7 +22,7 @@ use tokio::sync::OnceCell;
 
 use self::{
     link::{Link, unsent},
-    read::{all, funds, id, listed, restriction, view},
+    read::{all, funds, id, listed_group, restriction, view},
     replacements::named,
     search::{AROUND, Search, is_akin, is_like},
     seen_orders::SeenOrders,
@@ -49,6 +49,7 @@ mod search;
 mod seen_orders;
 mod stream;
 mod tickets;
+mod transfers;
 
 pub(crate) use link::{NoTokens, accounts, tokens};
 pub(crate) use tickets::holds;
@@ -251,6 +252,10 @@ impl Broker for Schwab {
         self.last_price(symbol).await
     }
 
+    async fn net_deposits_today(&self) -> Result<Decimal, Failure> {
+        self.net_deposits().await
+    }
+
     async fn hours(&self) -> Result<Option<Hours>, Failure> {
         self.ready().await;
         self.market_hours().await
@@ -267,8 +272,8 @@ impl Broker for Schwab {
     async fn list(&self, is_open: bool) -> Result<Vec<Listed>, Failure> {
         self.ready().await;
         let found = self.last(if is_open { OPEN } else { DAY }).await?;
-        let all = found.iter().flat_map(all).map(listed);
-        let all = all.collect::<Result<Vec<_>, _>>()?;
+        let groups = found.iter().map(listed_group);
+        let all = groups.collect::<Result<Vec<_>, _>>()?.concat();
         let is_meant = |listed: &Listed| (listed.view.standing == Standing::Open) == is_open;
         Ok(all.into_iter().filter(is_meant).collect())
     }

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use futures_util::{StreamExt, stream};
 use hyper::{Method, Uri};
 use serde_json::Value;
 
@@ -13,24 +14,32 @@ use crate::{
     settings::{Account, Environment, Gateway, Settings},
 };
 
+/// Accounts that are checked at a time.
+const CONCURRENT_CHECKS: usize = 32;
+
 /// Asks all that have a part in it.
 pub(super) async fn check(config: &Path) -> Result<(), Failed> {
     let settings = Settings::load(config)?;
     say!("settings: good");
     let client = Client::new();
     let mut is_good = true;
-    for (name, account) in &settings.accounts {
+    let checks = settings.accounts.iter().map(|(name, account)| {
         let (folder, key) = (&*settings.data_dir, settings.token_key.as_ref());
         let (broker, oauth_account) = broker(&client, name, account, folder, key);
-        // A second program would renew the user's login, and end it for the first.
-        let running = match oauth_account {
-            Some(_) => running(config, name).await,
-            None => None,
-        };
-        let found = match running {
-            Some(shown) => told(&shown),
-            None => asked(&*broker, account).await,
-        };
+        async move {
+            // A second program would renew the user's login, and end it for the first.
+            let running = match oauth_account {
+                Some(_) => running(config, name).await,
+                None => None,
+            };
+            match running {
+                Some(shown) => (name, told(&shown)),
+                None => (name, asked(&*broker, account).await),
+            }
+        }
+    });
+    let mut results = stream::iter(checks).buffered(CONCURRENT_CHECKS);
+    while let Some((name, found)) = results.next().await {
         is_good &= found.is_ok();
         say!(
             "account {name}: {}",
@@ -44,8 +53,13 @@ pub(super) async fn check(config: &Path) -> Result<(), Failed> {
         gateway.map_or_else(|why| format!("NOT GOOD: {why}"), |()| "good".into())
     );
     let running = ask(config, Method::GET, "accounts", None).await;
-    if running.is_ok_and(|accounts| accounts[0]["state"] == "halted") {
-        say!("halted: nothing new is sent until `tidings-trader resume`");
+    let running = running.unwrap_or_default();
+    let accounts = running.as_array().into_iter().flatten();
+    let halted = accounts.filter(|it| it["state"] == "halted");
+    let halted: Vec<&str> = halted.filter_map(|it| it["name"].as_str()).collect();
+    if !halted.is_empty() {
+        let names = halted.join(", ");
+        say!("halted: nothing new is sent until `tidings-trader resume` for {names}");
     }
     match is_good {
         true => Ok(()),

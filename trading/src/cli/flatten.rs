@@ -25,7 +25,7 @@ pub(super) struct Flatten {
     /// Cancel the orders, and keep the positions
     #[arg(long, conflicts_with = "stop")]
     cancel_only: bool,
-    /// Call it off: what was sent stays as it is
+    /// Call it off: what was sent stays, and the other positions get their stops back
     #[arg(long)]
     stop: bool,
     /// Wait so long for the end of it, and fail if something is left; it goes on all the same
@@ -91,23 +91,42 @@ fn told(exit: &Value) -> String {
 }
 
 /// Sends nothing new from now on.
-pub(super) async fn halt(config: &Path, cancel: bool) -> Result<(), Failed> {
-    let wanted = json!({ "cancel": cancel });
-    ask(config, Method::POST, "halt", Some(wanted)).await?;
+pub(super) async fn halt(
+    config: &Path,
+    account: Option<String>,
+    cancel: bool,
+) -> Result<(), Failed> {
+    let (mut body, option) = scope(account);
+    body["cancel"] = json!(cancel);
+    ask(config, Method::POST, "halt", Some(body)).await?;
     say!(
-        "nothing new is sent until `tidings-trader resume`; orders that wait longer than they may have failed"
+        "nothing new is sent until `tidings-trader resume{option}`; orders that wait longer than they may have failed"
     );
     match cancel {
         true => say!("all open orders are being canceled; positions stay"),
-        false => say!("orders at the broker stay: `tidings-trader halt --cancel` ends them"),
+        false => {
+            say!("orders at the broker stay: `tidings-trader halt{option} --cancel` ends them")
+        }
     }
     say!("`tidings-trader flatten --account NAME` closes positions, also while halted");
     Ok(())
 }
 
 /// Sends new orders again.
-pub(super) async fn resume(config: &Path) -> Result<(), Failed> {
-    ask(config, Method::POST, "resume", None).await?;
+pub(super) async fn resume(config: &Path, account: Option<String>) -> Result<(), Failed> {
+    let response = ask(config, Method::POST, "resume", Some(scope(account).0)).await?;
     say!("new orders are sent");
+    let halted = response["haltedAccounts"].as_array().into_iter().flatten();
+    for name in halted.filter_map(Value::as_str) {
+        say!("{name} stays halted until `tidings-trader resume --account {name}`");
+    }
     Ok(())
+}
+
+/// The request body and the command-line option that select an account, or all.
+fn scope(account: Option<String>) -> (Value, String) {
+    match account {
+        Some(name) => (json!({ "account": name }), format!(" --account {name}")),
+        None => (json!({}), String::new()),
+    }
 }

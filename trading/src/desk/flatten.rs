@@ -4,37 +4,38 @@
 //! follows from the flattening and the symbol: what was ordered before is not ordered again.
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
     convert::Infallible,
     io,
     path::{Path, PathBuf},
     sync::Mutex,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
-use self::decide::{Act, decide, name};
-use super::{Desk, OrderRefusal, files, lock, now_ms};
+use self::{
+    step::{Progress, Status},
+    stops::SavedStop,
+};
+use super::{Desk, files, lock, now_ms};
 use crate::{
-    broker::Position,
     journal::Lost,
     log,
-    order::{Listed, Order, State, Wish},
-    order_types::{Kind, Side},
-    settings::Name,
+    order::State,
     show::{self, moment},
 };
 
 mod decide;
+mod plan;
+mod step;
+mod stops;
 
 /// From one look at what is left to the next.
 const LOOK: Duration = Duration::from_secs(2);
-/// From one request to cancel an order that was made elsewhere to the next.
-const AGAIN: Duration = Duration::from_secs(10);
+/// How long an account shows what a flattening has left, in ms.
+const RESULT_SHOWN_MS: u64 = 24 * 3_600_000;
 /// The orders may wait so long for the market, in ms.
 const VALID: u64 = 4 * 24 * 3_600_000;
 
@@ -51,6 +52,9 @@ pub(crate) struct Flattening {
     pub(crate) ended: Option<u64>,
     /// What it waits for, or what it has left.
     reason: Option<String>,
+    /// The stops that it has canceled, until their positions are closed or they are placed again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    stops: Vec<SavedStop>,
 }
 
 /// The last flattening of an account.
@@ -59,13 +63,6 @@ pub(super) struct Flattenings {
     path: PathBuf,
     last: Mutex<Option<Flattening>>,
     is_wanted: Notify,
-}
-
-/// What is remembered from one look to the next.
-#[derive(Default)]
-struct Before {
-    held: BTreeMap<String, Decimal>,
-    canceled: HashMap<String, Instant>,
 }
 
 impl Flattenings {
@@ -104,9 +101,14 @@ impl Flattenings {
 
     /// Has it on the disk before anything follows from it.
     fn keep(&self, flattening: &Flattening) -> io::Result<()> {
-        files::write(&self.path, &serde_json::to_vec(flattening)?)?;
-        *lock(&self.last) = Some(flattening.clone());
+        let mut last = lock(&self.last);
+        self.write(flattening)?;
+        *last = Some(flattening.clone());
         Ok(())
+    }
+
+    fn write(&self, flattening: &Flattening) -> io::Result<()> {
+        files::write(&self.path, &serde_json::to_vec(flattening)?)
     }
 }
 
@@ -114,6 +116,10 @@ impl Desk {
     /// Wants all orders canceled, and all positions closed, or one of these that is under way already.
     pub(crate) fn flatten(&self, id: Option<String>, cancel_only: bool) -> io::Result<Flattening> {
         let last = lock(&self.flattenings.last).clone();
+        let stops = last
+            .as_ref()
+            .map(|it| it.unrestored_stops(&self.book()))
+            .filter(|_| !cancel_only);
         let is_same = |last: &Flattening| last.ended.is_none() || id.as_ref() == Some(&last.id);
         let flattening = match last.filter(is_same) {
             // Whoever wants more gets it.
@@ -131,6 +137,8 @@ impl Desk {
                     begun: now_ms(),
                     ended: None,
                     reason: None,
+                    // Those of one that was called off a moment ago.
+                    stops: stops.unwrap_or_default(),
                 }
             }
         };
@@ -144,22 +152,59 @@ impl Desk {
         Ok(flattening)
     }
 
-    /// Leaves the rest as it is. Orders that were sent are not taken back.
-    pub(crate) fn stay(&self) -> io::Result<Option<Flattening>> {
-        if let Some(flattening) = self.flattenings.under_way() {
-            let ended = Some(now_ms());
-            let reason = Some("it was called off".into());
-            self.flattenings.keep(&Flattening {
-                ended,
-                reason,
-                ..flattening
-            })?;
+    /// Calls the flattening off. Orders that were sent stay, the others are canceled, and the positions that stay
+    /// open get their stops back.
+    pub(crate) async fn stay(&self) -> Result<Option<Flattening>, Lost> {
+        let _admission = self.admission.lock().await;
+        let Some(flattening) = self.flattenings.under_way() else {
+            return Ok(self.last_flattening());
+        };
+        let unsent: Vec<String> = {
+            let book = self.book();
+            let queued = book
+                .unfinished()
+                .filter(|order| order.state == State::Queued);
+            let ids = queued.map(|order| order.id.clone());
+            ids.filter(|id| flattening.is_closing_order(id)).collect()
+        };
+        // All at once: each waits for the disk, and the next would be sent meanwhile.
+        futures_util::future::try_join_all(unsent.iter().map(|id| self.cancel(id))).await?;
+        let ended = self.update_flattening(&flattening, |stored| {
+            stored.ended = Some(now_ms());
+            stored.reason = Some("it was called off".into());
+        });
+        ended.ok_or(Lost).map(Some)
+    }
+
+    /// Changes the stored flattening, and returns it. Returns none if another has begun, or the disk fails.
+    fn update_flattening(
+        &self,
+        flattening: &Flattening,
+        change: impl FnOnce(&mut Flattening),
+    ) -> Option<Flattening> {
+        let mut last = lock(&self.flattenings.last);
+        let stored = last.as_mut().filter(|it| it.prefix == flattening.prefix)?;
+        let mut changed = stored.clone();
+        change(&mut changed);
+        if changed != *stored {
+            let written = self.flattenings.write(&changed);
+            written
+                .map_err(|error| self.says(&format!("the exit cannot be written: {error}")))
+                .ok()?;
+            stored.clone_from(&changed);
         }
-        Ok(self.last_flattening())
+        Some(changed)
     }
 
     pub(crate) fn last_flattening(&self) -> Option<Flattening> {
         lock(&self.flattenings.last).clone()
+    }
+
+    /// What the last flattening has left, for a day after its end.
+    pub(crate) fn flatten_result(&self) -> Option<String> {
+        let last = self.last_flattening()?;
+        last.reason
+            .filter(|_| last.ended.is_some_and(|at| now_ms() < at + RESULT_SHOWN_MS))
     }
 
     /// Why no new order is taken, if positions are being closed.
@@ -174,187 +219,52 @@ impl Desk {
 
     /// Works on each flattening that is wanted, for good.
     pub(super) async fn leave(&self) -> Infallible {
-        let mut before = Before::default();
+        let (mut progress, mut prefix) = (Progress::default(), String::new());
         loop {
-            let Some(flattening) = self.flattenings.under_way() else {
-                before = Before::default();
+            let last = self.last_flattening();
+            let Some(flattening) = last.filter(|it| it.ended.is_none() || !it.stops.is_empty())
+            else {
                 self.flattenings.is_wanted.notified().await;
                 continue;
             };
-            let (ended, reason) = match self.go_on(&flattening, &mut before).await {
-                Ok(Act::Wait(why)) => (None, Some(why)),
-                Ok(Act::Leave(what)) => (Some(now_ms()), Some(what).filter(|it| !it.is_empty())),
-                // The program is about to end.
-                Ok(Act::Close(_)) | Err(_) => (None, None),
-            };
-            // Somebody may have called it off, or wanted more.
-            let now = self.flattenings.under_way();
-            if now.as_ref() == Some(&flattening) && (ended, &reason) != (None, &flattening.reason) {
-                if ended.is_some() {
-                    let left = reason.as_deref().unwrap_or("nothing is left");
-                    self.says(&format!(
-                        "its orders are canceled, its positions closed: {left}"
-                    ));
+            if std::mem::replace(&mut prefix, flattening.prefix.clone()) != flattening.prefix {
+                progress = Progress::default();
+            }
+            // After an error of the journal, the program is about to end.
+            if flattening.ended.is_some() {
+                if let Ok(Some(unprotected)) = self.wind_down(&flattening).await {
+                    self.update_flattening(&flattening, |stored| {
+                        stored.stops.clear();
+                        let reason = stored.reason.get_or_insert_default();
+                        unprotected.iter().for_each(|symbol| {
+                            *reason +=
+                                &format!("; the shares of {symbol} are held WITHOUT their stop");
+                        });
+                    });
                 }
-                let kept = self.flattenings.keep(&Flattening {
-                    ended,
-                    reason,
-                    ..flattening
+            } else if let Ok(status) = self.step(&flattening, &mut progress).await {
+                self.update_flattening(&flattening, |stored| {
+                    // Somebody may have called it off, or wanted more.
+                    if stored.ended.is_none() && stored.cancel_only == flattening.cancel_only {
+                        self.record_status(stored, status);
+                    }
                 });
-                if let Err(error) = kept {
-                    self.says(&format!("the exit cannot be written: {error}"));
-                }
             }
             tokio::time::sleep(LOOK).await;
         }
     }
 
-    /// Does what can be done now; says what is left to wait for, or what stays.
-    async fn go_on(&self, flattening: &Flattening, before: &mut Before) -> Result<Act, Lost> {
-        let is_mine = |order: &Order| order.id.starts_with(&flattening.prefix);
-        let open: Vec<String> = {
-            let book = self.book();
-            let open = book.unfinished();
-            let open = open.filter(|order| !order.wants_cancel && !is_mine(order));
-            open.map(|order| order.id.clone()).collect()
-        };
-        for id in open {
-            self.cancel(&id).await?;
-        }
-        let listed = match self.broker.list(true).await {
-            Ok(listed) => listed,
-            Err(failure) => {
-                return Ok(Act::Wait(format!("the broker's list of orders: {failure}")));
+    fn record_status(&self, flattening: &mut Flattening, status: Status) {
+        match status {
+            Status::Working(why) => flattening.reason = Some(why),
+            Status::Ended(left) => {
+                let text = left.as_deref().unwrap_or("nothing is left");
+                self.says(&format!(
+                    "its orders are canceled, its positions closed: {text}"
+                ));
+                (flattening.ended, flattening.reason) = (Some(now_ms()), left);
+                flattening.stops.clear();
             }
-        };
-        let strange = self.cancel_strange(listed, before).await;
-        let blocked: BTreeMap<String, String> = {
-            let book = self.book();
-            let open = book.unfinished();
-            let open = open.filter(|order| !is_mine(order));
-            let open = open.map(|order| (order.wish.symbol.clone(), order.id.clone()));
-            let strange = strange.into_iter().map(|it| (it.symbol, it.view.id));
-            open.chain(strange).collect()
-        };
-        let mut waits: Vec<String> = blocked
-            .iter()
-            .map(|(symbol, id)| format!("order {id} for {symbol} has not ended yet"))
-            .collect();
-        let mut left = Vec::new();
-        if !flattening.cancel_only {
-            let held = match self.funds().await {
-                Ok(funds) => funds.positions,
-                Err(failure) => return Ok(Act::Wait(format!("the broker's positions: {failure}"))),
-            };
-            for position in held.iter().filter(|held| !held.quantity.is_zero()) {
-                let symbol = &position.symbol;
-                let was = before.held.insert(symbol.clone(), position.quantity);
-                let act = match blocked.contains_key(symbol) {
-                    true => continue,
-                    false if was != Some(position.quantity) => {
-                        Act::Wait(format!("whether {symbol} stays as it is"))
-                    }
-                    false => {
-                        let orders = self.orders_in(symbol);
-                        decide(
-                            position,
-                            self.least(),
-                            &orders,
-                            &flattening.prefix,
-                            now_ms(),
-                        )
-                    }
-                };
-                match act {
-                    Act::Wait(why) => waits.push(why),
-                    Act::Leave(what) => left.push(what),
-                    Act::Close(number) => {
-                        waits.push(self.close(flattening, position, number).await?)
-                    }
-                }
-            }
-            let book = self.book();
-            let mut open = book.unfinished();
-            if let Some(order) = open.find(|order| is_mine(order))
-                && waits.is_empty()
-            {
-                waits.push(format!("order {} is not filled yet", order.id));
-            }
-        }
-        Ok(match waits.is_empty() {
-            true => Act::Leave(left.join("; ")),
-            false => Act::Wait(waits.join("; ")),
-        })
-    }
-
-    /// Asks for an end of open orders that were made elsewhere; gives those.
-    async fn cancel_strange(&self, listed: Vec<Listed>, before: &mut Before) -> Vec<Listed> {
-        let (strange, unknown) = {
-            let book = self.book();
-            let strange = book.strange(listed);
-            let unknown = book.orders().filter(|order| order.state == State::Unknown);
-            let unknown: HashSet<String> = unknown.map(|order| order.wish.symbol.clone()).collect();
-            (strange, unknown)
-        };
-        for order in &strange {
-            let asked = before.canceled.get(&order.view.id);
-            // It may be one of ours whose answer was lost.
-            let is_ours = unknown.contains(&order.symbol);
-            if is_ours || asked.is_some_and(|asked| asked.elapsed() < AGAIN) {
-                continue;
-            }
-            let id = order.view.id.clone();
-            self.broker.ready().await;
-            // The next list says what came of it.
-            let _ = self.broker.cancel(&id).await;
-            before.canceled.insert(id, Instant::now());
-        }
-        strange
-    }
-
-    /// The smallest quantity that the broker trades.
-    fn least(&self) -> Decimal {
-        match self.account.broker {
-            Name::Alpaca => Decimal::new(1, 9),
-            Name::Schwab | Name::Ibkr => Decimal::ONE,
-        }
-    }
-
-    fn orders_in(&self, symbol: &str) -> Vec<Order> {
-        let book = self.book();
-        let its = book.orders().filter(|order| order.wish.symbol == symbol);
-        its.cloned().collect()
-    }
-
-    /// Orders the end of a position; says what is waited for then.
-    async fn close(
-        &self,
-        flattening: &Flattening,
-        held: &Position,
-        number: u32,
-    ) -> Result<String, Lost> {
-        let symbol = &held.symbol;
-        // What is left of a share is said at the end.
-        let quantity = match self.least() == Decimal::ONE {
-            true => held.quantity.abs().trunc(),
-            false => held.quantity.abs(),
-        };
-        let side = match held.quantity > Decimal::ZERO {
-            true => Side::Sell,
-            false => Side::Buy,
-        };
-        let wish = Wish {
-            close_only: Some(true),
-            valid_until: now_ms() + VALID,
-            ..Wish::new(symbol, side, Kind::Market, quantity)
-        };
-        match self
-            .place(&name(&flattening.prefix, symbol, number), wish)
-            .await
-        {
-            Err(OrderRefusal::Lost(lost)) => Err(lost),
-            Err(refusal) => Ok(format!("{symbol}: {refusal}")),
-            Ok(order) => Ok(format!("order {} is not filled yet", order.id)),
         }
     }
 

@@ -18,6 +18,7 @@ use super::{Desk, files, lock, now_ms};
 use crate::{
     book::Book,
     fees::Fee,
+    instrument::Instrument,
     ledger::Trade,
     order::{Listed, State},
     order_types::Side,
@@ -32,6 +33,8 @@ pub(crate) struct Foreign {
     /// The broker's name for the order.
     pub(crate) id: String,
     pub(crate) symbol: String,
+    #[serde(default)]
+    pub(crate) instrument: Instrument,
     pub(crate) side: Side,
     pub(crate) quantity: Decimal,
     pub(crate) cost: Decimal,
@@ -116,7 +119,8 @@ impl Foreigners {
                 new.push(Foreign {
                     id: view.id.clone(),
                     symbol: order.symbol.clone(),
-                    side: side(&order.side),
+                    instrument: order.instrument.clone(),
+                    side: order.known_side().unwrap_or(Side::Sell),
                     quantity: view.filled - filled,
                     cost: view.cost - cost,
                     filled: view.filled,
@@ -174,14 +178,6 @@ impl ToldFills {
     }
 }
 
-/// Brokers write `buy`, `BUY_TO_COVER`, `sell_short`.
-fn side(text: &str) -> Side {
-    match text.to_lowercase().starts_with('b') {
-        true => Side::Buy,
-        false => Side::Sell,
-    }
-}
-
 /// What of a list was certainly not sent from here.
 fn strange(book: &Book, listed: &[Listed]) -> Vec<Listed> {
     let is_named = |name: &str| {
@@ -214,7 +210,7 @@ fn strange(book: &Book, listed: &[Listed]) -> Vec<Listed> {
             let has_seen = seen.is_some_and(|seen| !seen.legs.is_empty());
             matches!(order.state, State::Unknown | State::AskPerson) || has_exits && !has_seen
         });
-        unknown.any(|order| order.wish.symbol == listed.symbol)
+        listed.instrument.is_tradable() && unknown.any(|order| order.wish.symbol == listed.symbol)
     };
     let strange = listed
         .iter()
@@ -249,6 +245,7 @@ impl Desk {
             id: it.trade_id(),
             order: it.id,
             symbol: it.symbol,
+            instrument: it.instrument,
             side: it.side,
             quantity: it.quantity,
             cost: it.cost,

@@ -1,24 +1,26 @@
 //! Positions at the broker, compared with orders that are to close them.
 
+use std::collections::HashMap;
+
 use rust_decimal::Decimal;
 
 use super::{Desk, lock, now_ms};
 use crate::{
     book::Book,
-    broker::{Failure, Position},
+    broker::{self, Failure, Position},
     journal::Lost,
-    order::Order,
+    order::{Order, Wish},
 };
 
 impl Desk {
     /// Finds out whether an order that may only close something does only that. Gives why that is not known.
     pub(super) async fn compare(&self, order: &Order) -> Result<Option<Failure>, Lost> {
-        let held = match self.broker.positions().await {
-            Ok(positions) => held(&positions, order),
+        let held = match self.held_now(&order.wish.symbol).await {
+            Ok(held) => held,
             Err(failure) => return Ok(Some(failure)),
         };
         self.went_well();
-        let elsewhere = self.sold_elsewhere(order);
+        let elsewhere = self.open_elsewhere(&order.wish);
         let covers = |book: &mut Book| book.covers(&order.id, held, elsewhere, now_ms());
         let is_refused = self.follows(&order.id, covers).await?;
         if !is_refused && !elsewhere.is_zero() {
@@ -30,8 +32,7 @@ impl Desk {
 
     /// Finds out whether there is a position that has lost its stop, and has that told.
     pub(super) async fn doubt(&self, order: &Order, quantity: Decimal) -> Result<(), Lost> {
-        let positions = self.broker.positions().await;
-        let held = positions.ok().map(|positions| held(&positions, order));
+        let held = self.held_now(&order.wish.symbol).await.ok();
         let (id, symbol) = (&order.id, &order.wish.symbol);
         let is_bare = |book: &mut Book| book.is_bare(id, quantity, held, now_ms());
         if self.follows(id, is_bare).await? && held.is_none_or(|held| !held.is_zero()) {
@@ -42,23 +43,40 @@ impl Desk {
         Ok(())
     }
 
-    /// How much an order may close that was made elsewhere. Of several, one may end the others.
-    fn sold_elsewhere(&self, order: &Order) -> Decimal {
-        let side = order.wish.side.name();
+    /// The quantity that the open orders from elsewhere trade in an order's stock and direction.
+    pub(super) fn open_elsewhere(&self, wish: &Wish) -> Decimal {
         let elsewhere = lock(&self.elsewhere);
         let same = elsewhere.iter().filter(|listed| {
-            let listed_side = listed.side.to_lowercase();
-            listed.symbol == order.wish.symbol && listed_side.starts_with(side)
+            let is_same_stock = listed.symbol == wish.symbol && listed.instrument.is_tradable();
+            is_same_stock && listed.known_side() == Some(wish.side)
         });
-        let left = same.map(|listed| listed.quantity - listed.view.filled);
-        left.max().unwrap_or_default().max(Decimal::ZERO)
+        let mut groups: HashMap<&str, Decimal> = HashMap::new();
+        for listed in same {
+            let group = listed.group.as_ref().unwrap_or(&listed.view.id);
+            let largest = groups.entry(group).or_default();
+            *largest = (listed.quantity - listed.view.filled).max(*largest);
+        }
+        groups.into_values().sum()
     }
-}
 
-/// What an account holds of an order's symbol.
-fn held(positions: &[Position], order: &Order) -> Decimal {
-    let its = positions
-        .iter()
-        .filter(|held| held.symbol == order.wish.symbol);
-    its.map(|held| held.quantity).sum()
+    /// The quantity that is held of the stock that orders for a symbol go to.
+    pub(crate) async fn held(
+        &self,
+        positions: &[Position],
+        symbol: &str,
+    ) -> Result<Decimal, Failure> {
+        if !positions.iter().any(|it| it.symbol == symbol) {
+            return Ok(Decimal::ZERO);
+        }
+        match self.broker.instrument_id(symbol).await {
+            Ok(id) => Ok(broker::held(positions, symbol, id.as_deref())),
+            // No US stock has this symbol.
+            Err(Failure::Rejected(_)) => Ok(Decimal::ZERO),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    async fn held_now(&self, symbol: &str) -> Result<Decimal, Failure> {
+        self.held(&self.broker.positions().await?, symbol).await
+    }
 }

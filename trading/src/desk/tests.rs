@@ -1,7 +1,10 @@
 //! Tests of a desk, as its broker sees it.
 
+mod safety;
+
 use std::{
     collections::HashSet,
+    fs,
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering::Relaxed},

@@ -28,7 +28,7 @@ impl Entry {
 
 fn show(entry: &Entry) -> Value {
     let trade = &entry.trade;
-    json!({
+    let mut row = json!({
         "tradeId": trade.id,
         "orderId": trade.order,
         "time": moment(trade.at),
@@ -42,7 +42,9 @@ fn show(entry: &Entry) -> Value {
         "elsewhere": trade.elsewhere,
         "fee": entry.fee().map(shown),
         "netProfit": entry.own_net().map(shown),
-    })
+    });
+    trade.instrument.describe(&mut row);
+    row
 }
 
 /// What was charged for no trade by itself: the broker's word for it, the symbol, and the fee; none, if it is for a trade.
@@ -135,17 +137,23 @@ pub(crate) fn csv(account: &str, entries: &[Entry], charges: &[Charge]) -> Strin
     head.to_owned() + &rows.collect::<String>()
 }
 
-/// A text as a field. One that a program for tables would take for a formula begins with a quote, which it shows as
-/// text.
+/// A text as a field. A spreadsheet may split it at any common separator, so each part that it would take for a
+/// formula gets an apostrophe in front.
 fn text(text: &str) -> String {
-    let is_formula = text.starts_with(['=', '+', '-', '@', '\t', '\r', '\n']);
-    let text = match is_formula {
-        true => format!("'{text}"),
-        false => text.to_owned(),
-    };
-    match is_formula || text.contains([',', '"', '\r', '\n']) {
-        true => format!("\"{}\"", text.replace('"', "\"\"")),
-        false => text,
+    const SEPARATORS: [char; 7] = [',', ';', '|', '\t', '\r', '\n', ' '];
+    let mut escaped = String::new();
+    for part in text.split_inclusive(SEPARATORS) {
+        if part
+            .trim_start_matches('"')
+            .starts_with(['=', '+', '-', '@'])
+        {
+            escaped.push('\'');
+        }
+        escaped.push_str(part);
+    }
+    match escaped != text || text.contains(SEPARATORS) || text.contains('"') {
+        true => format!("\"{}\"", escaped.replace('"', "\"\"")),
+        false => escaped,
     }
 }
 
@@ -212,9 +220,14 @@ mod tests {
         );
         assert!(line.contains(",\"'=1+1\"\",2\","), "{line}");
         assert_eq!(table.matches("\r\n").count(), 2);
-        for formula in ["+1", "-1", "@a", "\t=1", "=1"] {
-            assert!(text(formula).starts_with("\"'"), "{formula}");
+        for formula in ["+1", "-1", "@a", "=1"] {
+            assert_eq!(text(formula), format!("\"'{formula}\""));
+            for separator in [",", ";", "|", "\t", " "] {
+                let field = text(&format!("a{separator}{formula}"));
+                assert_eq!(field, format!("\"a{separator}'{formula}\""));
+            }
         }
+        assert_eq!(text("\t=1"), "\"\t'=1\"");
         assert_eq!(text("BRK.B"), "BRK.B");
     }
 }

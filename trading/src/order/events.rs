@@ -6,7 +6,10 @@ use std::ops::Add;
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
 
-use crate::order_types::{Exits, Kind, Side, TimeInForce};
+use crate::{
+    instrument::Instrument,
+    order_types::{Exits, Kind, Side, TimeInForce},
+};
 
 /// What a user wants.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
@@ -32,6 +35,12 @@ pub(crate) struct Wish {
 }
 
 impl Wish {
+    /// Whether it may open no position. That is the default for a sale without exits.
+    pub(crate) fn only_closes(&self) -> bool {
+        let is_sale = self.side == Side::Sell && self.exits.is_none();
+        self.close_only.unwrap_or(is_sale)
+    }
+
     /// One for a day and without anything beside it, which may be sent at any time.
     pub(crate) fn new(symbol: &str, side: Side, kind: Kind, quantity: impl Into<Decimal>) -> Self {
         Self {
@@ -149,6 +158,9 @@ pub(crate) struct Listed {
     /// The order that it has replaced.
     pub(crate) replaces: Option<String>,
     pub(crate) symbol: String,
+    pub(crate) instrument: Instrument,
+    /// The same for orders of which only one is filled, where the broker says so.
+    pub(crate) group: Option<String>,
     /// As the broker writes these.
     pub(crate) side: String,
     pub(crate) kind: String,
@@ -159,6 +171,17 @@ pub(crate) struct Listed {
     pub(crate) limit: Option<Decimal>,
     pub(crate) stop: Option<Decimal>,
     pub(crate) view: View,
+}
+
+impl Listed {
+    /// Brokers write `buy`, `BUY_TO_COVER`, `sell_short`, and nothing for a spread.
+    pub(crate) fn known_side(&self) -> Option<Side> {
+        match self.side.chars().next()?.to_ascii_lowercase() {
+            'b' => Some(Side::Buy),
+            's' => Some(Side::Sell),
+            _ => None,
+        }
+    }
 }
 
 /// An order at the broker to which something has happened.

@@ -62,7 +62,18 @@ pub(super) fn one(
     text: Option<SecretSource>,
     file: Option<PathBuf>,
 ) -> Result<Secret, SettingsError> {
-    let name = name.to_owned();
+    let secret = read(name.to_owned(), text, file)?;
+    match secret.0.trim().is_empty() {
+        true => Err(SettingsError::Empty(name.to_owned())),
+        false => Ok(secret),
+    }
+}
+
+fn read(
+    name: String,
+    text: Option<SecretSource>,
+    file: Option<PathBuf>,
+) -> Result<Secret, SettingsError> {
     match (text, file) {
         (Some(_), Some(_)) => Err(SettingsError::Both { name }),
         (None, None) => Err(SettingsError::Missing { name }),

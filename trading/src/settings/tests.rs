@@ -107,3 +107,31 @@ fn what_is_wrong_is_named() {
         );
     }
 }
+
+#[test]
+fn no_secret_may_be_empty() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("secret");
+    fs::write(&file, "\n").unwrap();
+    for (text, error) in [
+        (
+            format!("hook_secret_file = {file:?}\n{WHOLE}"),
+            "hook_secret is empty",
+        ),
+        (
+            format!("hook_secret = 'short'\n{WHOLE}"),
+            "hook_secret has fewer than 16",
+        ),
+        (
+            WHOLE.replace("'of the gateway'", "' '"),
+            "gateway.api_key is empty",
+        ),
+        (
+            WHOLE.replace("'shown nowhere'", "''"),
+            "accounts.ann.secret is empty",
+        ),
+    ] {
+        let refusal = parse(&text).unwrap_err().to_string();
+        assert!(refusal.starts_with(error), "{refusal}");
+    }
+}

@@ -7,9 +7,10 @@ use rust_decimal::Decimal;
 use serde_json::{Value, json};
 
 use crate::{
-    broker::{Failure, Position, decimal, price},
+    broker::{Failure, Position, decimal, id_text, price},
     client::ClientResponse,
     clock::date,
+    instrument::{AssetClass, Instrument},
     order::{Fills, Listed, Now, Order, Replaced, Standing, View},
     times::{self, now_ms},
 };
@@ -142,6 +143,8 @@ pub(super) fn listed(order: &Value) -> Result<Listed, Failure> {
         name: text("client_order_id"),
         replaces: order["replaces"].as_str().map(str::to_owned),
         symbol: text("symbol"),
+        instrument: instrument(order),
+        group: group(order),
         side: text("side"),
         kind: text("type"),
         holds: text("time_in_force"),
@@ -161,7 +164,30 @@ pub(super) fn position(position: &Value) -> Position {
         value: decimal(&position["market_value"]),
         change: decimal(&position["unrealized_intraday_pl"]),
         lacks_price: position["market_value"].is_null(),
-        ..Position::default()
+        instrument: instrument(position),
+    }
+}
+
+/// A list does not link the legs of an order, but they are created together and for the same quantity.
+fn group(order: &Value) -> Option<String> {
+    let class = order["order_class"].as_str();
+    class.filter(|class| ["bracket", "oco"].contains(class))?;
+    let second = order["created_at"].as_str()?.get(..19)?;
+    Some(format!("{second} {}", order["qty"]))
+}
+
+/// The instrument of an order or a position. An order with several legs has an empty class.
+fn instrument(row: &Value) -> Instrument {
+    let class = match row["asset_class"].as_str() {
+        None | Some("us_equity") => AssetClass::Stock,
+        Some("us_option") => AssetClass::Option,
+        Some("crypto") => AssetClass::Crypto,
+        Some(_) => AssetClass::Other,
+    };
+    Instrument {
+        id: id_text(&row["asset_id"]),
+        class,
+        ..Instrument::default()
     }
 }
 

@@ -3,7 +3,10 @@
 use rust_decimal::Decimal;
 use serde_json::Value;
 
-use crate::broker::{Failure, Funds, Position, decimal, perhaps};
+use crate::{
+    broker::{Failure, Funds, Position, decimal, id_text, perhaps, price},
+    instrument::{AssetClass, Instrument, USD},
+};
 
 /// What an account has won or lost today, in all its parts; none, if it is not said.
 pub(super) fn today(number: &str, profits: &Value) -> Option<Decimal> {
@@ -22,6 +25,7 @@ pub(super) fn funds(ledger: &Value) -> Result<Funds, Failure> {
     };
     Ok(Funds {
         currency: currency(ledger),
+        dollar_rate: price(&ledger[USD]["exchangerate"]),
         cash: sum("cashbalance")?,
         total: sum("netliquidationvalue")?,
         ..Funds::default()
@@ -61,15 +65,37 @@ pub(super) fn position(held: &Value) -> Result<Position, Failure> {
         _ => None,
     };
     let (price, value, change) = known.unwrap_or_default();
+    let instrument = instrument(held);
     Ok(Position {
-        symbol: symbol.replace(' ', "."),
+        symbol: match instrument.class {
+            AssetClass::Stock => symbol.replace(' ', "."),
+            _ => symbol.to_owned(),
+        },
         quantity,
         price,
         value,
         change,
-        currency: held["currency"].as_str().map(str::to_owned),
+        instrument,
         lacks_price: known.is_none(),
     })
+}
+
+/// The instrument of a position or an order.
+pub(super) fn instrument(row: &Value) -> Instrument {
+    let any = |names: [&str; 2]| names.into_iter().find_map(|name| row[name].as_str());
+    let class = match any(["secType", "assetClass"]) {
+        None | Some("STK") => AssetClass::Stock,
+        Some("OPT") => AssetClass::Option,
+        Some("CRYPTO") => AssetClass::Crypto,
+        Some(_) => AssetClass::Other,
+    };
+    Instrument {
+        id: id_text(&row["conid"]),
+        class,
+        currency: any(["currency", "cashCcy"]).map(str::to_owned),
+        multiplier: price(&row["multiplier"]),
+        ..Instrument::default()
+    }
 }
 
 #[cfg(test)]

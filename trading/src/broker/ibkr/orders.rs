@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 
 use crate::{
     broker::{Failure, decimal, price},
+    instrument::AssetClass,
     order::{Listed, Now, Order, Standing, View},
     order_types::Kind,
 };
@@ -281,18 +282,43 @@ pub(super) fn traded(trades: &Value, order: &Order) -> Option<View> {
 
 fn listed(order: &Value) -> Result<Listed, Failure> {
     let text = |name: &str| order[name].as_str().unwrap_or_default().to_owned();
+    let instrument = super::funds::instrument(order);
+    let (limit, stop) = prices(order);
     Ok(Listed {
         name: text("order_ref"),
-        symbol: text("ticker").replace(' ', "."),
+        symbol: match instrument.class {
+            AssetClass::Stock => text("ticker").replace(' ', "."),
+            // The ticker of an option is that of its stock.
+            _ => describe(order),
+        },
+        instrument,
+        group: number(&order["parentId"]),
         side: text("side").to_lowercase(),
         kind: text("orderType").to_lowercase(),
         holds: text("timeInForce").to_lowercase(),
         quantity: decimal(&order["totalSize"]),
-        limit: price(&order["price"]),
-        stop: price(&order["auxPrice"]),
+        limit,
+        stop,
         view: view(order)?,
         ..Listed::default()
     })
+}
+
+/// A name for an instrument that is no stock, and that no stock has.
+fn describe(order: &Value) -> String {
+    let text = |name: &str| order[name].as_str().filter(|it| !it.is_empty());
+    match (
+        text("description1").or(text("ticker")),
+        text("description2"),
+    ) {
+        (Some(name), Some(more)) => format!("{name} {more}"),
+        (Some(name), None) if name.contains(' ') => name.to_owned(),
+        (name, _) => format!(
+            "{} {}",
+            name.unwrap_or_default(),
+            text("secType").unwrap_or_default()
+        ),
+    }
 }
 
 #[cfg(test)]

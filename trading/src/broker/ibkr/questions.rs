@@ -32,9 +32,10 @@ impl Question {
         })
     }
 
-    /// Whether the answer is yes, by the limits that the account has. Nothing else decides that.
-    pub(super) fn is_answered_with_yes(&self, limits: &Limits) -> bool {
-        let is_harmless = |kind: &String| HARMLESS.contains(&&**kind) && limits.answers(kind);
+    /// Whether the answer is yes, by the limits that the account has and by whether the order only closes a position.
+    pub(super) fn is_answered_with_yes(&self, limits: &Limits, only_closes: bool) -> bool {
+        let is_harmless =
+            |kind: &String| HARMLESS.contains(&&**kind) && limits.answers(kind, only_closes);
         !self.kinds.is_empty() && self.kinds.iter().all(is_harmless)
     }
 }
@@ -51,7 +52,7 @@ mod tests {
             let question = json!({"id": "q", "message": ["Are you sure?"], "messageIds": kinds});
             Question::read(&question)
                 .unwrap()
-                .is_answered_with_yes(limits)
+                .is_answered_with_yes(limits, false)
         };
         let is_yes = |kinds: &[&str]| asked(kinds, &Limits::default());
         assert!(is_yes(&["o354"]));

@@ -7,8 +7,9 @@ use rust_decimal::Decimal;
 use serde_json::Value;
 
 use crate::{
-    broker::{Failure, Funds, PLAY, Position, decimal, perhaps, price},
+    broker::{Failure, Funds, PLAY, Position, decimal, id_text, perhaps, price},
     client::ClientResponse,
+    instrument::{AssetClass, Instrument},
     order::{Listed, Now, Standing, View},
     times,
 };
@@ -137,11 +138,26 @@ pub(super) fn all(order: &Value) -> Vec<&Value> {
     this.into_iter().chain(children).collect()
 }
 
-pub(super) fn listed(order: &Value) -> Result<Listed, Failure> {
+/// An order and those below it, as a group.
+pub(super) fn listed_group(root: &Value) -> Result<Vec<Listed>, Failure> {
+    let orders = all(root);
+    let group = orders.first().and_then(|first| id(first));
+    let in_group = |order| {
+        let group = group.clone();
+        Ok(Listed {
+            group,
+            ..listed(order)?
+        })
+    };
+    orders.into_iter().map(in_group).collect()
+}
+
+fn listed(order: &Value) -> Result<Listed, Failure> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_lowercase();
     let leg = &order["orderLegCollection"][0];
     Ok(Listed {
         symbol: ours(leg["instrument"]["symbol"].as_str().unwrap_or_default()),
+        instrument: instrument(&leg["instrument"]),
         side: text(&leg["instruction"]),
         kind: text(&order["orderType"]),
         holds: text(&order["duration"]),
@@ -179,6 +195,10 @@ pub(super) fn funds(answer: &ClientResponse) -> Result<Funds, Failure> {
         .flatten()
         .map(position)
         .collect();
+    // The profits of the positions would lack those that were closed today.
+    let values = perhaps(&balances["liquidationValue"])
+        .zip(perhaps(&account["initialBalances"]["liquidationValue"]));
+    let day_change = values.map(|(now, at_start)| now - at_start);
     Ok(Funds {
         number: number.to_owned(),
         // It has no accounts on paper.
@@ -189,7 +209,8 @@ pub(super) fn funds(answer: &ClientResponse) -> Result<Funds, Failure> {
         power: perhaps(&balances["buyingPower"])
             .or_else(|| perhaps(&balances["cashAvailableForTrading"])),
         total,
-        day_change: positions.iter().map(|held| held.change).sum(),
+        day_change: day_change.unwrap_or_default(),
+        lacks_day_change: day_change.is_none(),
         positions,
         ..Funds::default()
     })
@@ -214,7 +235,23 @@ fn position(position: &Value) -> Position {
         price: value.checked_div(quantity).unwrap_or_default().round_dp(6),
         value,
         change: number("currentDayProfitLoss"),
-        ..Position::default()
+        instrument: instrument(&position["instrument"]),
+        lacks_price: perhaps(&position["marketValue"]).is_none(),
+    }
+}
+
+fn instrument(instrument: &Value) -> Instrument {
+    let class = match instrument["assetType"].as_str() {
+        // Exchange-traded funds are collective investments.
+        None | Some("EQUITY" | "COLLECTIVE_INVESTMENT") => AssetClass::Stock,
+        Some("OPTION") => AssetClass::Option,
+        Some(_) => AssetClass::Other,
+    };
+    Instrument {
+        id: id_text(&instrument["cusip"]),
+        class,
+        multiplier: price(&instrument["optionMultiplier"]),
+        ..Instrument::default()
     }
 }
 

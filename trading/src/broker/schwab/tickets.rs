@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::{
     form::shown,
-    order::Order,
+    order::{Order, Wish},
     order_types::{Kind, Side, TimeInForce, Trail},
 };
 
@@ -22,7 +22,7 @@ pub(super) fn written(order: &Order) -> Result<Value, String> {
             return Err("this broker trades whole shares only".into());
         }
         let leg = json!({
-            "instruction": side.name().to_uppercase(),
+            "instruction": instruction(wish, side),
             "quantity": u64::try_from(quantity.trunc()).unwrap_or_default(),
             "instrument": {"symbol": theirs(&wish.symbol), "assetType": "EQUITY"},
         });
@@ -69,6 +69,16 @@ pub(super) fn written(order: &Order) -> Result<Value, String> {
     Ok(all)
 }
 
+/// The instruction of an order, or of its exit on the other side. `BUY` does not close a short position.
+fn instruction(wish: &Wish, side: Side) -> &'static str {
+    let closes = side != wish.side || wish.close_only == Some(true) || wish.or_stop.is_some();
+    match side {
+        Side::Buy if closes => "BUY_TO_COVER",
+        Side::Buy => "BUY",
+        Side::Sell => "SELL",
+    }
+}
+
 /// How long an order holds, in the broker's words.
 pub(crate) fn holds(holds: TimeInForce) -> &'static str {
     match holds {
@@ -84,10 +94,20 @@ mod tests {
     use rust_decimal::Decimal;
 
     use super::*;
-    use crate::{
-        order::Wish,
-        order_types::{limit_at, stop_at},
-    };
+    use crate::order_types::{limit_at, stop_at};
+
+    /// As `equity_buy_to_cover_market` in schwab-py 1.5.1 builds it.
+    #[test]
+    fn a_short_position_is_closed_with_buy_to_cover() {
+        for (close_only, expected) in [(Some(true), "BUY_TO_COVER"), (None, "BUY")] {
+            let wish = Wish {
+                close_only,
+                ..Wish::new("TSLA", Side::Buy, Kind::Market, 30)
+            };
+            let sent = written(&Order::new("one", wish, 0)).unwrap();
+            assert_eq!(sent["orderLegCollection"][0]["instruction"], expected);
+        }
+    }
 
     /// As the broker's documents have it: «Conditional Order: One Cancels Another».
     #[test]

@@ -1,7 +1,5 @@
 //! PURE: when a position is closed, and when it is left as it is.
 
-use rust_decimal::Decimal;
-
 use crate::{
     broker::Position,
     order::{Order, State},
@@ -30,15 +28,8 @@ pub(super) fn name(prefix: &str, symbol: &str, number: u32) -> String {
     }
 }
 
-/// Decides about a position in whose symbol nothing else is open; `orders` are all of that symbol, and `least` is
-/// what the broker trades.
-pub(super) fn decide(
-    held: &Position,
-    least: Decimal,
-    orders: &[Order],
-    prefix: &str,
-    now: u64,
-) -> Act {
+/// Decides about a position in whose symbol nothing else is open; `orders` are all of that symbol.
+pub(super) fn decide(held: &Position, orders: &[Order], prefix: &str, now: u64) -> Act {
     let (symbol, quantity) = (&held.symbol, held.quantity.normalize());
     let its = |number: u32| {
         let id = name(prefix, symbol, number);
@@ -49,11 +40,6 @@ pub(super) fn decide(
         return Act::Wait(format!(
             "whether the broker counts the fills of {} in {symbol}",
             order.id
-        ));
-    }
-    if quantity.abs() < least {
-        return Act::Leave(format!(
-            "{quantity} {symbol} are still held: this broker trades whole shares"
         ));
     }
     let number = (1..=TRIES)
@@ -74,6 +60,8 @@ pub(super) fn decide(
 
 #[cfg(test)]
 mod tests {
+    use rust_decimal::Decimal;
+
     use super::*;
     use crate::{
         order::{Event, Standing, View, Wish},
@@ -117,7 +105,7 @@ mod tests {
     }
 
     fn after(orders: &[Order], now: u64) -> Act {
-        decide(&held(10), Decimal::ONE, orders, PREFIX, now)
+        decide(&held(10), orders, PREFIX, now)
     }
 
     #[test]
@@ -152,11 +140,5 @@ mod tests {
         let others = [order("mine", filled(4))];
         assert!(matches!(after(&others, LAG), Act::Wait(_)));
         assert_eq!(after(&others, LAG + 1), Act::Close(1));
-        let part = Position {
-            quantity: Decimal::new(5, 1),
-            ..held(0)
-        };
-        let act = decide(&part, Decimal::ONE, &[], PREFIX, 0);
-        assert!(matches!(act, Act::Leave(why) if why.contains("whole shares")));
     }
 }

@@ -171,7 +171,11 @@ pub(super) fn account(account: &Account, market: &mut Market, manners: &Manners)
             "isClosingOnlyRestricted": manners.closing_only,
             "pfcbFlag": false,
             "positions": positions,
-            "initialBalances": {"cashBalance": shown(account.began), "equity": shown(account.began)},
+            "initialBalances": {
+                "cashBalance": shown(account.began),
+                "equity": shown(account.began),
+                "liquidationValue": shown(account.began),
+            },
             "currentBalances": {
                 "cashBalance": shown(account.cash),
                 "liquidationValue": total,

@@ -1,0 +1,45 @@
+//! Strict reading of requests: input that would be ignored is refused, as its sender has meant something by it.
+
+use hyper::Method;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::{ApiFailure, wrong};
+use crate::http::HttpRequest;
+
+/// Serde would also take an array, with the fields in their order.
+const NO_OBJECT: &str = "a JSON object is expected";
+
+/// Reads the body. None, or `null`, is an empty object.
+pub(super) fn body<T: DeserializeOwned>(request: &HttpRequest) -> Result<T, ApiFailure> {
+    match request.body().trim_ascii() {
+        [] | b"null" => from_object(Value::Null),
+        [b'{', ..] => request.json().map_err(wrong),
+        _ => Err(wrong(NO_OBJECT.into())),
+    }
+}
+
+/// Reads the argument of an event. `null` is an empty object.
+pub(crate) fn from_object<T: DeserializeOwned>(value: Value) -> Result<T, ApiFailure> {
+    let object = match value {
+        Value::Null => json!({}),
+        Value::Object(_) => value,
+        _ => return Err(wrong(NO_OBJECT.into())),
+    };
+    serde_json::from_value(object).map_err(|error| wrong(error.to_string()))
+}
+
+/// Refuses a query on a request that changes something, and fields on a `DELETE`. No route reads either.
+pub(super) fn reject_ignored_input(request: &HttpRequest) -> Result<(), ApiFailure> {
+    if request.method != Method::GET && request.has_query() {
+        return Err(wrong(
+            "this route takes no query; send the fields as a JSON body".into(),
+        ));
+    }
+    if request.method == Method::DELETE
+        && let Some(name) = body::<serde_json::Map<_, _>>(request)?.keys().next()
+    {
+        return Err(wrong(format!("unknown field `{name}`: DELETE takes none")));
+    }
+    Ok(())
+}

@@ -1,0 +1,173 @@
+//! PURE: instruments. A symbol does not identify one: an option has its share's ticker at Interactive Brokers,
+//! and `T` is AT&T in New York and TELUS in Toronto.
+//!
+//! The trader's own orders are always for a US stock. Everything else is shown, and left alone.
+
+use rust_decimal::Decimal;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::form::shown;
+
+/// The currency of all orders that the trader sends.
+pub(crate) const USD: &str = "USD";
+
+#[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum AssetClass {
+    /// Shares and exchange-traded funds.
+    #[default]
+    Stock,
+    /// Options on a stock.
+    Option,
+    Crypto,
+    Other,
+}
+
+impl AssetClass {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Stock => "stock",
+            Self::Option => "option",
+            Self::Crypto => "crypto",
+            Self::Other => "other",
+        }
+    }
+}
+
+/// What a broker says of an instrument besides its symbol. The default is a US stock.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
+pub(crate) struct Instrument {
+    /// The broker's id.
+    pub(crate) id: Option<String>,
+    pub(crate) class: AssetClass,
+    /// The currency of its price.
+    pub(crate) currency: Option<String>,
+    /// Units of the underlying per contract.
+    pub(crate) multiplier: Option<Decimal>,
+    /// Whether an order for its symbol would go to another listing.
+    #[serde(skip)]
+    pub(crate) is_other_listing: bool,
+}
+
+impl Instrument {
+    /// Whether an order for its symbol is an order for this instrument.
+    pub(crate) fn is_tradable(&self) -> bool {
+        let is_in_dollars = self.currency.as_deref().is_none_or(|it| it == USD);
+        self.class == AssetClass::Stock && is_in_dollars && !self.is_other_listing
+    }
+
+    /// Compares this with the id of the instrument that orders for its symbol go to.
+    pub(crate) fn compare_listing(&mut self, traded_id: Option<&str>) {
+        let ids = self.id.as_deref().zip(traded_id);
+        self.is_other_listing |= ids.is_some_and(|(own, traded)| own != traded);
+    }
+
+    /// Whether an order's instrument and a position's may be the same. In doubt they are.
+    pub(crate) fn may_be(&self, symbol: &str, other: &Self, other_symbol: &str) -> bool {
+        // Orders are for a pair and positions in a coin, so their ids need not agree.
+        let ids = self.id.as_ref().zip(other.id.as_ref());
+        if let Some((own, others)) = ids.filter(|_| self.class != AssetClass::Crypto) {
+            return own == others;
+        }
+        match (self.is_tradable(), other.is_tradable()) {
+            (true, true) => symbol == other_symbol,
+            (false, false) => self.class == other.class || self.class == AssetClass::Other,
+            _ => false,
+        }
+    }
+
+    /// Adds the fields of an instrument that is no US stock to a position, order or trade in JSON.
+    pub(crate) fn describe(&self, object: &mut Value) {
+        if !self.is_tradable() {
+            object["instrument"] = json!({
+                "id": self.id,
+                "assetClass": self.class.name(),
+                "currency": self.currency,
+                "multiplier": self.multiplier.map(shown),
+            });
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OptionRight {
+    Call,
+    Put,
+}
+
+/// Whether an option is on a stock, by their symbols. The OCC's root for `BRK.B` is `BRKB`, and Interactive Brokers
+/// writes `BRK B`. The root of an adjusted option ends in a digit.
+pub(crate) fn is_option_on(option: &str, stock: &str) -> bool {
+    let mut words = option.split(|c: char| !c.is_ascii_alphabetic());
+    let root = words.next().unwrap_or_default();
+    root == stock.replace('.', "") || stock.split('.').next() == Some(root)
+}
+
+/// Reads the right from an OCC symbol (`AAPL  300118C00250000`) or a description (`AAPL JAN2030 250 C`).
+pub(crate) fn option_right(option: &str) -> Option<OptionRight> {
+    let are_digits = |bytes: &[u8]| bytes.iter().all(u8::is_ascii_digit);
+    let mut windows = option.as_bytes().windows(15);
+    let occ = windows.find(|it| are_digits(&it[..6]) && are_digits(&it[7..]));
+    let last_word = option.split(' ').skip(1).last().map(str::as_bytes);
+    match occ.map(|it| &it[6..7]).or(last_word)? {
+        b"C" => Some(OptionRight::Call),
+        b"P" => Some(OptionRight::Put),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn instrument(id: Option<&str>, class: AssetClass, currency: &str) -> Instrument {
+        Instrument {
+            id: id.map(str::to_owned),
+            class,
+            currency: Some(currency.into()),
+            ..Instrument::default()
+        }
+    }
+
+    #[test]
+    fn only_the_us_listing_of_a_stock_is_tradable() {
+        assert!(!instrument(None, AssetClass::Stock, "CAD").is_tradable());
+        assert!(!instrument(None, AssetClass::Option, USD).is_tradable());
+        let mut in_london = instrument(Some("1"), AssetClass::Stock, USD);
+        in_london.compare_listing(Some("1"));
+        in_london.compare_listing(None);
+        assert!(in_london.is_tradable());
+        in_london.compare_listing(Some("2"));
+        assert!(!in_london.is_tradable());
+    }
+
+    #[test]
+    fn ids_decide_before_symbols() {
+        let telus = instrument(Some("1"), AssetClass::Stock, "CAD");
+        let att = instrument(Some("2"), AssetClass::Stock, USD);
+        assert!(!att.may_be("T", &telus, "T") && telus.may_be("T", &telus, "T"));
+        let own = Instrument::default();
+        assert!(own.may_be("T", &att, "T") && !own.may_be("T", &telus, "T"));
+        let coin = |id| instrument(Some(id), AssetClass::Crypto, USD);
+        assert!(coin("pair").may_be("BTC/USD", &coin("coin"), "BTCUSD"));
+    }
+
+    #[test]
+    fn options_are_read_as_each_broker_writes_them() {
+        use OptionRight::{Call, Put};
+        for (option, stock, right) in [
+            ("AAPL300118C00250000", "AAPL", Some(Call)),
+            ("AAPL1 300118P00250000", "AAPL", Some(Put)),
+            ("BRKB  300118C00500000", "BRK.B", Some(Call)),
+            ("BRK B JAN2030 500 P", "BRK.B", Some(Put)),
+            ("C JAN2030 60 P [C     300118P00060000 100]", "C", Some(Put)),
+            ("C", "C", None),
+            ("É", "", None),
+        ] {
+            assert!(is_option_on(option, stock), "{option}");
+            assert_eq!(option_right(option), right, "{option}");
+        }
+        assert!(!is_option_on("AAPL300118C00250000", "AA"));
+    }
+}
