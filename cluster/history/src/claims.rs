@@ -55,7 +55,7 @@ impl Claims {
         changed
     }
 
-    /// All that a node owns, by gossip.
+    /// All that a node owns, by gossip. `boot` is the one that acts under its id.
     pub(super) fn gossiped(
         &mut self,
         node: NodeId,
@@ -64,6 +64,10 @@ impl Claims {
         now_ms: u64,
     ) -> Vec<Changed> {
         let mut changed = Vec::new();
+        // A clone has a later boot, and may have been heard before gossip told the two apart.
+        if let Some(of) = self.of.get_mut(&node).filter(|of| of.boot > boot) {
+            of.replace(node, boot, &mut changed);
+        }
         if let Some(of) = self.of(node, boot, &mut changed) {
             for (slot, eid) in claims {
                 let heard = of.hear(*slot, *eid, true, now_ms);
@@ -96,16 +100,21 @@ impl Claims {
     fn of(&mut self, node: NodeId, boot: u64, changed: &mut Vec<Changed>) -> Option<&mut Of> {
         let of = self.of.entry(node).or_default();
         if of.boot < boot {
-            let open = of.slots.iter().filter(|(_, claim)| claim.is_open);
-            changed.extend(open.map(|(slot, _)| (node, *slot, None)));
-            let slots = BTreeMap::new();
-            *of = Of { boot, slots };
+            of.replace(node, boot, changed);
         }
         (of.boot == boot).then_some(of)
     }
 }
 
 impl Of {
+    /// Ends all claims, and takes those of another boot from now on.
+    fn replace(&mut self, node: NodeId, boot: u64, changed: &mut Vec<Changed>) {
+        let open = self.slots.iter().filter(|(_, claim)| claim.is_open);
+        changed.extend(open.map(|(slot, _)| (node, *slot, None)));
+        let slots = BTreeMap::new();
+        *self = Of { boot, slots };
+    }
+
     /// Some if this is news: which epoch is open, if any.
     fn hear(&mut self, slot: SlotNo, eid: Eid, is_open: bool, now_ms: u64) -> Option<Option<Eid>> {
         let known = self.slots.get(&slot);
@@ -174,6 +183,16 @@ mod tests {
         assert_eq!(claims.retain(|node| *node != NODE), [(NODE, 3, None)]);
         let back = claims.gossiped(NODE, 1, &all(&[(3, 5)]), 1);
         assert_eq!(back, [(NODE, 3, Some(eid(5)))]);
+    }
+
+    #[test]
+    fn a_clone_that_was_heard_first_does_not_hide_its_original() {
+        let mut claims = Claims::default();
+        claims.told(NODE, 2, &[], 0);
+        let opened = claims.gossiped(NODE, 1, &all(&[(3, 5)]), 1);
+        assert_eq!(opened, [(NODE, 3, Some(eid(5)))]);
+        let closed = claims.told(NODE, 1, &[(3, eid(5), false)], 2);
+        assert_eq!(closed, [(NODE, 3, None)]);
     }
 
     #[test]
