@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::{sync::Notify, time::timeout};
 
 use crate::{
-    broker::{Funds, Position},
+    broker::{Funds, Position, held},
     client::{Client, NoAnswer},
     desk::{AccountStanding, Desk, Foreign},
     discord::Discord,
@@ -214,11 +214,8 @@ impl Notifier {
 
 /// Whether the account holds shares that an order is about, as far as the broker says.
 async fn holds(desk: &Desk, order: &Order) -> bool {
-    let Ok(funds) = desk.funds().await else {
-        return true;
-    };
-    let held = desk.held(&funds.positions, &order.wish.symbol).await;
-    !held.is_ok_and(|held| held.is_zero())
+    let funds = desk.funds().await;
+    !funds.is_ok_and(|funds| held(&funds.positions, &order.wish.symbol, None).is_zero())
 }
 
 /// The same for people who watch over it.

@@ -32,7 +32,9 @@ impl Desk {
 
     /// Finds out whether there is a position that has lost its stop, and has that told.
     pub(super) async fn doubt(&self, order: &Order, quantity: Decimal) -> Result<(), Lost> {
-        let held = self.held_now(&order.wish.symbol).await.ok();
+        // Any listing counts: a needless warning costs less than a missing one.
+        let positions = self.broker.positions().await.ok();
+        let held = positions.map(|positions| broker::held(&positions, &order.wish.symbol, None));
         let (id, symbol) = (&order.id, &order.wish.symbol);
         let is_bare = |book: &mut Book| book.is_bare(id, quantity, held, now_ms());
         if self.follows(id, is_bare).await? && held.is_none_or(|held| !held.is_zero()) {
@@ -60,7 +62,7 @@ impl Desk {
     }
 
     /// The quantity that is held of the stock that orders for a symbol go to.
-    pub(crate) async fn held(
+    pub(super) async fn held(
         &self,
         positions: &[Position],
         symbol: &str,
