@@ -206,7 +206,7 @@ pub(super) struct Target {
 // For users and for admins.
 #[derive(Debug, Subcommand)]
 pub(super) enum People {
-    /// Add a user to this node; the password is asked for
+    /// Add a user, on all nodes; the password is asked for
     Add {
         /// What the user logs in as
         name: String,
@@ -247,7 +247,7 @@ fn for_admins(command: clap::Command) -> clap::Command {
     let about = match command.get_name() {
         "add" => {
             let name = |name: clap::Arg| name.help("What the admin logs in as");
-            let about = "Let somebody use the admin page of this node; the password is asked for";
+            let about = "Let somebody use the admin page, on all nodes; the password is asked for";
             return command.about(about).mut_arg("name", name);
         }
         "passwd" => "Give an admin another password, and end the admin's sessions",
@@ -289,7 +289,7 @@ pub(super) enum Session {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Key {
-    /// Make a key for this node and print it; it cannot be shown again
+    /// Make a key for all nodes and print it; it cannot be shown again
     Create {
         /// What it is for, such as the name of the backend
         name: String,

@@ -45,7 +45,12 @@ pub(super) fn run(command: Cluster) -> Result<String, CliError> {
             let path = console::FORGET.to_owned() + &id;
             admin::running(&target, "POST", &path, |said| {
                 let id = said["forgotten"].as_str().unwrap_or_default();
-                format!("{id} is not counted any more\n")
+                match said["wasCounted"].as_bool() {
+                    Some(false) => {
+                        format!("{id} was not counted; compare it with `tidings cluster slots`\n")
+                    }
+                    _ => format!("{id} is not counted any more\n"),
+                }
             })
         }
     }

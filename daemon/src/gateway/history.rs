@@ -68,7 +68,8 @@ pub(super) async fn start(
     };
     let (history, told) = History::start(settings, disk.clone(), cluster);
     tokio::spawn(mark(history.clone(), disk));
-    tracing::info!(node = node.0, unclean, "history open");
+    let id = format!("{:016x}", node.0);
+    tracing::info!(node = node.0, id, unclean, "history open");
     Ok(Running { history, told })
 }
 

@@ -70,6 +70,8 @@ async fn a_node_is_one_row_however_often_it_was_started() {
         .expect("it is counted");
     assert!(cluster["b"].term().await.success());
     cluster.seen("a", "b", false).await;
+    let mistyped = cluster["a"].does(&["cluster", "forget", "0123456789abcdef"], "");
+    assert!(mistyped.contains("was not counted"), "{mistyped}");
     cluster["a"].does(&["cluster", "forget", id], "");
     eventually("it is forgotten", async || {
         cluster["a"].cluster().await["peers"] == json!([])

@@ -69,7 +69,7 @@ fn judge_running(report: &serde_json::Value) -> Vec<Finding> {
                 ABOUT,
                 "the node is cut off from the majority of its cluster",
             )
-            .advise("start or replace the missing nodes, or repair the network between them"),
+            .advise("start or replace the missing nodes, repair the network between them, or lower cluster.size"),
         ),
         "events_not_kept" => Some(
             Finding::problem(ABOUT, "recoverable events are not kept")

@@ -83,7 +83,7 @@ fn hex(NodeId(id): NodeId) -> String {
 pub(in crate::http) async fn forget(api: &Api, id: &str) -> Outcome {
     let parsed = (id.len() == 16).then(|| u64::from_str_radix(id, 16));
     let Some(Ok(id)) = parsed else {
-        let what = "a node's id has 16 hexadecimal digits, as in `tidings cluster status`";
+        let what = "a node's id has 16 hexadecimal digits, as in `tidings cluster slots`";
         return Err(ApiRefusal::params(what.to_owned()));
     };
     let node = &api.node;
@@ -91,11 +91,13 @@ pub(in crate::http) async fn forget(api: &Api, id: &str) -> Outcome {
         let what = "a node cannot forget itself; stop it, and ask another";
         return Err(ApiRefusal::params(what.to_owned()));
     }
+    let roster = node.recovery.history().roster().await;
+    let was_counted = roster.nodes.iter().any(|it| it.id == NodeId(id));
     let done = node.recovery.history().forget(NodeId(id)).await;
     done.map_err(|error| ApiRefusal::unavailable(error.to_string()))?;
     Ok(JsonAnswer::of(
         StatusCode::OK,
-        &json!({ "forgotten": hex(NodeId(id)) }),
+        &json!({ "forgotten": hex(NodeId(id)), "wasCounted": was_counted }),
     ))
 }
 
