@@ -21,7 +21,7 @@
 //! | [`sio`] | a small Socket.IO client that answers pings by itself |
 //! | [`script`] | JavaScript and Python clients |
 //! | [`tls`] | a certificate authority for one test |
-//! | [`unpacked`] | where Debian's programs are |
+//! | [`mod@unpacked`] | where Debian's programs are |
 //!
 //! Everything that waits does so under a deadline, and fails by panicking with what it saw: a
 //! test reads as what should happen. A process that dies by itself fails the test that started it.
