@@ -260,11 +260,9 @@ fn perhaps(value: &Value) -> Option<Decimal> {
 /// An id that is written as a text or as a number.
 fn id_text(value: &Value) -> Option<String> {
     match value {
+        Value::String(text) if !text.is_empty() => Some(text.clone()),
         Value::Number(number) => Some(number.to_string()),
-        other => other
-            .as_str()
-            .filter(|it| !it.is_empty())
-            .map(str::to_owned),
+        _ => None,
     }
 }
 

@@ -35,7 +35,7 @@ impl AssetClass {
     }
 }
 
-/// What a broker says of an instrument besides its symbol. The default is a US stock.
+/// An instrument's identity, apart from its symbol. The default is a US stock.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
 pub(crate) struct Instrument {
     /// The broker's id.

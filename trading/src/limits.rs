@@ -39,7 +39,7 @@ pub(crate) struct Limits {
 pub(crate) struct Needs {
     /// The account's positions.
     pub(crate) account: bool,
-    /// Its profit today.
+    /// The account's profit today.
     pub(crate) day_change: bool,
     pub(crate) price: bool,
 }
@@ -51,7 +51,7 @@ pub(crate) struct KnownFacts {
     pub(crate) price: Option<Decimal>,
     /// The quantity that the order can trade without opening a position, whatever other orders do.
     pub(crate) closable: Option<Decimal>,
-    /// What the account has won today, without deposits and withdrawals.
+    /// The account's profit today, without deposits and withdrawals.
     pub(crate) day_change: Option<Decimal>,
 }
 
@@ -65,7 +65,7 @@ impl KnownFacts {
     }
 }
 
-/// What is checked.
+/// The kind of request that is checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
     /// A new order, or the replacement of one.

@@ -35,9 +35,9 @@ use self::{
     funds::{funds, position, today},
     link::Link,
     lookup::{Lists, is_number},
-    orders::{no_exit, number},
+    orders::no_exit,
 };
-use super::{Broker, Changed, Failure, Funds, PLAY, Position, choose};
+use super::{Broker, Changed, Failure, Funds, PLAY, Position, choose, id_text};
 use crate::{
     client::Client,
     fees::Charge,
@@ -381,7 +381,7 @@ impl Broker for Ibkr {
                 Some("sor") => {
                     for order in said["args"].as_array().into_iter().flatten() {
                         // That is all that most of these have.
-                        let id = number(&order["orderId"]).unwrap_or_default();
+                        let id = id_text(&order["orderId"]).unwrap_or_default();
                         let name = order["order_ref"].as_str().unwrap_or_default();
                         changed(Some(Touched { name, id: &id }));
                     }

@@ -88,10 +88,7 @@ pub(super) async fn drill(config: &Path, account: &str, symbol: &str) -> Result<
         .into());
     }
     say!("✓ {} is on paper, or play money", funds.number);
-    let held = |funds: &Funds| {
-        let held = funds.positions.iter().find(|held| held.symbol == symbol);
-        held.map_or(Decimal::ZERO, |held| held.quantity)
-    };
+    let held = |funds: &Funds| crate::broker::held(&funds.positions, symbol, None);
     let before = held(&funds);
     let folder = std::env::temp_dir().join(format!("tidings-drill-{}", std::process::id()));
     fs::create_dir(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;

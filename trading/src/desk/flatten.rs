@@ -200,7 +200,7 @@ impl Desk {
         lock(&self.flattenings.last).clone()
     }
 
-    /// What the last flattening has left, for a day after its end.
+    /// Describes the positions and orders that the last flattening left, for a day after its end.
     pub(crate) fn flatten_result(&self) -> Option<String> {
         let last = self.last_flattening()?;
         last.reason

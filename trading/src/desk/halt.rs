@@ -8,7 +8,7 @@ use std::{
 
 use super::{Desk, files};
 
-/// What a halt applies to. Each is lifted by itself.
+/// The accounts that a halt applies to. Lifting one halt leaves the other in force.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HaltScope {
     AllAccounts,

@@ -159,7 +159,7 @@ pub(crate) struct Listed {
     pub(crate) replaces: Option<String>,
     pub(crate) symbol: String,
     pub(crate) instrument: Instrument,
-    /// The same for orders of which only one is filled, where the broker says so.
+    /// An id shared by orders of which only one can fill, where the broker links them.
     pub(crate) group: Option<String>,
     /// As the broker writes these.
     pub(crate) side: String,

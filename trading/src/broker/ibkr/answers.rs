@@ -3,11 +3,11 @@
 use serde_json::{Value, json};
 
 use super::{
-    orders::{NO_REASON, bare, number},
+    orders::{NO_REASON, bare},
     questions::Question,
 };
 use crate::{
-    broker::Failure,
+    broker::{Failure, id_text},
     order::{Order, Standing, View},
 };
 
@@ -41,7 +41,7 @@ fn rows(answer: &Value) -> Result<Result<Vec<&Value>, OrderAnswer>, Failure> {
     if let Some(question) = rows.iter().find_map(Question::read) {
         return Ok(Err(OrderAnswer::Asked(question)));
     }
-    let is_order = |row: &&Value| number(&row["order_id"]).is_some();
+    let is_order = |row: &&Value| id_text(&row["order_id"]).is_some();
     Ok(Ok(rows.iter().filter(is_order).collect()))
 }
 
@@ -51,7 +51,7 @@ fn unclear() -> Failure {
 
 /// An order that the broker has taken, as far as its answer says it.
 fn taken(row: &Value) -> View {
-    let id = number(&row["order_id"]).unwrap_or_default();
+    let id = id_text(&row["order_id"]).unwrap_or_default();
     let status = row["order_status"].as_str().unwrap_or("taken");
     bare(id, Standing::Open, status)
 }
@@ -83,7 +83,7 @@ pub(super) fn said(answer: &Value, order: &Order) -> Result<OrderAnswer, Failure
         let stop = exits.find(|row| order.wish.or_stop.is_some() && refusal(row).is_none());
         if let Some(stop) = stop {
             // The stop of held shares stands without it.
-            let id = number(&entry["order_id"]).unwrap_or_default();
+            let id = id_text(&entry["order_id"]).unwrap_or_default();
             let view = View {
                 legs: vec![taken(stop)],
                 ..bare(id, Standing::Rejected, why)
@@ -119,7 +119,7 @@ fn entry<'a>(rows: &[&'a Value], order: &Order) -> Option<&'a Value> {
 /// Why a part of an order is refused, if it is: such a row has the number -1, or a status in which nothing is sent on.
 fn refusal(row: &Value) -> Option<&str> {
     let status = row["order_status"].as_str().unwrap_or_default();
-    let is_numbered = number(&row["order_id"]).as_deref() != Some("-1");
+    let is_numbered = id_text(&row["order_id"]).as_deref() != Some("-1");
     if is_numbered && !["Failed", "Inactive"].contains(&status) {
         return None;
     }

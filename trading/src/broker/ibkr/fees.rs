@@ -3,9 +3,8 @@
 
 use serde_json::Value;
 
-use super::orders::number;
 use crate::{
-    broker::{Failure, decimal, perhaps},
+    broker::{Failure, decimal, id_text, perhaps},
     fees::{Charge, Reason},
 };
 
@@ -42,7 +41,7 @@ pub(super) fn charges(trades: &Value, account: &str, now: u64) -> Result<Vec<Cha
             at,
             fee: fee.filter(|fee| !fee.is_zero() || is_sure),
             reason: Reason::Shares {
-                order: number(order),
+                order: id_text(order),
                 name: row["order_ref"].as_str().map(str::to_owned),
                 quantity: decimal(&row["size"]),
             },

@@ -15,7 +15,7 @@ use rust_decimal::Decimal;
 use serde_json::{Value, json};
 
 use crate::{
-    broker::{Failure, decimal, price},
+    broker::{Failure, decimal, id_text, price},
     instrument::AssetClass,
     order::{Listed, Now, Order, Standing, View},
     order_types::Kind,
@@ -61,7 +61,7 @@ impl Orders {
     /// An order by its number.
     pub(super) fn numbered(&self, id: &str) -> Option<&Value> {
         let mut rows = self.rows.iter();
-        rows.find(|row| number(&row["orderId"]).as_deref() == Some(id))
+        rows.find(|row| id_text(&row["orderId"]).as_deref() == Some(id))
     }
 
     /// The exits of an order that stands there as `entry`: the one that takes the profit first. None, while it is not
@@ -79,7 +79,7 @@ impl Orders {
         let mut found = vec![];
         for kind in exits.chain(order.wish.or_stop) {
             let is_free = |row: &&Value| {
-                let id = number(&row["orderId"]);
+                let id = id_text(&row["orderId"]);
                 id.is_some_and(|id| !taken.contains(&id))
             };
             let mut rows = self.rows.iter().filter(is_free);
@@ -139,7 +139,7 @@ fn is_exit(row: &Value, order: &Order, entry: &str, kind: Kind) -> bool {
     if order.wish.or_stop.is_some() {
         return row["order_ref"] == order.stop_name();
     }
-    if let Some(parent) = number(&row["parentId"]) {
+    if let Some(parent) = id_text(&row["parentId"]) {
         let names = ["origOrderType", "orderType"].map(|name| row[name].as_str());
         let name = names.into_iter().flatten().next().unwrap_or_default();
         let takes_profit = ["limit", "lmt"].contains(&&*name.to_lowercase());
@@ -169,15 +169,6 @@ fn prices(row: &Value) -> (Option<Decimal>, Option<Decimal>) {
     }
 }
 
-/// A number that may come as text.
-pub(super) fn number(value: &Value) -> Option<String> {
-    match value {
-        Value::String(text) if !text.is_empty() => Some(text.clone()),
-        Value::Number(number) => Some(number.to_string()),
-        _ => None,
-    }
-}
-
 /// An order, as it stands by itself or in a list: the names of its parts differ, and those in recordings differ from
 /// those in the documents.
 pub(super) fn view(order: &Value) -> Result<View, Failure> {
@@ -185,7 +176,7 @@ pub(super) fn view(order: &Value) -> Result<View, Failure> {
         let mut values = names.iter().map(|name| &order[*name]);
         values.find(|value| !value.is_null())
     };
-    let id = any(&["order_id", "orderId"]).and_then(number);
+    let id = any(&["order_id", "orderId"]).and_then(id_text);
     let status = any(&["order_status", "status"]).and_then(Value::as_str);
     let (Some(id), Some(status)) = (id, status) else {
         return Err(Failure::Unclear("the broker's answer is no order".into()));
@@ -252,7 +243,7 @@ pub(super) fn joined(alone: Option<View>, listed: Option<View>) -> Option<View> 
 pub(super) fn traded(trades: &Value, order: &Order) -> Option<View> {
     let (name, seen) = (json!(order.name()), order.seen.as_ref());
     let is_its = |trade: &&Value| {
-        let id = number(&trade["order_id"]);
+        let id = id_text(&trade["order_id"]);
         let has_number = id.is_some() && id.as_ref() == seen.map(|seen| &seen.id);
         has_number || !order.is_leg && trade["order_ref"] == name
     };
@@ -292,7 +283,7 @@ fn listed(order: &Value) -> Result<Listed, Failure> {
             _ => describe(order),
         },
         instrument,
-        group: number(&order["parentId"]),
+        group: id_text(&order["parentId"]),
         side: text("side").to_lowercase(),
         kind: text("orderType").to_lowercase(),
         holds: text("timeInForce").to_lowercase(),

@@ -30,7 +30,7 @@ const MAX_LOOKUPS: u32 = 5;
 /// How long after it was called off a flattening waits for its cancels to take effect, in ms.
 const CANCEL_TIMEOUT_MS: u64 = 30_000;
 
-/// What is remembered from one step to the next.
+/// State that is carried from one step to the next.
 #[derive(Default)]
 pub(super) struct Progress {
     held: BTreeMap<String, Decimal>,
@@ -40,9 +40,9 @@ pub(super) struct Progress {
 
 /// The result of a step.
 pub(super) enum Status {
-    /// What it waits for.
+    /// The flattening goes on, and waits for this.
     Working(String),
-    /// What it has left, if anything.
+    /// The flattening is over, with a description of anything that it left.
     Ended(Option<String>),
 }
 
@@ -79,7 +79,10 @@ impl Desk {
         }
         self.cancel_external(&external, progress).await;
 
-        let (open, protected) = (by_symbol(&own, &external), by_symbol(&kept_own, &kept));
+        let (open, protected) = (
+            stock_symbols(&own, &external),
+            stock_symbols(&kept_own, &kept),
+        );
         let own = own.iter().map(|it| (&it.id, &it.wish.symbol));
         let mut waits: Vec<String> = (own
             .chain(external.iter().map(|it| (&it.view.id, &it.symbol))))
@@ -237,7 +240,7 @@ impl Desk {
                 Ok(id) => instrument.compare_listing(id.as_deref()),
                 Err(Failure::Rejected(_)) => *failures = MAX_LOOKUPS,
                 Err(failure) => {
-                    // Its stops are gone if it was found before.
+                    // Never give up on a position whose stops have been canceled already.
                     let was_found = flattening.stops.iter().any(|stop| stop.symbol == *symbol);
                     *failures += u32::from(matches!(failure, Failure::Unclear(_)) && !was_found);
                     return Err(format!("{symbol}: {failure}"));
@@ -366,8 +369,8 @@ fn is_kept(targets: &[Target], symbol: &str, instrument: &Instrument, side: Opti
     kept.any(|it| it.is_reduced_by(symbol, instrument, side))
 }
 
-/// The stocks that these orders are for.
-fn by_symbol(own: &[Order], external: &[Listed]) -> HashSet<String> {
+/// The symbols of the US stocks that these orders are for.
+fn stock_symbols(own: &[Order], external: &[Listed]) -> HashSet<String> {
     let external = external.iter().filter(|it| it.instrument.is_tradable());
     let symbols = own
         .iter()

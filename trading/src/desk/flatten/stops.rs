@@ -29,9 +29,9 @@ pub(super) struct SavedStop {
     quantity: Decimal,
 }
 
-/// What became of the stops of a position that stays open.
+/// The outcome of restoring the stops of a position that stays open.
 pub(super) enum Restored {
-    /// It had none.
+    /// No stop had to be restored.
     Nothing,
     Pending,
     Working,
