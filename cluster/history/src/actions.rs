@@ -10,7 +10,7 @@ use super::figures::SlotStatus;
 use super::input::Reply;
 use super::order;
 use super::{Done, Refused};
-use crate::slots::{Action, Body, Entry, Room, SlotAnswer, SlotNo};
+use crate::slots::{Action, Body, Claim, Entry, Room, SlotAnswer, SlotNo};
 
 impl Driver {
     /// Does all that is to be done, in order.
@@ -60,12 +60,12 @@ impl Driver {
                 self.shared.figures.lock().cuts += u64::from(cut);
                 let (owned, figures) = ((copies.len(), kept), &self.shared.figures);
                 self.reigns.opened(slot, owned, now_ms, figures);
-                self.peers.opened(slot, eid);
+                self.peers.opened(slot, Claim { kept, eid });
             }
             Action::Demoted { slot } => self.reigns.demoted(slot),
-            Action::Closed { slot, eid } => {
+            Action::Closed { slot } => {
                 self.reigns.closed(slot);
-                self.peers.closed(slot, eid);
+                self.peers.closed(slot);
             }
             Action::Epoch { slot, eid } => {
                 self.reigns.given_up(slot);

@@ -6,15 +6,15 @@
 
 use std::collections::BTreeMap;
 
-use crate::slots::{Eid, NodeId, SlotNo};
+use crate::slots::{Claim, NodeId, SlotNo};
 
 /// How long a claim that was heard directly may be missing from gossip: its end was lost.
 const LATE_MS: u64 = 5000;
 
 /// What one node said last of one slot.
 #[derive(Clone, Copy, Debug)]
-struct Claim {
-    eid: Eid,
+struct Latest {
+    claim: Claim,
     is_open: bool,
     is_gossiped: bool,
     since_ms: u64,
@@ -24,11 +24,11 @@ struct Claim {
 #[derive(Debug, Default)]
 struct Of {
     boot: u64,
-    slots: BTreeMap<SlotNo, Claim>,
+    slots: BTreeMap<SlotNo, Latest>,
 }
 
 /// What is new: the node owns the slot in this epoch, or does not own it.
-pub(super) type Changed = (NodeId, SlotNo, Option<Eid>);
+pub(super) type Changed = (NodeId, SlotNo, Option<Claim>);
 
 /// All claims of other nodes.
 #[derive(Debug, Default)]
@@ -42,14 +42,14 @@ impl Claims {
         &mut self,
         node: NodeId,
         boot: u64,
-        claims: &[(SlotNo, Eid, bool)],
+        claims: &[(SlotNo, Claim, bool)],
         now_ms: u64,
     ) -> Vec<Changed> {
         let mut changed = Vec::new();
         if let Some(of) = self.of(node, boot, &mut changed) {
-            for (slot, eid, is_open) in claims {
-                let heard = of.hear(*slot, *eid, *is_open, now_ms);
-                changed.extend(heard.map(|eid| (node, *slot, eid)));
+            for (slot, claim, is_open) in claims {
+                let heard = of.hear(*slot, *claim, *is_open, now_ms);
+                changed.extend(heard.map(|claim| (node, *slot, claim)));
             }
         }
         changed
@@ -60,7 +60,7 @@ impl Claims {
         &mut self,
         node: NodeId,
         boot: u64,
-        claims: &BTreeMap<SlotNo, Eid>,
+        claims: &BTreeMap<SlotNo, Claim>,
         now_ms: u64,
     ) -> Vec<Changed> {
         let mut changed = Vec::new();
@@ -69,11 +69,11 @@ impl Claims {
             of.replace(node, boot, &mut changed);
         }
         if let Some(of) = self.of(node, boot, &mut changed) {
-            for (slot, eid) in claims {
-                let heard = of.hear(*slot, *eid, true, now_ms);
-                changed.extend(heard.map(|eid| (node, *slot, eid)));
-                if let Some(claim) = of.slots.get_mut(slot).filter(|claim| claim.eid == *eid) {
-                    claim.is_gossiped = true;
+            for (slot, claim) in claims {
+                let heard = of.hear(*slot, *claim, true, now_ms);
+                changed.extend(heard.map(|claim| (node, *slot, claim)));
+                if let Some(latest) = of.slots.get_mut(slot).filter(|it| it.claim == *claim) {
+                    latest.is_gossiped = true;
                 }
             }
             for (slot, claim) in &mut of.slots {
@@ -116,62 +116,75 @@ impl Of {
     }
 
     /// Some if this is news: which epoch is open, if any.
-    fn hear(&mut self, slot: SlotNo, eid: Eid, is_open: bool, now_ms: u64) -> Option<Option<Eid>> {
+    fn hear(
+        &mut self,
+        slot: SlotNo,
+        claim: Claim,
+        is_open: bool,
+        now_ms: u64,
+    ) -> Option<Option<Claim>> {
         let known = self.slots.get(&slot);
-        let is_news = known
-            .is_none_or(|known| known.eid < eid || (known.eid == eid && known.is_open && !is_open));
+        let is_news = known.is_none_or(|known| {
+            let is_closing = known.is_open && !is_open;
+            known.claim.eid < claim.eid || (known.claim.eid == claim.eid && is_closing)
+        });
         if !is_news {
             return None;
         }
         let was_open = known.is_some_and(|known| known.is_open);
-        let claim = Claim {
-            eid,
+        let latest = Latest {
+            claim,
             is_open,
             is_gossiped: false,
             since_ms: now_ms,
         };
-        self.slots.insert(slot, claim);
-        (is_open || was_open).then_some(is_open.then_some(eid))
+        self.slots.insert(slot, latest);
+        (is_open || was_open).then_some(is_open.then_some(claim))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::slots::Eid;
 
     const NODE: NodeId = NodeId(7);
 
-    fn eid(counter: u64) -> Eid {
-        Eid { counter, random: 1 }
+    fn claim(counter: u64) -> Claim {
+        let (kept, eid) = (true, Eid { counter, random: 1 });
+        Claim { kept, eid }
     }
 
-    fn all(claims: &[(SlotNo, u64)]) -> BTreeMap<SlotNo, Eid> {
-        claims.iter().map(|(slot, it)| (*slot, eid(*it))).collect()
+    fn all(claims: &[(SlotNo, u64)]) -> BTreeMap<SlotNo, Claim> {
+        claims
+            .iter()
+            .map(|(slot, it)| (*slot, claim(*it)))
+            .collect()
     }
 
     #[test]
     fn late_gossip_does_not_undo_what_was_told() {
         let mut claims = Claims::default();
-        let opened = claims.told(NODE, 1, &[(3, eid(5), true)], 0);
-        assert_eq!(opened, [(NODE, 3, Some(eid(5)))]);
+        let opened = claims.told(NODE, 1, &[(3, claim(5), true)], 0);
+        assert_eq!(opened, [(NODE, 3, Some(claim(5)))]);
         assert_eq!(claims.gossiped(NODE, 1, &all(&[]), 100), []);
         assert_eq!(claims.gossiped(NODE, 1, &all(&[(3, 4)]), 200), []);
-        let closed = claims.told(NODE, 1, &[(3, eid(5), false)], 300);
+        let closed = claims.told(NODE, 1, &[(3, claim(5), false)], 300);
         assert_eq!(closed, [(NODE, 3, None)]);
         assert_eq!(claims.gossiped(NODE, 1, &all(&[(3, 5)]), 400), []);
         let opened = claims.gossiped(NODE, 1, &all(&[(3, 6)]), 500);
-        assert_eq!(opened, [(NODE, 3, Some(eid(6)))]);
+        assert_eq!(opened, [(NODE, 3, Some(claim(6)))]);
     }
 
     #[test]
     fn gossip_mends_what_was_lost() {
         let mut claims = Claims::default();
-        claims.told(NODE, 1, &[(3, eid(5), true)], 0);
+        claims.told(NODE, 1, &[(3, claim(5), true)], 0);
         assert_eq!(claims.gossiped(NODE, 1, &all(&[(3, 5)]), 100), []);
         let closed = claims.gossiped(NODE, 1, &all(&[]), 200);
         assert_eq!(closed, [(NODE, 3, None)]);
         // The end of one that gossip never had was lost.
-        claims.told(NODE, 1, &[(4, eid(5), true)], 300);
+        claims.told(NODE, 1, &[(4, claim(5), true)], 300);
         let closed = claims.gossiped(NODE, 1, &all(&[]), 300 + LATE_MS);
         assert_eq!(closed, [(NODE, 4, None)]);
     }
@@ -179,10 +192,10 @@ mod tests {
     #[test]
     fn claims_of_a_node_that_is_gone_are_dropped_and_are_news_if_it_returns() {
         let mut claims = Claims::default();
-        claims.told(NODE, 1, &[(3, eid(5), true)], 0);
+        claims.told(NODE, 1, &[(3, claim(5), true)], 0);
         assert_eq!(claims.retain(|node| *node != NODE), [(NODE, 3, None)]);
         let back = claims.gossiped(NODE, 1, &all(&[(3, 5)]), 1);
-        assert_eq!(back, [(NODE, 3, Some(eid(5)))]);
+        assert_eq!(back, [(NODE, 3, Some(claim(5)))]);
     }
 
     #[test]
@@ -190,19 +203,19 @@ mod tests {
         let mut claims = Claims::default();
         claims.told(NODE, 2, &[], 0);
         let opened = claims.gossiped(NODE, 1, &all(&[(3, 5)]), 1);
-        assert_eq!(opened, [(NODE, 3, Some(eid(5)))]);
-        let closed = claims.told(NODE, 1, &[(3, eid(5), false)], 2);
+        assert_eq!(opened, [(NODE, 3, Some(claim(5)))]);
+        let closed = claims.told(NODE, 1, &[(3, claim(5), false)], 2);
         assert_eq!(closed, [(NODE, 3, None)]);
     }
 
     #[test]
     fn a_restart_voids_all_claims() {
         let mut claims = Claims::default();
-        claims.told(NODE, 1, &[(3, eid(5), true)], 0);
+        claims.told(NODE, 1, &[(3, claim(5), true)], 0);
         assert_eq!(claims.gossiped(NODE, 2, &all(&[]), 1), [(NODE, 3, None)]);
-        assert_eq!(claims.told(NODE, 1, &[(3, eid(9), true)], 2), []);
+        assert_eq!(claims.told(NODE, 1, &[(3, claim(9), true)], 2), []);
         // The number of an epoch that was given up may be used again.
-        let opened = claims.told(NODE, 2, &[(3, eid(5), true)], 3);
-        assert_eq!(opened, [(NODE, 3, Some(eid(5)))]);
+        let opened = claims.told(NODE, 2, &[(3, claim(5), true)], 3);
+        assert_eq!(opened, [(NODE, 3, Some(claim(5)))]);
     }
 }

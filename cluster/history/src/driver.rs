@@ -261,8 +261,8 @@ impl Driver {
     }
 
     fn claimed(&mut self, claims: Vec<Changed>) {
-        for (node, slot, eid) in claims {
-            self.core.claimed(node, slot, eid);
+        for (node, slot, claim) in claims {
+            self.core.claimed(node, slot, claim);
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidings_cluster::extension::{FORGOTTEN, ID, LAST_ID, Texts};
 
-use crate::slots::{Eid, NodeId, RosterId, SlotNo};
+use crate::slots::{Claim, Eid, NodeId, RosterId, SlotNo};
 
 const BOOT: &str = "boot";
 const PREVIOUS_BOOT: &str = "previous-boot";
@@ -18,6 +18,8 @@ const HOLDS: &str = "holds";
 const HEARS_AHEAD: &str = "ahead";
 /// One text for each owned slot; its value is the epoch.
 const SLOT: &str = "slot/";
+/// Prefix of a claim whose epoch is not kept. Earlier versions read it as the counter's sign.
+const NOT_KEPT: &str = "+";
 const YES: &str = "yes";
 
 /// Whether a node is to hold slots.
@@ -63,7 +65,7 @@ pub(crate) struct GossipedNode {
     /// Whether it is to hold slots.
     pub(crate) holds: Holds,
     /// Which slots it owns.
-    pub(crate) claims: BTreeMap<SlotNo, Eid>,
+    pub(crate) claims: BTreeMap<SlotNo, Claim>,
     /// Ids that it will not hear again.
     pub(crate) forgotten: BTreeSet<NodeId>,
 }
@@ -96,8 +98,9 @@ impl GossipedNode {
         );
         let forgotten = self.forgotten.iter();
         texts.extend(forgotten.map(|id| (format!("{FORGOTTEN}{:016x}", id.0), YES.to_owned())));
-        texts.extend(self.claims.iter().map(|(slot, eid)| {
-            let value = format!("{}:{:016x}", eid.counter, eid.random);
+        texts.extend(self.claims.iter().map(|(slot, Claim { kept, eid })| {
+            let mark = if *kept { "" } else { NOT_KEPT };
+            let value = format!("{mark}{}:{:016x}", eid.counter, eid.random);
             (format!("{SLOT}{slot:02x}"), value)
         }));
         texts.push(text(id, format!("{:016x}", self.id.0)));
@@ -111,7 +114,8 @@ impl GossipedNode {
             let slot = SlotNo::from_str_radix(name.strip_prefix(SLOT)?, 16).ok()?;
             let (counter, random) = value.split_once(':')?;
             let (counter, random) = (counter.parse().ok()?, hex(random)?);
-            Some((slot, Eid { counter, random }))
+            let (kept, eid) = (!value.starts_with(NOT_KEPT), Eid { counter, random });
+            Some((slot, Claim { kept, eid }))
         };
         let forgotten = |name: &String| Some(NodeId(hex(name.strip_prefix(FORGOTTEN)?)?));
         let outdated = |(name, id): (&String, &String)| {
@@ -148,7 +152,10 @@ mod tests {
 
     #[test]
     fn what_is_gossiped_comes_back_unless_the_node_has_left() {
-        let eid = |counter| Eid { counter, random: 3 };
+        let claim = |kept, counter| Claim {
+            kept,
+            eid: Eid { counter, random: 3 },
+        };
         let own = GossipedNode {
             id: NodeId(7),
             boot: 2,
@@ -159,7 +166,7 @@ mod tests {
             }),
             outdated: BTreeSet::from([(NodeId(9), 4), (NodeId(9), 5)]),
             holds: Holds::Fails,
-            claims: BTreeMap::from([(0, eid(1)), (255, eid(u64::MAX))]),
+            claims: BTreeMap::from([(0, claim(false, 1)), (255, claim(true, u64::MAX))]),
             forgotten: BTreeSet::from([NodeId(u64::MAX)]),
         };
         let texts = own.texts();

@@ -18,18 +18,22 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::{
     gossip::GossipedNode,
-    slots::{Eid, Message, NodeId, SlotNo},
+    slots::{Claim, Eid, Message, NodeId, SlotNo},
 };
 
 const SPEAKER: u8 = 0;
 const ABOUT_SLOT: u8 = 1;
 const CLAIMS: u8 = 2;
 
-/// A claim on the wire: slot, epoch, whether it is open.
+/// A claim on the wire: slot, epoch, state.
 const CLAIM: usize = 18;
+/// States of a claim. Earlier versions read all but `CLOSED` as open.
+const CLOSED: u8 = 0;
+const OPEN: u8 = 1;
+const OPEN_NOT_KEPT: u8 = 2;
 
 /// Which slots a node has opened, or closed, in which epoch.
-pub(crate) type Claimed = Vec<(SlotNo, Eid, bool)>;
+pub(crate) type Claimed = Vec<(SlotNo, Claim, bool)>;
 
 /// What a peer said.
 pub(crate) enum PeerMessage {
@@ -74,7 +78,7 @@ impl Extension for Voice {
     /// What it owned before there was this link; what has changed since comes on the lane.
     fn greeting(&self) -> Vec<Bytes> {
         let own = self.own.lock().unwrap_or_else(PoisonError::into_inner);
-        let owned = own.claims.iter().map(|(slot, eid)| (*slot, *eid, true));
+        let owned = own.claims.iter().map(|(slot, claim)| (*slot, *claim, true));
         let owned: Claimed = owned.collect();
         vec![speaker(own.id, own.boot), claims(&owned)]
     }
@@ -137,14 +141,18 @@ pub(crate) fn message(slot: SlotNo, message: &Message) -> Bytes {
 }
 
 /// Claims as a frame of the lane.
-pub(crate) fn claims(claims: &[(SlotNo, Eid, bool)]) -> Bytes {
+pub(crate) fn claims(claims: &[(SlotNo, Claim, bool)]) -> Bytes {
     let mut frame = BytesMut::with_capacity(1 + CLAIM * claims.len());
     frame.put_u8(CLAIMS);
-    for (slot, eid, is_open) in claims {
+    for (slot, Claim { kept, eid }, is_open) in claims {
         frame.put_u8(*slot);
         frame.put_u64(eid.counter);
         frame.put_u64(eid.random);
-        frame.put_u8(u8::from(*is_open));
+        frame.put_u8(match (is_open, kept) {
+            (false, _) => CLOSED,
+            (true, true) => OPEN,
+            (true, false) => OPEN_NOT_KEPT,
+        });
     }
     framed(&frame)
 }
@@ -169,7 +177,9 @@ fn claimed(mut frame: Bytes) -> io::Result<Claimed> {
             counter: frame.get_u64(),
             random: frame.get_u64(),
         };
-        claims.push((slot, eid, frame.get_u8() != 0));
+        let state = frame.get_u8();
+        let kept = state != OPEN_NOT_KEPT;
+        claims.push((slot, Claim { kept, eid }, state != CLOSED));
     }
     Ok(claims)
 }
@@ -180,8 +190,15 @@ mod tests {
 
     #[test]
     fn claims_come_back() {
-        let eid = |counter| Eid { counter, random: 3 };
-        let told = vec![(0, eid(1), true), (255, eid(u64::MAX), false)];
+        let claim = |kept, counter| Claim {
+            kept,
+            eid: Eid { counter, random: 3 },
+        };
+        let told = vec![
+            (0, claim(true, 1), true),
+            (1, claim(false, 1), true),
+            (255, claim(true, u64::MAX), false),
+        ];
         let frame = claims(&told);
         assert_eq!(frame[4], CLAIMS);
         assert_eq!(claimed(frame.slice(5..)).unwrap(), told);

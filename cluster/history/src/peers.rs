@@ -16,7 +16,7 @@ use super::{
 use crate::{
     gossip::{self, GossipedNode, Holds},
     links::{self, Claimed, Hear, Voice},
-    slots::{Eid, Membership, Message, NodeId, ResetCause, SlotNo, View},
+    slots::{Claim, Membership, Message, NodeId, ResetCause, SlotNo, View},
 };
 
 /// What a look at the others has shown.
@@ -265,21 +265,22 @@ impl Peers {
     }
 
     /// This node owns a slot.
-    pub(super) fn opened(&mut self, slot: SlotNo, eid: Eid) {
-        self.own.claims.insert(slot, eid);
-        self.claim(slot, eid, true);
+    pub(super) fn opened(&mut self, slot: SlotNo, claim: Claim) {
+        self.own.claims.insert(slot, claim);
+        self.claim(slot, claim, true);
     }
 
     /// It does not any more.
-    pub(super) fn closed(&mut self, slot: SlotNo, eid: Eid) {
-        self.own.claims.remove(&slot);
-        self.claim(slot, eid, false);
+    pub(super) fn closed(&mut self, slot: SlotNo) {
+        if let Some(claim) = self.own.claims.remove(&slot) {
+            self.claim(slot, claim, false);
+        }
     }
 
-    fn claim(&mut self, slot: SlotNo, eid: Eid, is_open: bool) {
+    fn claim(&mut self, slot: SlotNo, claim: Claim, is_open: bool) {
         self.is_new = true;
         if self.cluster.is_some() {
-            self.untold.push((slot, eid, is_open));
+            self.untold.push((slot, claim, is_open));
         }
     }
 

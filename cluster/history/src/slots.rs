@@ -77,7 +77,7 @@ pub(crate) use entry::{KeptRecord, MAX_EVENT};
 pub use handover::HandoverProgress;
 pub(crate) use hash::rendezvous;
 pub use hash::{slot_of, slot_of_tag};
-pub(crate) use ids::Now;
+pub(crate) use ids::{Claim, Now};
 pub use ids::{Eid, NodeId, Position};
 pub(crate) use log::{After, Basis, Rest, Stored, Write};
 pub use log::{Limits, LimitsOf, RoomLimits};
@@ -222,15 +222,15 @@ impl Slots {
     }
 
     /// A node says by gossip that it owns a slot, or that it does not.
-    pub(crate) fn claimed(&mut self, node: NodeId, slot: SlotNo, eid: Option<Eid>) {
+    pub(crate) fn claimed(&mut self, node: NodeId, slot: SlotNo, claim: Option<Claim>) {
         let Some(machine) = self.machines.get_mut(usize::from(slot)) else {
             return;
         };
         self.context.rests = false;
-        match eid {
-            Some(eid) => {
-                machine.see(eid);
-                machine.claims.insert(node, eid);
+        match claim {
+            Some(claim) => {
+                machine.see(claim.eid);
+                machine.claims.insert(node, claim);
             }
             None => drop(machine.claims.remove(&node)),
         }

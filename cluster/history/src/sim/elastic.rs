@@ -53,12 +53,35 @@ fn loss_in_a_partition(seed: u64, rules: Rules) -> Result<(), String> {
 fn a_loss_in_a_partition_is_reported() {
     for rule in [
         Rule::TrackUnconfirmed,
-        Rule::ConfirmWhenKept,
         Rule::GapCutsRoom,
         Rule::GapFailsRecovery,
     ] {
         takes(rule, loss_in_a_partition);
     }
+}
+
+/// The larger side's owner dies as the partition heals, so the node that was cut off sees a quorum
+/// while its own claim is the only one.
+#[test]
+fn an_owner_without_a_kept_epoch_confirms_nothing() {
+    takes(Rule::ConfirmWhenKept, |seed, rules| {
+        let mut world = World::elastic_course(seed, 3, 3, rules)?;
+        let (survivor, victim) = if seed.is_multiple_of(2) {
+            (1, 3)
+        } else {
+            (3, 1)
+        };
+        world.client_at(survivor)?;
+        world.part(&[2]);
+        world.go_on(4000)?;
+        world.say(2, "answered, and lost")?;
+        world.go_on(500)?;
+        world.kill_one(victim);
+        world.heal();
+        world.go_on(3000)?;
+        world.start_one(victim)?;
+        world.ends_with(&[])
+    });
 }
 
 /// The owner appends an event just after it is cut off, while it still takes its epoch for kept. It

@@ -65,7 +65,7 @@ pub(crate) enum Action {
     /// This node's epoch of a slot has lost its quorum, and is no longer kept: for metrics.
     Demoted { slot: SlotNo },
     /// This node owns a slot no more: gossip that.
-    Closed { slot: SlotNo, eid: Eid },
+    Closed { slot: SlotNo },
     /// Another epoch is known to be open: homes put their records of this slot again.
     Epoch { slot: SlotNo, eid: Eid },
     /// A slot has had so many epochs that places in it will soon be too old to be proved: homes put

@@ -19,6 +19,17 @@ pub struct Eid {
     pub random: u64,
 }
 
+/// A node's statement that it owns a slot.
+///
+/// Rule *prefer*: the greatest claim counts, and the order of the fields puts a kept epoch above all
+/// that are not. A side without a quorum may have counted higher, but its branch is about to be dropped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Claim {
+    /// Whether a quorum stored the epoch when it was opened. Versions that do not report it count as kept.
+    pub(crate) kept: bool,
+    pub(crate) eid: Eid,
+}
+
 /// A place in the log of one slot: everything up to and including `seq` is behind it.
 ///
 /// `eid` says on which branch `seq` is counted: that of this epoch. Mostly it is the epoch that

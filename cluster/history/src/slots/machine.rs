@@ -8,7 +8,7 @@ use super::open::Opening;
 use super::owner::Ownership;
 use super::rules::Rule;
 use super::unconfirmed::Unconfirmed;
-use super::{Action, Eid, NodeId, Reign, RosterId, Settings, SlotNo, Stored, StoredSlot};
+use super::{Action, Claim, Eid, NodeId, Reign, RosterId, Settings, SlotNo, Stored, StoredSlot};
 
 /// What a node is for a slot. A restart voids it.
 #[derive(Clone, Debug, Default)]
@@ -45,7 +45,7 @@ pub(super) struct Machine {
     /// The highest counter of any epoch heard of.
     pub(super) seen: u64,
     /// What each node says it owns the slot since.
-    pub(super) claims: std::collections::BTreeMap<NodeId, Eid>,
+    pub(super) claims: std::collections::BTreeMap<NodeId, Claim>,
     /// Since when it is for this node to open the slot.
     pub(super) due_since_ms: Option<u64>,
     /// Not to try again before.
@@ -117,12 +117,19 @@ impl Machine {
 
     /// Whoever is taken for the owner, with its epoch.
     pub(super) fn owner(&self, context: &Context) -> Option<(Eid, NodeId)> {
-        let own = self.open_eid().map(|eid| (eid, context.id));
+        let own = match &self.role {
+            Role::Open(owned) => {
+                let (kept, eid) = (owned.kept, owned.eid);
+                Some((Claim { kept, eid }, context.id))
+            }
+            _ => None,
+        };
         let others = self
             .claims
             .iter()
             .filter(|(node, _)| context.is_alive(**node));
-        others.map(|(node, eid)| (*eid, *node)).chain(own).max()
+        let claims = others.map(|(node, claim)| (*claim, *node)).chain(own);
+        claims.max().map(|(claim, node)| (claim.eid, node))
     }
 
     /// Gives up whatever it is for the slot. All that waited is told.
@@ -134,10 +141,7 @@ impl Machine {
         // Whoever waits for what was said ahead asks again.
         self.heard = HeardAhead::default();
         if let Role::Open(owned) = std::mem::take(&mut self.role) {
-            context.actions.push(Action::Closed {
-                slot: self.slot,
-                eid: owned.eid,
-            });
+            context.actions.push(Action::Closed { slot: self.slot });
             owned.turn_away(self.slot, context);
         }
     }

@@ -79,7 +79,7 @@ impl Machine {
                 owned.kept = false;
                 context.actions.push(Action::Demoted { slot: self.slot });
             }
-            if owner.is_some_and(|(eid, _)| eid > owned.eid) {
+            if owner.is_some_and(|(_, node)| node != context.id) {
                 // Another could open without this node; what is appended here has no future.
                 return self.close(context);
             }

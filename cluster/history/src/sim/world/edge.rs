@@ -2,7 +2,7 @@
 
 use super::host::Emit;
 use super::{Checked, Event, Kind, World};
-use crate::slots::{Action, Request, SlotAnswer, Slots, Token, Write};
+use crate::slots::{Action, Claim, Request, SlotAnswer, Slots, Token, Write};
 
 impl World {
     /// How long the disk takes this time.
@@ -146,11 +146,11 @@ impl World {
                 self.seen.cuts += u64::from(cut);
                 self.opened(host, slot, eid, copies, kept)?;
                 if let Some(process) = &mut self.hosts[host].process {
-                    process.claims.insert(slot, eid);
+                    process.claims.insert(slot, Claim { kept, eid });
                 }
             }
             Action::Demoted { .. } => {}
-            Action::Closed { slot, .. } => {
+            Action::Closed { slot } => {
                 if let Some(process) = &mut self.hosts[host].process {
                     process.claims.remove(&slot);
                 }

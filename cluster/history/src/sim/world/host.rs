@@ -9,7 +9,7 @@ use super::{Checked, Event, SLOTS, World};
 use crate::identity::{CloneDetector, Identities};
 use crate::sim::disk::Disk;
 use crate::slots::{
-    Action, Eid, Message, NodeId, Now, ResetCause, Room, SlotNo, Slots, Token, View,
+    Action, Claim, Eid, Message, NodeId, Now, ResetCause, Room, SlotNo, Slots, Token, View,
 };
 
 const TICK_MS: u64 = 100;
@@ -53,7 +53,7 @@ pub(super) struct Process {
     pub(super) core: Slots,
     pub(super) started_ms: u64,
     /// What it gossips.
-    pub(super) claims: BTreeMap<SlotNo, Eid>,
+    pub(super) claims: BTreeMap<SlotNo, Claim>,
     /// Whom it wrongly takes for dead now, until when.
     pub(super) distrusts: BTreeMap<usize, u64>,
     pub(super) emits: BTreeMap<u64, Emit>,
@@ -265,7 +265,7 @@ impl World {
             core.view(view, now);
             claims
                 .into_iter()
-                .for_each(|(node, slot, eid)| core.claimed(node, slot, eid));
+                .for_each(|(node, slot, claim)| core.claimed(node, slot, claim));
             forgotten.into_iter().for_each(|node| core.forget(node));
         }
         let after = self.random.below(self.odds.look_ms);

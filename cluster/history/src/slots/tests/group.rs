@@ -188,15 +188,17 @@ impl Group {
                     node.persisted(token, now);
                 }
             }
-            Action::Opened { slot, eid, .. } => self.claim(id, slot, Some(eid)),
-            Action::Closed { slot, .. } => self.claim(id, slot, None),
+            Action::Opened {
+                slot, eid, kept, ..
+            } => self.claim(id, slot, Some(Claim { kept, eid })),
+            Action::Closed { slot } => self.claim(id, slot, None),
             other => self.rest.entry(id).or_default().push(other),
         }
     }
 
-    fn claim(&mut self, owner: NodeId, slot: SlotNo, eid: Option<Eid>) {
+    fn claim(&mut self, owner: NodeId, slot: SlotNo, claim: Option<Claim>) {
         for node in self.nodes.values_mut() {
-            node.claimed(owner, slot, eid);
+            node.claimed(owner, slot, claim);
         }
     }
 

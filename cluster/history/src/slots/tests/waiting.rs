@@ -261,3 +261,21 @@ fn a_node_rests_while_nothing_is_under_way() {
         group.run(100);
     }
 }
+
+/// After a partition heals, the side without a quorum may claim a higher epoch than the side with one.
+#[test]
+fn a_higher_epoch_displaces_a_kept_one_only_if_it_is_kept_too() {
+    for kept in [false, true] {
+        let mut group = Group::new(3, &settings());
+        let owner = group.owner(0).unwrap();
+        let other = *group.nodes.keys().find(|id| **id != owner).unwrap();
+        let eid = Eid {
+            counter: 1000,
+            random: 1,
+        };
+        let node = group.node(owner);
+        node.claimed(other, 0, Some(Claim { kept, eid }));
+        group.run(200);
+        assert_eq!(group.owner(0), (!kept).then_some(owner));
+    }
+}
