@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tidings_tests::sio::Connector;
-use tidings_tests::{Cluster, Incoming, Network, RunningCluster, RunningNode, SILENCE, SioClient};
+use tidings_tests::{
+    Cluster, Incoming, Network, RunningCluster, RunningNode, SILENCE, SioClient, eventually,
+};
 
 const USERS: usize = 12;
 
@@ -290,6 +292,11 @@ async fn what_the_smaller_side_said_is_void_after_the_heal() {
     let recovery = client.recovery();
     client.end().await;
     cluster.in_step().await;
+    // The gap for the lost event disconnects whoever is in the room by then.
+    eventually("the loss is reported", async || {
+        cluster["c"].slots().await["figures"]["unconfirmedRooms"] == 0.0
+    })
+    .await;
     let mut client = back(&cluster["a"], "alice", &recovery).await;
     assert!(!client.recovered());
     // It is an ordinary client again.
