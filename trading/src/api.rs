@@ -1,11 +1,14 @@
 //! The HTTP API: programs on this machine place orders and look at them.
 
-use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::{
+    path::PathBuf,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use hyper::{Request, StatusCode, body::Incoming};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
-use tidings_base::scrape;
+use tidings_base::{live::Live, scrape};
 use tokio::sync::mpsc;
 use uuid::Uuid;
 
@@ -25,12 +28,14 @@ use crate::{
     show,
 };
 
+mod accounts;
 mod flatten;
 mod health;
 mod requests;
 mod strict;
 mod trades;
 
+pub(crate) use accounts::{AccountChange, AccountCommand};
 use requests::{Back, Settled};
 pub(crate) use requests::{Change, Wanted};
 pub(crate) use strict::from_object;
@@ -39,6 +44,7 @@ use strict::{body, reject_ignored_input};
 /// Orders that a list has, unless it is asked for more; and at most.
 const LISTED: (usize, usize) = (100, 1_000);
 
+#[derive(Clone)]
 pub(crate) struct Api {
     pub(crate) keys: Keys,
     /// What the node signs with.
@@ -47,9 +53,11 @@ pub(crate) struct Api {
     pub(crate) figures: Arc<Figures>,
     pub(crate) discord: Arc<Discord>,
     pub(crate) desks: Vec<Arc<Desk>>,
+    pub(crate) data_dir: PathBuf,
     pub(crate) journal: Journal,
     /// Has the settings read anew.
     pub(crate) reload: mpsc::Sender<serve::ReloadRequest>,
+    pub(crate) account_commands: mpsc::Sender<AccountCommand>,
 }
 
 /// A status with its code and a message.
@@ -81,19 +89,41 @@ fn no_login(why: NoLogin) -> ApiFailure {
     (status, code, why.to_string())
 }
 
-fn refused(refusal: OrderRefusal) -> ApiFailure {
+fn refused(desk: &Desk, refusal: OrderRefusal) -> ApiFailure {
     let code = match refusal {
         OrderRefusal::Taken => "id_taken",
         OrderRefusal::Wrong(_) => "wrong_account",
         OrderRefusal::Fixed(_) => "not_replaceable",
-        OrderRefusal::Lost(why) => return lost(why),
+        OrderRefusal::Disconnected => "disconnected",
+        OrderRefusal::Lost(_) => return unwritten(desk),
     };
     (StatusCode::CONFLICT, code, refusal.to_string())
+}
+
+/// Nothing may be planned for a disconnected account: it would happen whenever that gets a key again.
+fn ensure_connected(desk: &Desk) -> Result<(), ApiFailure> {
+    match desk.account.is_disconnected {
+        true => Err(refused(desk, OrderRefusal::Disconnected)),
+        false => Ok(()),
+    }
 }
 
 /// A limit of the account's own forbids it.
 fn forbidden(why: String) -> ApiFailure {
     (StatusCode::UNPROCESSABLE_ENTITY, "limit", why)
+}
+
+/// Why a desk has not written something.
+fn unwritten(desk: &Desk) -> ApiFailure {
+    if !desk.is_closed() {
+        return lost(());
+    }
+    let message = "the account was changed or removed during the request, and nothing was done";
+    (
+        StatusCode::SERVICE_UNAVAILABLE,
+        "account_changed",
+        message.into(),
+    )
 }
 
 fn lost<E>(_: E) -> ApiFailure {
@@ -103,10 +133,15 @@ fn lost<E>(_: E) -> ApiFailure {
 
 impl Api {
     pub(crate) async fn answer(
-        self: Arc<Self>,
+        api: Live<Self>,
         request: Request<Incoming>,
     ) -> Result<HttpResponse, Disconnected> {
         let asked = HttpRequest::read(request).await?;
+        // The accounts and keys of now, however long the body took.
+        api.keep().respond(asked).await
+    }
+
+    async fn respond(self: Arc<Self>, asked: HttpRequest) -> Result<HttpResponse, Disconnected> {
         if asked.path == "/metrics" {
             let figures = self.figures.clone().metrics().await;
             return Ok(http::text(scrape::TYPE, figures));
@@ -162,6 +197,14 @@ impl Api {
             ("GET", ["accounts"]) => {
                 let accounts = self.desks.iter().map(|desk| self.account(desk)).collect();
                 Ok((StatusCode::OK, accounts))
+            }
+            ("POST", ["accounts"]) => self.add_account(asked).await,
+            ("PATCH", ["accounts", name]) => self.update_account(name, asked).await,
+            ("DELETE", ["accounts", name]) => {
+                self.change_account(name, AccountChange::Remove).await
+            }
+            ("POST", ["accounts", name, "disconnect"]) => {
+                self.disconnect_account(name, asked).await
             }
             ("GET", ["accounts", name]) => {
                 let desk = self.desk(name)?;
@@ -226,7 +269,10 @@ impl Api {
             ("POST", ["orders", id, "settle"]) => {
                 let (desk, _) = self.order(id)?;
                 let Settled { broker_id } = body(asked)?;
-                let order = desk.settle(id, broker_id).await.map_err(refused)?;
+                let order = desk
+                    .settle(id, broker_id)
+                    .await
+                    .map_err(|why| refused(desk, why))?;
                 let order = order.ok_or_else(|| missing("such order"))?;
                 Ok((StatusCode::OK, shown(desk, &order)))
             }
@@ -282,6 +328,7 @@ impl Api {
         let is_elsewhere =
             |other: &&Arc<Desk>| other.name != desk.name && other.book().order(id).is_some();
         let is_taken = self.desks.iter().any(|other| is_elsewhere(&other));
+        ensure_connected(desk)?;
         let _admission = desk.admit(&wish).await;
         // A repeat is the same order, and was allowed.
         if !is_taken && desk.book().order(id).is_none() {
@@ -296,17 +343,19 @@ impl Api {
             true => Err(OrderRefusal::Taken),
             false => desk.place(id, wish).await,
         };
-        let order = placed.map_err(refused)?;
+        let order = placed.map_err(|why| refused(desk, why))?;
         Ok((StatusCode::CREATED, shown(desk, &order)))
     }
 
     pub(crate) async fn cancel(&self, desk: &Desk, id: &str) -> Outcome {
-        let order = desk.cancel(id).await.map_err(lost)?;
+        ensure_connected(desk)?;
+        let order = desk.cancel(id).await.map_err(|_| unwritten(desk))?;
         let order = order.ok_or_else(|| missing(&format!("order {id:?}")))?;
         Ok((StatusCode::ACCEPTED, shown(desk, &order)))
     }
 
     pub(crate) async fn replace(&self, desk: &Desk, order: &Order, change: &Change) -> Outcome {
+        ensure_connected(desk)?;
         let terms = change.terms(order).map_err(wrong)?;
         let wish = Wish {
             kind: terms.kind,
@@ -324,14 +373,17 @@ impl Api {
                 .await
                 .map_err(forbidden)?;
         }
-        let order = desk.replace(&order.id, terms).await.map_err(refused)?;
+        let order = desk
+            .replace(&order.id, terms)
+            .await
+            .map_err(|why| refused(desk, why))?;
         let order = order.ok_or_else(|| missing("such order"))?;
         Ok((StatusCode::ACCEPTED, shown(desk, &order)))
     }
 
-    fn desk(&self, name: &str) -> Result<&Desk, ApiFailure> {
+    pub(crate) fn desk(&self, name: &str) -> Result<&Arc<Desk>, ApiFailure> {
         let desk = self.desks.iter().find(|desk| desk.name == name);
-        desk.map(|desk| &**desk).ok_or_else(|| {
+        desk.ok_or_else(|| {
             let new = "if it is new in the settings, `tidings-trader reload` takes it over";
             missing(&format!("account {name:?}; {new}"))
         })
@@ -357,7 +409,14 @@ impl Api {
                 .collect::<Result<Vec<_>, _>>()
         });
         let stories = stories.await.ok().and_then(Result::ok);
-        let stories = stories.ok_or_else(|| lost(()))?;
+        let mut stories = stories.ok_or_else(|| lost(()))?;
+        // An account that is gone may have used the same id.
+        let latest = stories.iter().flatten().max_by_key(|record| record.at);
+        let owner = self.order(id).ok().map(|(desk, _)| desk.name.clone());
+        let owner = owner.or_else(|| Some(latest?.account.clone()));
+        for story in &mut stories {
+            story.retain(|record| Some(&record.account) == owner.as_ref());
+        }
         let order = match self.order(id) {
             Ok((desk, order)) => shown(desk, &order),
             Err(unknown) => {
@@ -373,7 +432,7 @@ impl Api {
     }
 
     /// An account, and until when its user's login holds.
-    fn account(&self, desk: &Desk) -> Value {
+    pub(crate) fn account(&self, desk: &Desk) -> Value {
         let mut shown = account(desk);
         let ends = self.oauth.ends(&desk.name);
         shown["loginEnds"] = json!(ends.map(show::moment));
@@ -385,6 +444,7 @@ fn account(desk: &Desk) -> Value {
     let (standing, trouble) = (desk.standing(), desk.trouble());
     let state = match &standing {
         AccountStanding::Asked => "asked",
+        AccountStanding::Disconnected => "disconnected",
         AccountStanding::Wrong(_) => "wrong",
         AccountStanding::Good if trouble.is_some() => "trouble",
         AccountStanding::Good if desk.is_halted() => "halted",
@@ -392,6 +452,7 @@ fn account(desk: &Desk) -> Value {
     };
     let reason = match standing {
         AccountStanding::Wrong(why) => Some(why),
+        AccountStanding::Disconnected => Some(OrderRefusal::Disconnected.to_string()),
         AccountStanding::Asked | AccountStanding::Good => trouble,
     };
     json!({

@@ -1,7 +1,7 @@
 //! PURE: the orders of one account, what their owner is still to be told, and what comes next.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashSet, VecDeque},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque},
     num::NonZeroU32,
 };
 
@@ -12,9 +12,11 @@ use crate::order::{Capabilities, Event, News, Order, State, Step, Touched, View,
 mod cover;
 mod guard;
 mod lists;
+mod origin;
 
 use cover::Trade;
 use guard::exits;
+pub(crate) use origin::Origin;
 
 /// From one look at an order that the broker has to the next, at least, in ms.
 const POLL: u64 = 2_000;
@@ -40,6 +42,8 @@ pub(crate) struct Book {
     /// What the broker can do.
     pub(crate) capabilities: Capabilities,
     orders: BTreeMap<String, Order>,
+    /// Their ids, by every id that the broker has ever given them.
+    broker_ids: HashMap<String, String>,
     /// Those of which something may still become.
     open: BTreeSet<String>,
     /// Those that have opened a position which their exits have not closed.
@@ -127,6 +131,11 @@ impl Book {
         };
         let name = order.name();
         let news = order.apply(event, at);
+        if let Event::Seen(view) = event {
+            let views = view.after.as_deref().into_iter().chain([view]);
+            let ids = views.map(|view| (view.id.clone(), id.to_owned()));
+            self.broker_ids.extend(ids);
+        }
         // One that the broker itself has replaced is open, and so are its exits.
         let is_new = order.name() != name && order.state == State::Queued;
         let is_replaced = is_new && order.has_exits();
@@ -362,10 +371,16 @@ impl Book {
     /// Forgets orders.
     pub(crate) fn forget(&mut self, orders: &BTreeSet<String>) {
         self.orders.retain(|id, _| !orders.contains(id));
+        self.broker_ids.retain(|_, id| !orders.contains(id));
         self.open.retain(|id| !orders.contains(id));
         self.guarded.retain(|id| !orders.contains(id));
         self.spare.retain(|id| !orders.contains(id));
         self.news.retain(|news| !orders.contains(&news.order));
+    }
+
+    /// The ids of the orders, by the broker's ids.
+    pub(crate) fn into_broker_ids(self) -> HashMap<String, String> {
+        self.broker_ids
     }
 
     pub(crate) fn order(&self, id: &str) -> Option<&Order> {

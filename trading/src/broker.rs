@@ -10,6 +10,7 @@ use tokio_tungstenite::tungstenite;
 use crate::{
     client::NoAnswer,
     fees::Charge,
+    fill::FillPage,
     form::Number,
     hours::Hours,
     instrument::{Instrument, USD},
@@ -94,6 +95,16 @@ pub(crate) trait Broker: Send + Sync {
         self.funds().await.map(|funds| funds.positions)
     }
 
+    /// A page of the account's fills since a time, in ms since 1970. It may have earlier ones too.
+    async fn fills(&self, _since_ms: u64, _page: Option<&str>) -> Result<FillPage, Failure> {
+        Ok(FillPage::default())
+    }
+
+    /// How long after its time a fill may first be listed.
+    fn fill_delay_ms(&self) -> u64 {
+        10 * 60_000
+    }
+
     /// What the account was charged since then, in ms since 1970, as far as the broker still tells it.
     async fn charges(&self, _since: u64) -> Result<Vec<Charge>, Failure> {
         Ok(vec![])
@@ -156,6 +167,14 @@ impl Failure {
             other => other.to_string(),
         }
     }
+}
+
+/// Why a code or a refresh token yields no access token.
+#[derive(Debug)]
+pub(crate) enum NoTokens {
+    /// The broker takes what it was given no more, or never did.
+    Refused(String),
+    Other(Failure),
 }
 
 /// What a program shows a broker to say which one it is.

@@ -21,6 +21,7 @@ macro_rules! say {
     }};
 }
 
+mod account;
 mod ask;
 mod check;
 mod drill;
@@ -82,11 +83,14 @@ struct Config {
 enum Command {
     /// Carry out orders
     Serve(Config),
-    /// Have the running executor read its settings anew: new accounts, keys, notices
+    /// Have the running executor read its settings anew: accounts, keys, notices
     Reload(Config),
     /// Ask brokers and gateway whether orders could be carried out
     Check(Config),
-    /// Log in at the broker of an account, where logins end after a week
+    /// List, add, re-key, disconnect and remove accounts while the executor runs
+    #[command(subcommand)]
+    Account(Box<account::Account>),
+    /// Log in at the broker of an account: at Schwab, or at Alpaca with OAuth
     Login {
         /// The account
         account: String,
@@ -195,7 +199,7 @@ pub async fn run() -> ExitCode {
                 // Without systemd, nobody waits for it.
                 let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
             });
-            until_asked(async { Ok(work.await?) }).await
+            Box::pin(until_asked(async { Ok(work.await?) })).await
         }
         Command::Exchange {
             listen,
@@ -211,6 +215,7 @@ pub async fn run() -> ExitCode {
         }
         Command::Reload(Config { config }) => ask::reload(&config).await,
         Command::Check(Config { config }) => check::check(&config).await,
+        Command::Account(command) => account::account(*command).await,
         Command::Login { account, config } => ask::login(&config.config, &account).await,
         Command::Order(order) => ask::order(*order).await,
         Command::Why { order, config } => ask::why(&config.config, &order).await,

@@ -17,13 +17,18 @@ use tidings_base::dial::Dialer;
 use tokio::time::timeout;
 use tokio_tungstenite::{
     WebSocketStream,
-    tungstenite::{handshake::client::generate_key, protocol::Role},
+    tungstenite::{
+        handshake::client::generate_key,
+        protocol::{Role, WebSocketConfig},
+    },
 };
 
 /// How long an answer may take.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Far above any answer.
 const LARGEST: usize = 32 << 20;
+/// Each account has a WebSocket, and the default is 128 KiB.
+const SOCKET_READ_BUFFER: usize = 4 << 10;
 
 /// There is no answer. What was asked for may have been done.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -107,13 +112,32 @@ impl Client {
         headers: &[(&str, &str)],
         body: Option<&Value>,
     ) -> Result<ClientResponse, NoAnswer> {
-        let mut request = Request::builder().method(method).uri(url);
-        for (name, value) in [("Content-Type", "application/json")].iter().chain(headers) {
-            request = request.header(*name, *value);
-        }
-        let body = body.map(|body| Bytes::from(body.to_string()));
-        let request = request.body(Full::new(body.unwrap_or_default()));
-        self.ask(request.map_err(|error| no_answer(&error))?).await
+        self.ask(json_request(method, url, headers, body)?).await
+    }
+
+    /// Posts a form with these headers, and reads the response.
+    pub(crate) async fn post_form(
+        &self,
+        url: &str,
+        headers: &[(&str, &str)],
+        form: &[(&str, &str)],
+    ) -> Result<ClientResponse, NoAnswer> {
+        let content_type = ("Content-Type", "application/x-www-form-urlencoded");
+        let body = form_urlencoded::Serializer::new(String::new())
+            .extend_pairs(form)
+            .finish();
+        self.ask(request(Method::POST, url, content_type, headers, body)?)
+            .await
+    }
+
+    /// Sends a GET without a limit of time or size. The caller reads the body.
+    pub(crate) async fn download(
+        &self,
+        url: &str,
+        headers: &[(&str, &str)],
+    ) -> Result<Response<Incoming>, NoAnswer> {
+        self.begin(json_request(Method::GET, url, headers, None)?)
+            .await
     }
 
     /// Opens a WebSocket, where an address may begin with ws or http.
@@ -138,7 +162,8 @@ impl Client {
         }
         let upgraded = hyper::upgrade::on(answer).await;
         let io = TokioIo::new(upgraded.map_err(|error| no_answer(&error))?);
-        Ok(WebSocketStream::from_raw_socket(io, Role::Client, None).await)
+        let config = WebSocketConfig::default().read_buffer_size(SOCKET_READ_BUFFER);
+        Ok(WebSocketStream::from_raw_socket(io, Role::Client, Some(config)).await)
     }
 
     /// Asks, and reads the answer's head.
@@ -149,6 +174,40 @@ impl Client {
             ..no_answer(&error)
         })
     }
+}
+
+fn json_request(
+    method: Method,
+    url: &str,
+    headers: &[(&str, &str)],
+    body: Option<&Value>,
+) -> Result<Request<Full<Bytes>>, NoAnswer> {
+    let body = body.map(Value::to_string).unwrap_or_default();
+    request(
+        method,
+        url,
+        ("Content-Type", "application/json"),
+        headers,
+        body,
+    )
+}
+
+fn request(
+    method: Method,
+    url: &str,
+    content_type: (&str, &str),
+    headers: &[(&str, &str)],
+    body: String,
+) -> Result<Request<Full<Bytes>>, NoAnswer> {
+    let mut request = Request::builder().method(method).uri(url);
+    for (name, value) in [content_type].iter().chain(headers) {
+        request = request.header(*name, *value);
+    }
+    let request = request.body(Full::from(body));
+    request.map_err(|error| NoAnswer {
+        is_unsent: true,
+        ..no_answer(&error)
+    })
 }
 
 /// Whether a connection ended before any of the request was written to it.

@@ -1,33 +1,39 @@
 //! The desk of one account: it carries out the account's orders.
 
 use std::{
+    io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, OnceLock, atomic::AtomicBool},
     time::Duration,
 };
 
+use futures_util::future::Either;
 use tokio::sync::Notify;
 
+mod close;
+mod external;
 mod fees;
+mod fills;
 mod flatten;
-mod foreign;
 mod halt;
+mod holdings;
 mod market;
 mod notices;
 mod positions;
 mod rules;
+mod statement;
 #[cfg(test)]
 mod tests;
 mod trouble;
 mod watch;
 mod work;
 
+pub(crate) use external::ExternalTrade;
 pub(crate) use flatten::Flattening;
-pub(crate) use foreign::Foreign;
-pub(crate) use halt::HaltScope;
+pub(crate) use halt::{HaltScope, set_halt};
 pub(crate) use notices::Notice;
 
-use self::halt::Halt;
+use self::{external::FillLog, halt::Halt, holdings::HoldingsLog};
 use crate::{
     book::{Book, Record},
     broker::{Broker, Failure, Funds},
@@ -55,6 +61,8 @@ pub(crate) enum OrderRefusal {
     Wrong(String),
     #[error("{0}")]
     Fixed(String),
+    #[error("the account is disconnected: give it a new key")]
+    Disconnected,
     #[error(transparent)]
     Lost(#[from] Lost),
 }
@@ -65,6 +73,8 @@ pub(crate) enum AccountStanding {
     /// It has not answered yet.
     Asked,
     Good,
+    /// Its key was deleted.
+    Disconnected,
     /// It is not the account that was meant.
     Wrong(String),
 }
@@ -97,7 +107,12 @@ pub(crate) struct Desk {
     admission: tokio::sync::Mutex<()>,
     flattenings: flatten::Flattenings,
     market: market::Market,
-    foreigners: foreign::Foreigners,
+    fills: Mutex<FillLog>,
+    fill_paths: external::Paths,
+    has_external_trade: Notify,
+    holdings: Mutex<HoldingsLog>,
+    /// Changed only while the book is locked.
+    is_closed: AtomicBool,
     fees: fees::Fees,
     notices: notices::Notices,
     /// Whether the gateway has the last portfolio.
@@ -116,26 +131,30 @@ impl Desk {
         records: &[Record],
         folder: &Path,
         figures: Arc<Figures>,
-    ) -> Self {
+    ) -> io::Result<Self> {
+        let fill_paths = external::Paths::new(folder, name);
+        let standing = match account.is_disconnected {
+            true => AccountStanding::Disconnected,
+            false => AccountStanding::Asked,
+        };
         let halt = Halt::new(folder, name);
         let mut book = Book::new(account.rate);
         book.capabilities = Capabilities {
             is_repeatable: broker.is_repeatable(),
             sells_short: broker.sells_short(),
         };
-        let mine = records.iter().filter(|record| record.account == name);
-        mine.for_each(|record| book.apply(record));
+        records.iter().for_each(|record| book.apply(record));
         book.loaded(now_ms());
         book.may_send = !halt.is_active();
         let flattenings = flatten::Flattenings::open(folder, name);
         book.leaves = flattenings.prefix();
-        Self {
+        Ok(Self {
             name: name.to_owned(),
             account,
             broker,
             journal,
             book: Mutex::new(book),
-            standing: Mutex::new(AccountStanding::Asked),
+            standing: Mutex::new(standing),
             trouble: Mutex::default(),
             restriction: Mutex::default(),
             known: OnceLock::new(),
@@ -149,13 +168,17 @@ impl Desk {
             admission: tokio::sync::Mutex::default(),
             flattenings,
             market: market::Market::default(),
-            foreigners: foreign::Foreigners::open(folder, name),
+            fills: Mutex::new(FillLog::open(fill_paths.clone(), now_ms())?),
+            fill_paths,
+            has_external_trade: Notify::new(),
+            holdings: Mutex::new(HoldingsLog::new(folder, name)),
+            is_closed: AtomicBool::new(false),
             fees: fees::Fees::open(folder, name),
             notices: notices::Notices::default(),
             is_shown: AtomicBool::new(false),
             halt,
             number: folder.join(format!("account-{name}")),
-        }
+        })
     }
 
     pub(crate) fn book(&self) -> MutexGuard<'_, Book> {
@@ -185,6 +208,7 @@ impl Desk {
             }
             AccountStanding::Good => self.ails(),
             AccountStanding::Wrong(why) => Some(why),
+            AccountStanding::Disconnected => Some(OrderRefusal::Disconnected.to_string()),
             AccountStanding::Asked => {
                 let why = self.ails().unwrap_or_else(|| "no answer yet".into());
                 Some(format!("the broker has not confirmed the account: {why}"))
@@ -292,7 +316,7 @@ impl Desk {
     }
 
     /// Decides anew whether anything new may be sent.
-    fn decide(&self) {
+    pub(crate) fn decide(&self) {
         let mut book = self.book();
         book.may_send = !self.is_halted();
         book.is_confirmed = self.standing() == AccountStanding::Good;
@@ -309,7 +333,12 @@ impl Desk {
         if let Some(why) = self.shut_out() {
             return Err(why);
         }
-        self.broker.funds().await
+        if self.account.is_disconnected {
+            return Err(Failure::Unsent(OrderRefusal::Disconnected.to_string()));
+        }
+        let funds = self.broker.funds().await?;
+        self.record_positions(&funds.positions);
+        Ok(funds)
     }
 
     /// What its owner is to be told next, once it is certain.
@@ -342,6 +371,9 @@ impl Desk {
 
     /// Works until the disk fails.
     pub(crate) async fn run(&self) -> Lost {
+        if self.account.is_disconnected {
+            return std::future::pending().await;
+        }
         let work = async {
             loop {
                 if let Err(lost) = self.work().await {
@@ -388,13 +420,16 @@ impl Desk {
         }
     }
 
-    /// Takes in what happens to an order, and has it written.
+    /// Takes in what happens to an order, and has it written. Fails if the desk is closed.
     fn record(
         &self,
         book: &mut Book,
         order: &str,
         event: Event,
     ) -> impl Future<Output = Result<(), Lost>> + use<> {
+        if self.is_closed() {
+            return Either::Left(std::future::ready(Err(Lost)));
+        }
         let record = Record {
             at: now_ms(),
             account: self.name.clone(),
@@ -414,7 +449,7 @@ impl Desk {
         }
         book.apply(&record);
         self.changed.notify_waiters();
-        self.journal.write(record)
+        Either::Right(self.journal.write(record))
     }
 
     /// Has something written that happens to an order.

@@ -3,6 +3,7 @@
 //! | module | what it is |
 //! |---|---|
 //! | `order` | PURE: an order, as every broker knows it |
+//! | `listing` | PURE: the kinds of instruments |
 //! | `market` | PURE: prices that move by chance |
 //! | `account` | PURE: one account, its orders, and what becomes of them |
 //! | `faults` | PURE: what is to go wrong |
@@ -10,6 +11,8 @@
 //! | `fees` | PURE: what trades cost, and when that is charged |
 //! | `floor` | all accounts and prices, and the time that moves them |
 //! | `control` | prices and failures on demand |
+//! | `outside` | orders in the broker's app, and transfers |
+//! | `consent` | the page at which users log in |
 //! | `socket` | requests that become WebSockets |
 //! | `alpaca` | Alpaca's trading API |
 //! | `schwab` | Schwab's trader API |
@@ -34,14 +37,17 @@ use crate::{
 
 mod account;
 mod alpaca;
+mod consent;
 mod control;
 mod faults;
 mod fees;
 mod floor;
 mod hours;
 mod ibkr;
+mod listing;
 mod market;
 mod order;
+mod outside;
 mod schwab;
 mod socket;
 
@@ -125,6 +131,7 @@ async fn answer(
         let mut path = asked.path.trim_start_matches('/').splitn(3, '/');
         match (path.next(), path.next()) {
             (Some("exchange"), _) => Some(control::answer(&floor, &asked)),
+            (Some("oauth"), _) => Some(alpaca::oauth::answer(&floor, &asked)),
             (Some("v1"), Some("api")) | (Some("oauth2" | "gw"), _) => {
                 ibkr::answer(&floor, &asked).await
             }

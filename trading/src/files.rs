@@ -2,12 +2,12 @@
 
 use std::{
     fs::{self, File, OpenOptions},
-    io::{self, Write},
+    io::{self, BufRead, BufReader, Write},
     os::unix::fs::OpenOptionsExt,
     path::Path,
 };
 
-use serde::de::DeserializeOwned;
+use serde::{Serialize, de::DeserializeOwned};
 
 /// What a file has; none, if it is not there.
 pub(crate) fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
@@ -34,19 +34,53 @@ pub(crate) fn sync_folder(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
-/// Has a line more on the disk at the end of a file. One that was cut short stays alone on its line.
-pub(crate) fn append_line(path: &Path, mut line: Vec<u8>) -> io::Result<()> {
-    let mut file = OpenOptions::new().create(true).append(true).open(path)?;
-    line.insert(0, b'\n');
-    file.write_all(&line)?;
-    file.sync_all()
+/// Appends a line of JSON for each value, and waits for the disk. A line that a crash has cut short
+/// stays alone.
+pub(crate) fn append_lines<T: Serialize>(
+    path: &Path,
+    values: impl IntoIterator<Item = T>,
+) -> io::Result<()> {
+    let mut lines = Vec::new();
+    for value in values {
+        lines.push(b'\n');
+        serde_json::to_writer(&mut lines, &value)?;
+    }
+    if lines.is_empty() {
+        return Ok(());
+    }
+    let mut options = OpenOptions::new();
+    let mut file = options.create(true).append(true).mode(0o600).open(path)?;
+    let length = file.metadata()?.len();
+    let written = file.write_all(&lines).and_then(|()| file.sync_all());
+    // The caller will append them again.
+    written.inspect_err(|_| drop(file.set_len(length)))?;
+    match length {
+        0 => sync_folder(path.parent().unwrap_or(Path::new("."))),
+        _ => Ok(()),
+    }
 }
 
-/// What was added to a file.
-pub(crate) fn read_lines<T: DeserializeOwned>(path: &Path) -> io::Result<Vec<T>> {
-    let text = read(path)?.unwrap_or_default();
-    let lines = text.split(|byte| *byte == b'\n');
-    // The last line may have been cut short.
-    let whole = lines.filter_map(|line| serde_json::from_slice(line).ok());
-    Ok(whole.collect())
+/// Visits the values that [`append_lines`] has written.
+pub(crate) fn read_lines<T: DeserializeOwned>(
+    path: &Path,
+    mut visit: impl FnMut(T),
+) -> io::Result<()> {
+    let file = match File::open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        opened => opened?,
+    };
+    for line in BufReader::new(file).split(b'\n') {
+        if let Ok(value) = serde_json::from_slice(&line?) {
+            visit(value);
+        }
+    }
+    Ok(())
+}
+
+/// Removes a file, if it is there, and waits for the disk.
+pub(crate) fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| sync_folder(path.parent().unwrap_or(Path::new(".")))),
+    }
 }

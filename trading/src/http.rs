@@ -1,9 +1,9 @@
 //! HTTP server: requests that are read whole, and answers.
 
-use std::{collections::BTreeMap, convert::Infallible, str::FromStr, time::Duration};
+use std::{collections::BTreeMap, convert::Infallible, io, str::FromStr, time::Duration};
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Full, Limited, combinators::UnsyncBoxBody};
 use hyper::{
     HeaderMap, Method, Request, Response, StatusCode,
     body::Incoming,
@@ -15,6 +15,10 @@ use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::net::TcpListener;
+
+mod stream;
+
+pub(crate) use stream::stream;
 
 /// The largest body of a request.
 const BODY: usize = 1 << 20;
@@ -29,7 +33,7 @@ pub(crate) struct HttpRequest {
 }
 
 /// What is said: a status, and JSON or nothing.
-pub(crate) type HttpResponse = Response<Full<Bytes>>;
+pub(crate) type HttpResponse = Response<UnsyncBoxBody<Bytes, io::Error>>;
 
 /// There is no answer, and the connection ends.
 #[derive(Debug, thiserror::Error)]
@@ -95,7 +99,11 @@ fn answer(
     headers: &[(HeaderName, &'static str)],
     body: String,
 ) -> HttpResponse {
-    let mut answer = Response::new(Full::from(body));
+    let mut answer = Response::new(
+        Full::from(body)
+            .map_err(|never| match never {})
+            .boxed_unsync(),
+    );
     *answer.status_mut() = status;
     for (name, value) in headers {
         let value = HeaderValue::from_static(value);

@@ -11,6 +11,8 @@ use crate::form::shown;
 
 /// The currency of all orders that the trader sends.
 pub(crate) const USD: &str = "USD";
+/// The shares that the price of a US equity option is for.
+pub(crate) const US_OPTION_MULTIPLIER: u32 = 100;
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -46,7 +48,7 @@ pub(crate) struct Instrument {
     /// Units of the underlying per contract.
     pub(crate) multiplier: Option<Decimal>,
     /// Whether an order for its symbol would go to another listing.
-    #[serde(skip)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_other_listing: bool,
 }
 
@@ -55,6 +57,22 @@ impl Instrument {
     pub(crate) fn is_tradable(&self) -> bool {
         let is_in_dollars = self.currency.as_deref().is_none_or(|it| it == USD);
         self.class == AssetClass::Stock && is_in_dollars && !self.is_other_listing
+    }
+
+    /// The currency of its price, if the broker has said it or it is a US stock.
+    pub(crate) fn known_currency(&self) -> Option<&str> {
+        let implied = self.is_tradable().then_some(USD);
+        self.currency.as_deref().or(implied)
+    }
+
+    /// Adds what another description of the same instrument has.
+    pub(crate) fn complete_from(&mut self, other: &Self) {
+        self.id = self.id.take().or_else(|| other.id.clone());
+        self.currency = self.currency.take().or_else(|| other.currency.clone());
+        self.multiplier = self.multiplier.or(other.multiplier);
+        if self.class == AssetClass::Stock {
+            self.class = other.class;
+        }
     }
 
     /// Compares this with the id of the instrument that orders for its symbol go to.

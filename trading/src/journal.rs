@@ -23,7 +23,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::{book::Record, files::sync_folder, log};
 
-mod whole;
+mod snapshot;
 
 const NAME: &str = "orders";
 const ARCHIVE: &str = "archive";
@@ -69,12 +69,15 @@ impl JournalError {
 #[error("orders cannot be written to the disk")]
 pub(crate) struct Lost;
 
+/// Accounts with the ids of orders. The id of a removed account's order may be used again.
+type OrderKeys = BTreeSet<(String, String)>;
+
 /// What is to be done before somebody goes on.
 enum Task {
     Write(Box<Record>),
     Flush,
     /// These orders belong into the archive.
-    Archive(BTreeSet<String>),
+    Archive(OrderKeys),
 }
 
 /// Who waits is told whether it was done.
@@ -147,7 +150,7 @@ impl Journal {
     /// Moves orders to the archive; says whether the disk has allowed it.
     pub(crate) fn archive(
         &self,
-        orders: BTreeSet<String>,
+        orders: OrderKeys,
     ) -> impl Future<Output = Result<bool, Lost>> + use<> {
         self.put(Task::Archive(orders))
     }
@@ -285,12 +288,12 @@ fn line(records: &[Record]) -> io::Result<Vec<u8>> {
 }
 
 /// Moves orders from the journal to the archive; gives the journal without them.
-fn archive(mut journal: &File, folder: &Path, orders: &BTreeSet<String>) -> io::Result<File> {
+fn archive(mut journal: &File, folder: &Path, orders: &OrderKeys) -> io::Result<File> {
     journal.rewind()?;
     let broken = |error: JournalError| io::Error::other(error.to_string());
     let records = read(&folder.join(NAME), journal).map_err(broken);
     journal.seek(io::SeekFrom::End(0))?;
-    let is_old = |record: &Record| orders.contains(&record.order);
+    let is_old = |record: &Record| orders.contains(&(record.account.clone(), record.order.clone()));
     let (old, kept): (Vec<Record>, Vec<Record>) = records?.0.into_iter().partition(is_old);
 
     let path = folder.join(ARCHIVE);

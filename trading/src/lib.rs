@@ -13,12 +13,12 @@
 //! | `login_reminder`, `discord` | logins that end soon; notices for people who watch over it |
 //! | `figures`, `log` | what is counted; what is said on standard error |
 //! | `files` | small files, written whole |
-//! | `logins` | users' logins at brokers that end, encrypted |
+//! | `account_store`, `logins`, `cipher` | accounts that were added through the API; users' logins at brokers; their encryption |
 //! | `broker` | what is known of brokers; Alpaca and Schwab |
 //! | `book`, `order` | PURE: what is known of orders, and what comes next |
 //! | `settings` | what the operator has set |
 //! | `hours` | PURE: when markets are open |
-//! | `ledger`, `fees` | PURE: trades for the books; what brokers charge for them |
+//! | `ledger`, `fill`, `fees` | PURE: trades for the books; the broker's record of them; what it charges |
 //! | `limits` | PURE: what an account forbids its own orders |
 //! | `instrument` | PURE: what a position or order is in, besides its symbol |
 //! | `show`, `form`, `order_types` | PURE: orders in JSON; what they are made of |
@@ -28,9 +28,11 @@
 //!
 //! **Invariant:** nothing leaves for a broker before the journal has on the disk that it will.
 
+mod account_store;
 mod api;
 mod book;
 mod broker;
+mod cipher;
 pub mod cli;
 mod client;
 mod clock;
@@ -40,6 +42,7 @@ mod exchange;
 mod fees;
 mod figures;
 mod files;
+mod fill;
 mod form;
 mod hook;
 mod hours;

@@ -16,21 +16,26 @@ use crate::{
     order_types::{Kind, Side, Trail},
 };
 
-/// The settings `accounts.NAME.limits`.
+/// The settings `accounts.NAME.limits`. The aliases are their names in the API.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Limits {
     /// Shares in one order.
+    #[serde(alias = "orderShares")]
     order_shares: Option<Number>,
     /// What one order may be worth.
+    #[serde(alias = "orderValue")]
     order_value: Option<Number>,
     /// What may be lost in a day before nothing new is opened.
+    #[serde(alias = "dayLoss")]
     day_loss: Option<Number>,
     /// How far a limit may be from the last price, in percent of it.
+    #[serde(alias = "pricePercent")]
     price_percent: Option<Number>,
     /// What alone may be bought, or sold short.
     symbols: Option<Vec<String>>,
     /// What may not.
+    #[serde(alias = "noSymbols")]
     no_symbols: Option<Vec<String>>,
 }
 

@@ -1,4 +1,4 @@
-//! Users' logins at brokers that end and must be renewed: on the disk they are encrypted.
+//! Users' logins at brokers: on the disk they are encrypted.
 
 use std::{
     fs, io,
@@ -6,15 +6,13 @@ use std::{
     sync::{Mutex, MutexGuard},
 };
 
-use base64::{Engine, engine::general_purpose::STANDARD};
-use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
-use tidings_base::random;
 
-use crate::{broker::Failure, files, locks::lock, log, settings::Secret, times::now_ms};
+use crate::{
+    broker::Failure, cipher::Cipher, files, locks::lock, log, settings::Secret, times::now_ms,
+};
 
-/// A login holds so long, whatever is renewed meanwhile, in ms.
+/// A login at Schwab holds so long, whatever is renewed meanwhile, in ms.
 const LASTS: u64 = 7 * 24 * 3_600_000;
 
 /// What a login is worth.
@@ -34,12 +32,23 @@ pub(crate) fn confirmed(folder: &Path, name: &str) -> Option<String> {
     number.ok().filter(|number| !number.is_empty())
 }
 
+/// Deletes the stored login of an account.
+pub(crate) fn delete(folder: &Path, name: &str) -> io::Result<()> {
+    files::remove(&path(folder, name))
+}
+
+fn path(folder: &Path, name: &str) -> PathBuf {
+    folder.join(format!("login-{name}"))
+}
+
 /// One account's login.
 pub(crate) struct Login {
     /// The account it is for: another one's file is none of it.
     name: String,
     path: PathBuf,
-    key: Option<LessSafeKey>,
+    key: Option<Cipher>,
+    /// How long it holds after the user has logged in, if it expires.
+    pub(crate) lifetime_ms: Option<u64>,
     held: Mutex<Option<StoredLogin>>,
     /// Since when the broker takes it no more, in ms since 1970.
     over: Mutex<Option<u64>>,
@@ -48,12 +57,11 @@ pub(crate) struct Login {
 impl Login {
     /// The login of an account, if its user has one.
     pub(crate) fn open(folder: &Path, name: &str, key: Option<&Secret>) -> Self {
-        let key = key.map(|key| Sha256::digest(key.expose()));
-        let key = key.and_then(|key| UnboundKey::new(&AES_256_GCM, &key).ok());
         let login = Self {
             name: name.to_owned(),
-            path: folder.join(format!("login-{name}")),
-            key: key.map(LessSafeKey::new),
+            path: path(folder, name),
+            key: key.map(Cipher::new),
+            lifetime_ms: Some(LASTS),
             held: Mutex::default(),
             over: Mutex::default(),
         };
@@ -73,12 +81,13 @@ impl Login {
             name: String::new(),
             path: PathBuf::new(),
             key: None,
+            lifetime_ms: None,
             held: Mutex::new(Some(held)),
             over: Mutex::default(),
         }
     }
 
-    /// What renews it; an error says what is to be done.
+    /// Its token; an error says what is to be done.
     pub(crate) fn token(&self) -> Result<String, Failure> {
         let held = self.held().as_ref().map(|held| held.token.clone());
         held.ok_or_else(|| Failure::Person {
@@ -108,8 +117,14 @@ impl Login {
 
     /// Until when it holds at most, or since when the broker takes it no more, in ms since 1970.
     pub(crate) fn ends(&self) -> Option<u64> {
-        let ends = self.held().as_ref()?.since + LASTS;
-        Some(lock(&self.over).map_or(ends, |over| over.min(ends)))
+        let since = self.held().as_ref()?.since;
+        let expiry = self.lifetime_ms.map(|lifetime| since + lifetime);
+        expiry.into_iter().chain(*lock(&self.over)).min()
+    }
+
+    /// Records that the broker has accepted it.
+    pub(crate) fn mark_valid(&self) {
+        *lock(&self.over) = None;
     }
 
     /// Keeps a new login.
@@ -119,7 +134,7 @@ impl Login {
             since: now,
             account: None,
         })?;
-        *lock(&self.over) = None;
+        self.mark_valid();
         Ok(())
     }
 
@@ -159,22 +174,12 @@ impl Login {
         *self.held() = Some(held.clone());
         let key = self.key.as_ref();
         let key = key.ok_or_else(|| io::Error::other("there is no token_key"))?;
-        let mut bytes = serde_json::to_vec(&held)?;
-        let nonce = random::bytes::<NONCE_LEN>();
-        let about = Aad::from(self.name.as_bytes());
-        key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), about, &mut bytes)
-            .map_err(|_| io::Error::other("it cannot be encrypted"))?;
-        let text = STANDARD.encode([&nonce[..], &bytes].concat());
-        files::write(&self.path, text.as_bytes())
+        files::write(&self.path, &key.encrypt(&self.name, &held)?)
     }
 
     fn read(&self) -> Option<StoredLogin> {
-        let bytes = STANDARD.decode(fs::read(&self.path).ok()?).ok()?;
-        let (nonce, sealed) = bytes.split_at_checked(NONCE_LEN)?;
-        let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
-        let (about, mut sealed) = (Aad::from(self.name.as_bytes()), sealed.to_vec());
-        let opened = self.key.as_ref()?.open_in_place(nonce, about, &mut sealed);
-        serde_json::from_slice(opened.ok()?).ok()
+        let text = fs::read(&self.path).ok()?;
+        self.key.as_ref()?.decrypt(&self.name, &text)
     }
 
     fn held(&self) -> MutexGuard<'_, Option<StoredLogin>> {

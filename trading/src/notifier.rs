@@ -14,7 +14,7 @@ use tokio::{sync::Notify, time::timeout};
 use crate::{
     broker::{Funds, Position, held},
     client::{Client, NoAnswer},
-    desk::{AccountStanding, Desk, Foreign},
+    desk::{AccountStanding, Desk, ExternalTrade},
     discord::Discord,
     form::shown,
     journal::Lost,
@@ -62,7 +62,7 @@ impl Notifier {
         traded.notify_one();
         tokio::select! {
             lost = self.tell_all(desk, &traded) => lost,
-            never = self.tell_foreign(desk, &traded) => match never {},
+            never = self.notify_external_trades(desk, &traded) => match never {},
             never = self.tell_notices(desk) => match never {},
             never = self.show_portfolios(desk, &traded) => match never {},
         }
@@ -95,10 +95,10 @@ impl Notifier {
     }
 
     /// Each trade that was made elsewhere.
-    async fn tell_foreign(&self, desk: &Desk, traded: &Notify) -> Infallible {
+    async fn notify_external_trades(&self, desk: &Desk, traded: &Notify) -> Infallible {
         loop {
-            let trade = desk.next_foreign().await;
-            let body = foreign(&trade);
+            let trade = desk.next_external_trade().await;
+            let body = external_body(&trade);
             let (side, quantity, symbol) = (trade.side.name(), trade.quantity, &trade.symbol);
             let name = &desk.name;
             self.discord.tell(&format!(
@@ -106,7 +106,7 @@ impl Notifier {
             ));
             self.insist(desk, "trades/executed", &body["tradeId"], &body)
                 .await;
-            desk.told_foreign(&trade);
+            desk.mark_external_trade_notified();
             traded.notify_one();
         }
     }
@@ -254,6 +254,7 @@ fn body(news: &News, order: &Order) -> (&'static str, Value) {
             if matches!(news.what, NewsKind::Corrected(_)) {
                 body["correction"] = json!(true);
             }
+            body["time"] = json!(moment(traded.filled_at.unwrap_or(news.at)));
             body["quantity"] = shown(traded.quantity);
             body["price"] = shown(price.unwrap_or_default().round_dp(6));
             body["filled"] = shown(traded.filled);
@@ -276,11 +277,11 @@ fn body(news: &News, order: &Order) -> (&'static str, Value) {
 }
 
 /// What is said of a trade that was made elsewhere.
-fn foreign(trade: &Foreign) -> Value {
+fn external_body(trade: &ExternalTrade) -> Value {
     let price = trade.cost.checked_div(trade.quantity);
     let mut body = json!({
         "tradeId": trade.trade_id(),
-        "orderId": trade.id,
+        "orderId": trade.order,
         "elsewhere": true,
         "symbol": trade.symbol,
         "side": trade.side.name(),

@@ -10,10 +10,7 @@ use tidings_base::random;
 use uuid::Uuid;
 
 use crate::{
-    broker::{
-        Credentials, Failure,
-        schwab::{self, NoTokens},
-    },
+    broker::{Credentials, Failure},
     client::Client,
     locks::lock,
     logins::Login,
@@ -21,6 +18,9 @@ use crate::{
 };
 
 mod page;
+mod provider;
+
+pub(crate) use provider::Provider;
 
 /// How long a user may take.
 const PATIENCE: Duration = Duration::from_secs(15 * 60);
@@ -28,6 +28,7 @@ const PATIENCE: Duration = Duration::from_secs(15 * 60);
 /// What an account needs to log in.
 #[derive(Clone)]
 pub(crate) struct OAuthAccount {
+    pub(crate) provider: Provider,
     pub(crate) login: Arc<Login>,
     pub(crate) program: Credentials,
     /// Where the broker's API begins.
@@ -42,7 +43,7 @@ pub(crate) struct OAuthAccount {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NoLogin {
     #[error(
-        "{0}: nothing to log in to here: Alpaca's keys do not end, and for Interactive Brokers a person logs in at its gateway"
+        "{0}: nothing to log in to here: at Alpaca that needs `oauth = true`, and for Interactive Brokers a person logs in at its gateway"
     )]
     Needless(String),
     #[error("this login was not begun here, or is over: begin anew")]
@@ -71,6 +72,13 @@ struct PendingLogin {
 /// Who is about to log in, by the word that comes back from the broker; each counts once.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PendingLogins(Arc<Mutex<BTreeMap<String, PendingLogin>>>);
+
+impl PendingLogins {
+    /// Voids the logins that were begun for an account.
+    pub(crate) fn cancel(&self, account: &str) {
+        lock(&self.0).retain(|_, pending| pending.account != account);
+    }
+}
 
 /// What came of a login.
 #[derive(Debug)]
@@ -112,13 +120,7 @@ impl OAuth {
         // Whoever could guess it could connect an account of their own.
         let state = Uuid::from_bytes(random::bytes()).simple().to_string();
         self.waits_for(&state, account, vec![]);
-        let query = form_urlencoded::Serializer::new(String::new())
-            .append_pair("client_id", &oauth_account.program.key)
-            .append_pair("redirect_uri", &oauth_account.redirect)
-            .append_pair("response_type", "code")
-            .append_pair("state", &state)
-            .finish();
-        Ok(format!("{}/v1/oauth/authorize?{query}", oauth_account.url))
+        Ok(oauth_account.authorize_url(&state))
     }
 
     /// Who comes back with this word, if anybody may.
@@ -143,30 +145,13 @@ impl OAuth {
             return self.chosen(state, &account, oauth_account, begun.choices, number);
         }
         let code = code.map_err(|why| NoLogin::Refused(why.to_owned()))?;
-        let form = [
-            ("grant_type", "authorization_code"),
-            ("code", code),
-            ("redirect_uri", &*oauth_account.redirect),
-        ];
-        let tokens = schwab::tokens(
-            &self.client,
-            &oauth_account.url,
-            &oauth_account.program,
-            &form,
-        )
-        .await;
-        let tokens = tokens.map_err(|why| match why {
-            NoTokens::Refused(why) => NoLogin::Refused(why),
-            NoTokens::Other(failure) => failure.into(),
-        })?;
-        let renewal = tokens.renewal.ok_or(NoLogin::Unknown)?;
+        let grant = oauth_account.redeem(&self.client, code).await?;
         // The account stays the one that it was.
         let known = oauth_account
             .number
             .clone()
             .or_else(|| oauth_account.login.account());
-        let found = schwab::accounts(&self.client, &oauth_account.url, &tokens.access).await;
-        let found = match found {
+        let found = match grant.accounts {
             // It is asked for again before anything is traded.
             Err(_) if known.is_none() => vec![],
             found => found?,
@@ -174,7 +159,7 @@ impl OAuth {
         if known.as_ref().is_some_and(|known| !found.contains(known)) {
             return Err(NoLogin::Other(account));
         }
-        oauth_account.login.begin(&renewal, now_ms())?;
+        oauth_account.login.begin(&grant.token, now_ms())?;
         if let Some(known) = known.as_deref() {
             oauth_account.login.choose(known)?;
         }

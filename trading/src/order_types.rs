@@ -89,6 +89,15 @@ pub(crate) struct Exits {
 }
 
 impl Side {
+    /// Reads a side as any broker writes it: `buy`, `B`, `BUY_TO_COVER`, `sell_short`.
+    pub(crate) fn from_broker(text: &str) -> Option<Self> {
+        match text.chars().next()?.to_ascii_lowercase() {
+            'b' => Some(Self::Buy),
+            's' => Some(Self::Sell),
+            _ => None,
+        }
+    }
+
     /// The one that undoes it.
     pub(crate) fn other(self) -> Self {
         match self {

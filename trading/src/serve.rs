@@ -1,13 +1,6 @@
 //! The executor: journal, desks, users that are told, and the API.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    io,
-    net::SocketAddr,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tidings_base::live::Live;
@@ -15,36 +8,29 @@ use tokio::{
     net::TcpListener,
     signal::unix::{SignalKind, signal},
     sync::mpsc,
-    task::JoinSet,
 };
 
+use self::house::House;
 use crate::{
-    api::Api,
-    book::Record,
-    broker::{
-        Broker, Credentials,
-        alpaca::Alpaca,
-        ibkr::{Ibkr, Program},
-        schwab::Schwab,
-    },
-    client::Client,
-    desk::Desk,
-    discord::Discord,
-    figures::Figures,
+    api::{AccountCommand, Api},
     http,
     journal::{Journal, JournalError, Lost},
     log, login_reminder,
-    logins::{self, Login},
     notifier::Notifier,
-    oauth::{OAuth, OAuthAccount, PendingLogins},
-    settings::{Account, Environment, Name, Secret, Settings, SettingsError},
+    settings::{Settings, SettingsError},
     times::now_ms,
 };
 
+mod accounts;
+mod connect;
+mod house;
 mod reload;
 
+pub(crate) use connect::broker;
 pub(crate) use reload::ReloadRequest;
 
+/// Changes of accounts that wait for the one under way. Further requests wait for a place.
+const ACCOUNT_COMMANDS: usize = 64;
 /// Reloads that wait for the one under way; more are refused.
 const RELOADS: usize = 8;
 /// How long an order that has ended is kept at hand.
@@ -61,6 +47,9 @@ pub(crate) enum ServeError {
     /// The journal cannot be read.
     #[error(transparent)]
     Journal(#[from] JournalError),
+    /// The files of an account cannot be read.
+    #[error("failed to open account {0}: {1}")]
+    Account(String, io::Error),
     /// Nobody could ask it.
     #[error("cannot listen on {0}: {1}")]
     Listen(SocketAddr, io::Error),
@@ -88,28 +77,42 @@ pub(crate) async fn serve(
     let listen = listener.local_addr().unwrap_or(listen);
     // Who asks for it before that ends the program.
     let mut hangup = signal(SignalKind::hangup()).map_err(ServeError::Signal)?;
-    let (reload, mut asked) = mpsc::channel(RELOADS);
-    let mut house = House::open(path, settings, journal.clone(), records, reload);
+    let (reload, mut reloads) = mpsc::channel(RELOADS);
+    let (commands, mut account_commands) = mpsc::channel(ACCOUNT_COMMANDS);
+    let mut house = House::open(path, settings, (journal.clone(), records), reload, commands)?;
     announce(listen);
     let api = house.api.clone();
-    let accept = http::accept(&listener, move |request| api.keep().answer(request));
-    let (minor, name) = (house.minor(), listen.to_string());
-    tokio::pin!(accept);
-    let mut minor = Box::pin(minor.run(&name));
-    loop {
-        // All are cancel-safe.
-        tokio::select! {
-            _ = house.work.join_next() => return Err(ServeError::Disk),
-            () = journal.failed() => return Err(ServeError::Disk),
-            _ = &mut minor => return Err(ServeError::Disk),
-            never = &mut accept => match never {},
-            Some(()) = hangup.recv() => drop(house.reload_and_tell()),
-            Some(reply) = asked.recv() => {
-                // Whoever asked may have left.
-                let _ = reply.send(house.reload_and_tell());
+    let accept = http::accept(&listener, move |request| Api::answer(api.clone(), request));
+    let minor = Minor {
+        api: house.api.clone(),
+        notifier: house.notifier.clone(),
+        journal: journal.clone(),
+    };
+    let manage = async {
+        loop {
+            // All are cancel-safe. Whoever waits for a reply may have left.
+            tokio::select! {
+                Some(ended) = house.tasks.join_next() => match ended {
+                    Ok(Ok(())) => {}
+                    Err(error) if error.is_cancelled() => {}
+                    Ok(Err(Lost)) | Err(_) => return,
+                },
+                Some(()) = hangup.recv() => drop(house.reload_and_tell().await),
+                Some(reply) = reloads.recv() => drop(reply.send(house.reload_and_tell().await)),
+                Some(AccountCommand { name, change, reply }) = account_commands.recv() => {
+                    drop(reply.send(house.change_account(&name, change).await));
+                }
             }
         }
+    };
+    let name = listen.to_string();
+    tokio::select! {
+        () = manage => {}
+        () = journal.failed() => {}
+        Lost = minor.run(&name) => {}
+        never = accept => match never {},
     }
+    Err(ServeError::Disk)
 }
 
 /// Raises the soft limit of open files to the hard one: each account holds several connections.
@@ -120,129 +123,6 @@ fn raise_file_limit() {
         log::say(format_args!(
             "the limit of open files cannot be raised: {error}"
         ));
-    }
-}
-
-/// What runs, and what a change of the settings adds to it.
-struct House {
-    path: PathBuf,
-    /// What it goes by.
-    settings: Settings,
-    client: Client,
-    journal: Journal,
-    /// What is known of orders of accounts that the settings do not have.
-    others: Vec<Record>,
-    figures: Arc<Figures>,
-    discord: Arc<Discord>,
-    notifier: Arc<Notifier>,
-    begun: PendingLogins,
-    oauth_accounts: BTreeMap<String, OAuthAccount>,
-    reload: mpsc::Sender<ReloadRequest>,
-    /// What answers now.
-    api: Live<Api>,
-    /// The desks and those who tell their users.
-    work: JoinSet<Lost>,
-}
-
-impl House {
-    fn open(
-        path: &Path,
-        settings: Settings,
-        journal: Journal,
-        records: Vec<Record>,
-        reload: mpsc::Sender<ReloadRequest>,
-    ) -> Self {
-        let client = Client::new();
-        let url = settings.discord_url.clone();
-        let discord = Arc::new(Discord::new(client.clone(), url, &settings.data_dir));
-        let gateway = settings.gateway.clone();
-        let notifier = Notifier::new(client.clone(), gateway, discord.clone());
-        let begun = PendingLogins::default();
-        let figures = Arc::new(Figures::default());
-        let api = Api {
-            keys: settings.keys.clone(),
-            hook_secret: settings.hook_secret.clone(),
-            oauth: Arc::new(OAuth::new(client.clone(), BTreeMap::new(), begun.clone())),
-            figures: figures.clone(),
-            discord: discord.clone(),
-            desks: vec![],
-            journal: journal.clone(),
-            reload: reload.clone(),
-        };
-        let mut house = Self {
-            path: path.to_owned(),
-            client,
-            journal,
-            others: records,
-            figures,
-            discord,
-            notifier: Arc::new(notifier),
-            begun,
-            oauth_accounts: BTreeMap::new(),
-            reload,
-            api: Live::new(api),
-            work: JoinSet::new(),
-            settings,
-        };
-        let accounts = house.settings.accounts.clone();
-        house.staff(accounts);
-        house
-    }
-
-    /// Opens a desk for each of these accounts, and answers for them, too.
-    fn staff(&mut self, accounts: BTreeMap<String, Account>) {
-        let mut desks = self.api.now().desks.clone();
-        for (name, account) in accounts {
-            let folder = &*self.settings.data_dir;
-            let key = self.settings.token_key.as_ref();
-            let (broker, oauth_account) = broker(&self.client, &name, &account, folder, key);
-            self.oauth_accounts
-                .extend(oauth_account.map(|oauth_account| (name.clone(), oauth_account)));
-            let (journal, figures) = (self.journal.clone(), self.figures.clone());
-            let desk = Desk::new(
-                &name,
-                account,
-                broker,
-                journal,
-                &self.others,
-                folder,
-                figures,
-            );
-            let (desk, notifier) = (Arc::new(desk), self.notifier.clone());
-            desks.push(desk.clone());
-            self.work.spawn(async move {
-                tokio::select! {
-                    lost = desk.run() => lost,
-                    lost = notifier.run(&desk) => lost,
-                }
-            });
-        }
-        let is_known = |record: &Record| desks.iter().any(|desk| desk.name == record.account);
-        self.others.retain(|record| !is_known(record));
-        self.others.shrink_to_fit();
-        let oauth = OAuth::new(
-            self.client.clone(),
-            self.oauth_accounts.clone(),
-            self.begun.clone(),
-        );
-        self.api.replace(Api {
-            keys: self.settings.keys.clone(),
-            hook_secret: self.settings.hook_secret.clone(),
-            oauth: Arc::new(oauth),
-            figures: self.figures.clone(),
-            discord: self.discord.clone(),
-            desks,
-            journal: self.journal.clone(),
-            reload: self.reload.clone(),
-        });
-    }
-
-    fn minor(&self) -> Minor {
-        Minor {
-            api: self.api.clone(),
-            notifier: self.notifier.clone(),
-            journal: self.journal.clone(),
-        }
     }
 }
 
@@ -276,7 +156,11 @@ impl Minor {
             let all: usize = all.map(|desk| desk.book().orders().count()).sum();
             // Each time the whole journal is written anew.
             if count >= TIDY.1.max(all / 4) {
-                let orders = old.iter().flatten().cloned().collect();
+                let orders = desks
+                    .iter()
+                    .zip(&old)
+                    .flat_map(|(desk, old)| old.iter().map(|id| (desk.name.clone(), id.clone())));
+                let orders = orders.collect();
                 match self.journal.archive(orders).await {
                     Err(lost) => return lost,
                     Ok(false) => {}
@@ -288,65 +172,6 @@ impl Minor {
                 }
             }
             tokio::time::sleep(TIDY.0).await;
-        }
-    }
-}
-
-/// The way to an account, with the login of its user if there has to be one.
-pub(crate) fn broker(
-    client: &Client,
-    name: &str,
-    account: &Account,
-    folder: &Path,
-    key: Option<&Secret>,
-) -> (Box<dyn Broker>, Option<OAuthAccount>) {
-    let program = Credentials {
-        key: account.key.expose().to_owned(),
-        secret: account.secret.expose().to_owned(),
-    };
-    let url = account.url.as_deref();
-    // What was confirmed before there was a choice counts as chosen.
-    let number = account.number.clone();
-    let number = number.or_else(|| logins::confirmed(folder, name));
-    let (client, rate) = (client.clone(), account.rate);
-    match account.broker {
-        Name::Alpaca => {
-            let url = url.unwrap_or(match account.environment {
-                Environment::Paper => "https://paper-api.alpaca.markets",
-                Environment::Live => "https://api.alpaca.markets",
-            });
-            (Box::new(Alpaca::new(client, url, program, rate)), None)
-        }
-        Name::Ibkr => {
-            let (key_id, user, ip) = account.proof.clone();
-            let program = (!program.key.is_empty()).then_some(Program {
-                id: program.key,
-                key: program.secret,
-                key_id,
-                user,
-                ip,
-            });
-            let url = url.unwrap_or(match program {
-                Some(_) => "https://api.ibkr.com/v1/api",
-                None => "http://localhost:5000/v1/api",
-            });
-            let mut ibkr = Ibkr::new(client, url, program, rate);
-            (ibkr.chosen, ibkr.limits) = (number, account.limits.clone());
-            (Box::new(ibkr), None)
-        }
-        Name::Schwab => {
-            let url = url.unwrap_or("https://api.schwabapi.com");
-            let login = Arc::new(Login::open(folder, name, key));
-            let mut schwab = Schwab::new(client, url, program.clone(), login.clone(), rate);
-            schwab.chosen.clone_from(&account.number);
-            let oauth_account = OAuthAccount {
-                login,
-                program,
-                url: url.trim_end_matches('/').to_owned(),
-                redirect: account.redirect.clone(),
-                number: account.number.clone(),
-            };
-            (Box::new(schwab), Some(oauth_account))
         }
     }
 }

@@ -4,26 +4,23 @@ use std::{
     collections::BTreeMap,
     fs, io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    num::NonZeroU32,
     path::{Path, PathBuf},
-    time::Duration,
 };
 
 use serde::Deserialize;
 
+mod account;
 mod keys;
 mod secret;
 #[cfg(test)]
 mod tests;
 
-use crate::limits::Limits;
+use account::AccountFile;
+pub(crate) use account::{Account, AccountRequest, Environment, Name};
 pub(crate) use keys::{Admission, Keys, Scope};
 use keys::{KeyFile, SHORTEST};
 pub(crate) use secret::Secret;
 use secret::{SecretSource, one, perhaps};
-
-/// Where brokers send people back to whose program has no address of its own.
-const REDIRECT: &str = "https://127.0.0.1:8182";
 
 /// Where a node listens for backends.
 const GATEWAY: &str = "http://127.0.0.1:8081";
@@ -58,8 +55,14 @@ pub(crate) enum SettingsError {
     Empty(String),
     #[error("hook_secret has fewer than {MIN_HOOK_SECRET} characters, which the node refuses too")]
     ShortHookSecret,
-    #[error("there is no account: [accounts.NAME] describes one")]
-    NoAccount,
+    #[error("{0}")]
+    Request(String),
+    #[error("{0} is for Alpaca; users of Interactive Brokers log in at its gateway")]
+    NoOAuth(String),
+    #[error("accounts.{0} was also added through the API: remove one of the two")]
+    AlsoStored(String),
+    #[error("{0} cannot be decrypted: set the token_key that it was written with, or delete it")]
+    Undecryptable(PathBuf),
     #[error("{0}.url must begin with http:// or https://")]
     Url(String),
     #[error("accounts.{0:?}: a name has letters, digits, - and _")]
@@ -100,97 +103,6 @@ struct GatewayFile {
     api_key_file: Option<PathBuf>,
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct AccountFile {
-    user: Option<String>,
-    broker: Name,
-    #[serde(default)]
-    environment: Environment,
-    url: Option<String>,
-    key: Option<SecretSource>,
-    key_file: Option<PathBuf>,
-    secret: Option<SecretSource>,
-    secret_file: Option<PathBuf>,
-    redirect: Option<String>,
-    key_id: Option<String>,
-    login: Option<String>,
-    ip: Option<String>,
-    number: Option<Number>,
-    requests_per_minute: Option<NonZeroU32>,
-    #[serde(default = "portfolio_seconds")]
-    portfolio_seconds: NonZeroU32,
-    #[serde(default)]
-    limits: Limits,
-}
-
-/// The number of an account, with or without quotes.
-#[derive(Debug, Deserialize)]
-#[serde(untagged, expecting = "the broker's number for an account is a text")]
-enum Number {
-    Text(String),
-    Digits(u64),
-}
-
-impl Number {
-    fn text(self) -> String {
-        match self {
-            Self::Text(text) => text.trim().to_owned(),
-            Self::Digits(number) => number.to_string(),
-        }
-    }
-}
-
-/// Which broker.
-#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Name {
-    Alpaca,
-    Schwab,
-    Ibkr,
-}
-
-impl Name {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Alpaca => "alpaca",
-            Self::Schwab => "schwab",
-            Self::Ibkr => "ibkr",
-        }
-    }
-
-    /// How many requests it takes in a minute.
-    fn rate(self) -> NonZeroU32 {
-        let rate = match self {
-            Self::Alpaca => 200,
-            Self::Schwab => 120,
-            // What its gateway takes: ten a second.
-            Self::Ibkr => 600,
-        };
-        NonZeroU32::new(rate).expect("it is above 0")
-    }
-}
-
-/// Whose money.
-#[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Environment {
-    /// Nobody's.
-    #[default]
-    Paper,
-    /// The user's.
-    Live,
-}
-
-impl Environment {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Paper => "paper",
-            Self::Live => "live",
-        }
-    }
-}
-
 #[derive(Debug)]
 pub(crate) struct Settings {
     pub(crate) listen: SocketAddr,
@@ -199,7 +111,7 @@ pub(crate) struct Settings {
     pub(crate) keys: Keys,
     /// With it, users' own clients may place orders.
     pub(crate) hook_secret: Option<Secret>,
-    /// Encrypts users' logins.
+    /// Encrypts users' logins, and the accounts that are added through the API.
     pub(crate) token_key: Option<Secret>,
     /// Where notices go, if anywhere.
     pub(crate) discord_url: Option<Secret>,
@@ -211,34 +123,6 @@ pub(crate) struct Settings {
 pub(crate) struct Gateway {
     pub(crate) url: String,
     pub(crate) api_key: Secret,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Account {
-    /// Whom the gateway tells.
-    pub(crate) user: String,
-    pub(crate) broker: Name,
-    pub(crate) environment: Environment,
-    pub(crate) url: Option<String>,
-    pub(crate) key: Secret,
-    pub(crate) secret: Secret,
-    /// For a login of the program's own at Interactive Brokers: the name of the key, the user's name there, and
-    /// the address that requests come from.
-    pub(crate) proof: (String, String, String),
-    /// Where the broker sends a user back to who has logged in.
-    pub(crate) redirect: String,
-    /// The broker's number for the account, where a login has several.
-    pub(crate) number: Option<String>,
-    /// What the broker allows the account.
-    pub(crate) rate: NonZeroU32,
-    /// How often its user is shown what it holds, though nothing was traded.
-    pub(crate) shown_every: Duration,
-    /// What it forbids its own orders.
-    pub(crate) limits: Limits,
-}
-
-fn portfolio_seconds() -> NonZeroU32 {
-    NonZeroU32::new(60).expect("it is above 0")
 }
 
 fn listen() -> SocketAddr {
@@ -275,51 +159,14 @@ impl Settings {
             file.gateway.api_key_file,
         )?;
         let accounts = file.accounts.into_iter().map(|(name, account)| {
-            let field = |field| format!("accounts.{name}.{field}");
-            // At the gateway of Interactive Brokers, a person has logged in.
-            let part = |name, text, path| match (account.broker, perhaps(&field(name), text, path)?)
-            {
-                (Name::Ibkr, None) => Ok(Secret::default()),
-                (_, None) => Err(SettingsError::Missing { name: field(name) }),
-                (_, Some(secret)) => Ok(secret),
-            };
-            let account = Account {
-                user: account.user.unwrap_or_else(|| name.clone()),
-                broker: account.broker,
-                environment: account.environment,
-                url: match account.url {
-                    Some(url) => Some(address(url, account.broker, &name)?),
-                    None => None,
-                },
-                key: part("key", account.key, account.key_file)?,
-                secret: part("secret", account.secret, account.secret_file)?,
-                proof: (
-                    account.key_id.unwrap_or_default(),
-                    account.login.unwrap_or_default(),
-                    account.ip.unwrap_or_default(),
-                ),
-                redirect: account.redirect.unwrap_or_else(|| REDIRECT.to_owned()),
-                number: account.number.map(Number::text),
-                rate: account
-                    .requests_per_minute
-                    .unwrap_or_else(|| account.broker.rate()),
-                shown_every: Duration::from_secs(account.portfolio_seconds.get().into()),
-                limits: account.limits,
-            };
-            if let Some(why) = account.limits.wrong() {
-                return Err(SettingsError::Limit { name, why });
-            }
+            let account = account.resolve(&name, false)?;
             Ok((name, account))
         });
         let accounts = accounts.collect::<Result<BTreeMap<_, _>, SettingsError>>()?;
-        let is_good = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
-        if let Some(name) = accounts.keys().find(|name| !name.chars().all(is_good)) {
-            return Err(SettingsError::Name(name.clone()));
-        }
         let wrong = match () {
             () if !file.listen.ip().is_loopback() => SettingsError::Open(file.listen),
             () if api_key.expose().len() < SHORTEST => SettingsError::Short("api_key".into()),
-            () if token_key.is_none() && accounts.values().any(|it| it.broker == Name::Schwab) => {
+            () if token_key.is_none() && accounts.values().any(Account::has_login) => {
                 // It encrypts their logins.
                 SettingsError::Missing {
                     name: "token_key".into(),
@@ -334,7 +181,6 @@ impl Settings {
             () if (hook_secret.as_ref()).is_some_and(|it| it.expose().len() < MIN_HOOK_SECRET) => {
                 SettingsError::ShortHookSecret
             }
-            () if accounts.is_empty() => SettingsError::NoAccount,
             () => {
                 return Ok(Self {
                     listen: file.listen,
@@ -353,15 +199,6 @@ impl Settings {
         };
         Err(wrong)
     }
-}
-
-/// Where the API of a broker begins.
-fn address(url: String, broker: Name, account: &str) -> Result<String, SettingsError> {
-    has_scheme(&url, || format!("accounts.{account}"))?;
-    let url = url.trim_end_matches('/');
-    // Its own documentation has the version in it.
-    let version = if broker == Name::Alpaca { "/v2" } else { "" };
-    Ok(url.strip_suffix(version).unwrap_or(url).to_owned())
 }
 
 fn has_scheme(url: &str, of: impl Fn() -> String) -> Result<(), SettingsError> {

@@ -71,7 +71,7 @@ async fn each_trade_has_its_fee(broker: &str, (from, to): (f64, f64)) {
     assert_eq!(trades(&trader).await, found);
     let table = trader.does("trades --account ann --csv");
     let rows: Vec<Vec<&str>> = table.lines().map(columns).collect();
-    assert_eq!(rows[0][12..], ["fee", "net_profit", "charge"], "{table}");
+    assert_eq!(rows[0][12..15], ["fee", "net_profit", "charge"], "{table}");
     let fees = rows[1..].iter().map(|row| row[12].parse::<f64>());
     let fees: f64 = fees.map(|fee| fee.expect("a number")).sum();
     assert!((fees - fee).abs() < 1e-6, "{table}");
@@ -121,6 +121,6 @@ async fn what_alpaca_books_for_a_day_has_rows_of_its_own() {
     }
     let table = trader.does("trades --account ann --csv");
     let last = columns(table.lines().last().expect("a row"));
-    assert_eq!(last.len(), 15, "{table}");
+    assert_eq!(last.len(), 19, "{table}");
     assert_eq!((last[2], last[4], last[12]), ("ann", "", "0.01"), "{table}");
 }

@@ -119,6 +119,7 @@ END
         @splits
         @fees
         @hours
+        @outside
         @schwab
         @faults
         "#;

@@ -5,9 +5,9 @@ use hyper::StatusCode;
 use serde::{Deserialize, Deserializer};
 use serde_json::json;
 
-use super::{Api, ApiFailure, Outcome, body, lost, missing, wrong};
+use super::{Api, ApiFailure, Outcome, body, ensure_connected, lost, missing, unwritten, wrong};
 use crate::{
-    desk::{Desk, Flattening, HaltScope},
+    desk::{self, Desk, Flattening, HaltScope},
     http::HttpRequest,
 };
 
@@ -46,7 +46,7 @@ impl Api {
             }
             "GET" => (StatusCode::OK, desk.last_flattening().ok_or_else(nothing)?),
             "DELETE" => {
-                let flattening = desk.stay().await.map_err(lost)?;
+                let flattening = desk.stay().await.map_err(|_| unwritten(desk))?;
                 (StatusCode::OK, flattening.ok_or_else(nothing)?)
             }
             _ => return Err(missing("such route")),
@@ -56,8 +56,9 @@ impl Api {
 
     /// Wants all orders of an account canceled and, unless they are to stay, its positions closed.
     pub(crate) fn leave(&self, desk: &Desk, wanted: Flatten) -> Result<Flattening, ApiFailure> {
+        ensure_connected(desk)?;
         let flattening = desk.flatten(wanted.id, wanted.cancel_only);
-        flattening.map_err(lost)
+        flattening.map_err(|_| unwritten(desk))
     }
 
     /// Halts one account or all, or resumes; with `cancel`, their orders are canceled, too.
@@ -68,20 +69,18 @@ impl Api {
         }
         let (scope, desks) = match &account {
             Some(name) => (HaltScope::Account, vec![self.desk(name)?]),
-            None => (
-                HaltScope::AllAccounts,
-                self.desks.iter().map(|desk| &**desk).collect(),
-            ),
+            None => (HaltScope::AllAccounts, self.desks.iter().collect()),
         };
         let are_all_halted = desks.iter().any(|it| it.has_halt(HaltScope::AllAccounts));
         if !is_halted && scope == HaltScope::Account && are_all_halted {
             let message = "all accounts are halted: resume without an account first";
             return Err((StatusCode::CONFLICT, "halted", message.into()));
         }
-        for desk in &desks {
-            desk.halt(scope, is_halted).map_err(lost)?;
-        }
-        for desk in desks.iter().filter(|_| cancel) {
+        // It also holds for accounts that are added later.
+        desk::set_halt(&self.data_dir, account.as_deref(), is_halted).map_err(lost)?;
+        desks.iter().for_each(|desk| desk.decide());
+        let connected = desks.iter().filter(|desk| !desk.account.is_disconnected);
+        for desk in connected.filter(|_| cancel) {
             let wanted = Flatten {
                 cancel_only: true,
                 ..Flatten::default()

@@ -68,6 +68,7 @@ impl Api {
     /// day, and whether it had passed.
     fn remind(&self, told: &mut BTreeMap<String, (u64, u64, bool)>) {
         let now = now_ms();
+        told.retain(|name, _| self.oauth.ends(name).is_some());
         for desk in &self.desks {
             let ends = self.oauth.ends(&desk.name);
             let Some(ends) = ends.filter(|ends| *ends < now + REMINDED * DAY) else {
@@ -117,7 +118,11 @@ impl Api {
     pub(super) fn health(&self) -> (StatusCode, Value) {
         let is_well =
             |desk: &Arc<Desk>| desk.standing() == AccountStanding::Good && desk.trouble().is_none();
-        match self.desks.iter().all(is_well) {
+        let mut connected = self
+            .desks
+            .iter()
+            .filter(|desk| !desk.account.is_disconnected);
+        match connected.all(is_well) {
             true => (StatusCode::OK, json!({"status": "ok"})),
             false => (
                 StatusCode::SERVICE_UNAVAILABLE,

@@ -63,6 +63,10 @@ impl Book {
                 status: last.status.clone(),
                 now: listed.view.now.clone().or_else(|| seen.now.clone()),
                 filled,
+                filled_at: match filled > seen.filled {
+                    true => listed.view.filled_at,
+                    false => seen.filled_at,
+                },
                 cost: earlier.1 + listed.view.cost,
                 ..seen.clone()
             };

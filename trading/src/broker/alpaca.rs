@@ -3,7 +3,10 @@
 use std::{
     collections::HashSet,
     num::NonZeroU32,
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -26,14 +29,18 @@ use super::{
 use crate::{
     client::Client,
     fees::Charge,
+    fill::FillPage,
     hours::Hours,
+    logins::Login,
     order::{Fills, Listed, Order, Touched, View},
     order_types::{Exits, Kind, Trail},
     times,
 };
 
+mod activities;
 mod fees;
 mod market;
+pub(crate) mod oauth;
 mod read;
 mod transfers;
 
@@ -43,10 +50,16 @@ const SILENCE: Duration = Duration::from_secs(30);
 /// Of orders that have ended, the newer ones are looked at again.
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
+/// How requests are authenticated.
+pub(crate) enum Auth {
+    Key(Credentials),
+    OAuth(Arc<Login>),
+}
+
 pub(crate) struct Alpaca {
     client: Client,
     url: String,
-    credentials: Credentials,
+    auth: Auth,
     limit: Limit,
     /// Whether it is an exchange with play money.
     is_play: AtomicBool,
@@ -54,16 +67,11 @@ pub(crate) struct Alpaca {
 
 impl Alpaca {
     /// `url` is where its API begins, `rate` how many requests it takes in a minute.
-    pub(crate) fn new(
-        client: Client,
-        url: &str,
-        credentials: Credentials,
-        rate: NonZeroU32,
-    ) -> Self {
+    pub(crate) fn new(client: Client, url: &str, auth: Auth, rate: NonZeroU32) -> Self {
         Self {
             client,
             url: url.trim_end_matches('/').to_owned(),
-            credentials,
+            auth,
             limit: Limit::new(rate, Duration::from_secs(60)),
             is_play: AtomicBool::new(false),
         }
@@ -81,10 +89,19 @@ impl Alpaca {
         body: Option<Value>,
     ) -> Result<Value, Failure> {
         let full = format!("{url}{path}");
-        let login = [
-            ("APCA-API-KEY-ID", &*self.credentials.key),
-            ("APCA-API-SECRET-KEY", &*self.credentials.secret),
-        ];
+        let bearer;
+        let login = match &self.auth {
+            Auth::Key(Credentials { key, secret }) => {
+                vec![
+                    ("APCA-API-KEY-ID", &**key),
+                    ("APCA-API-SECRET-KEY", &**secret),
+                ]
+            }
+            Auth::OAuth(login) => {
+                bearer = format!("Bearer {}", login.token()?);
+                vec![("Authorization", &*bearer)]
+            }
+        };
         let answer = self
             .client
             .send(method, &full, &login, body.as_ref())
@@ -92,11 +109,13 @@ impl Alpaca {
         self.is_play
             .store(answer.headers.contains_key(PLAY), Relaxed);
         let answer = understood(&answer);
-        // The data has a limit of its own.
-        if let Err(Failure::Busy(pause)) = &answer
-            && url == self.url
-        {
-            self.limit.pause(*pause);
+        match (&answer, &self.auth) {
+            // Market data has a limit and a scope of its own.
+            _ if url != self.url => {}
+            (Err(Failure::Busy(pause)), _) => self.limit.pause(*pause),
+            (Err(Failure::Login(why)), Auth::OAuth(login)) => return Err(login.is_over(why)),
+            (Ok(_), Auth::OAuth(login)) => login.mark_valid(),
+            _ => {}
         }
         answer
     }
@@ -328,6 +347,10 @@ impl Broker for Alpaca {
         self.market_hours().await
     }
 
+    async fn fills(&self, since_ms: u64, page: Option<&str>) -> Result<FillPage, Failure> {
+        self.fill_page(since_ms, page).await
+    }
+
     async fn charges(&self, since: u64) -> Result<Vec<Charge>, Failure> {
         self.charged(since).await
     }
@@ -359,8 +382,14 @@ impl Broker for Alpaca {
             .client
             .socket(&format!("{}/stream", self.url), None)
             .await?;
-        let Credentials { key, secret } = &self.credentials;
-        let login = json!({"action": "auth", "key": key, "secret": secret});
+        let login = match &self.auth {
+            Auth::Key(Credentials { key, secret }) => {
+                json!({"action": "auth", "key": key, "secret": secret})
+            }
+            Auth::OAuth(login) => {
+                json!({"action": "authenticate", "data": {"oauth_token": login.token()?}})
+            }
+        };
         let listen = json!({"action": "listen", "data": {"streams": ["trade_updates"]}});
         for said in [login, listen] {
             stream.send(Message::text(said.to_string())).await?;
@@ -381,6 +410,9 @@ impl Broker for Alpaca {
             match said["stream"].as_str() {
                 // What happened before is not told.
                 Some("listening") => changed(None),
+                Some("authorization") if said["data"]["status"] == "unauthorized" => {
+                    return Err(Failure::Login("the stream is not authorized".into()));
+                }
                 Some("trade_updates") => {
                     let order = &said["data"]["order"];
                     let text = |name: &str| order[name].as_str().unwrap_or_default();

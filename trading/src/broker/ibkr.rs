@@ -11,6 +11,7 @@
 //! | `proof` | PURE: what they prove of an order |
 //! | `lookup` | asks what became of orders |
 //! | `funds` | PURE: what an account is worth |
+//! | `fills` | what was traded |
 //! | `fees` | PURE: what it charges |
 
 use std::{
@@ -41,6 +42,7 @@ use super::{Broker, Changed, Failure, Funds, PLAY, Position, choose, id_text};
 use crate::{
     client::Client,
     fees::Charge,
+    fill::FillPage,
     hours::Hours,
     limits::Limits,
     order::{Listed, Order, Touched, View},
@@ -50,6 +52,7 @@ use crate::{
 
 mod answers;
 mod fees;
+mod fills;
 mod funds;
 mod link;
 mod lookup;
@@ -331,6 +334,16 @@ impl Broker for Ibkr {
     async fn hours(&self) -> Result<Option<Hours>, Failure> {
         self.ready().await;
         self.market_hours().await
+    }
+
+    async fn fills(&self, _: u64, _: Option<&str>) -> Result<FillPage, Failure> {
+        let fills = self.recent_fills().await?;
+        Ok(FillPage { fills, next: None })
+    }
+
+    /// All that it lists: an empty response proves nothing.
+    fn fill_delay_ms(&self) -> u64 {
+        7 * 24 * 3_600_000
     }
 
     async fn charges(&self, _: u64) -> Result<Vec<Charge>, Failure> {

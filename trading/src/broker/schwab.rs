@@ -10,7 +10,7 @@
 //! | `groups` | PURE: orders that belong together, and what stands in their place once they are replaced |
 //! | `replacements` | replaces orders, and follows those that are |
 //! | `stream` | the stream that says that something has happened |
-//! | `fees` | what it charges |
+//! | `fills`, `fees` | what was traded; what it charges |
 
 use std::{collections::HashSet, num::NonZeroU32, sync::Arc, time::Duration};
 
@@ -32,6 +32,7 @@ use super::{Broker, Changed, Credentials, Failure, Funds, choose, limit::Limit};
 use crate::{
     client::{Client, ClientResponse},
     fees::Charge,
+    fill::FillPage,
     hours::Hours,
     logins::Login,
     order::{Listed, Order, Standing, View},
@@ -40,6 +41,7 @@ use crate::{
 };
 
 mod fees;
+mod fills;
 mod groups;
 mod link;
 mod market;
@@ -51,7 +53,7 @@ mod stream;
 mod tickets;
 mod transfers;
 
-pub(crate) use link::{NoTokens, accounts, tokens};
+pub(crate) use link::{accounts, tokens};
 pub(crate) use tickets::holds;
 
 /// Orders may be open for so long.
@@ -259,6 +261,15 @@ impl Broker for Schwab {
     async fn hours(&self) -> Result<Option<Hours>, Failure> {
         self.ready().await;
         self.market_hours().await
+    }
+
+    async fn fills(&self, since_ms: u64, page: Option<&str>) -> Result<FillPage, Failure> {
+        self.fill_page(since_ms, page).await
+    }
+
+    /// It is not documented. This allows for the next business day after a long weekend.
+    fn fill_delay_ms(&self) -> u64 {
+        4 * 24 * 3_600_000
     }
 
     async fn charges(&self, since: u64) -> Result<Vec<Charge>, Failure> {

@@ -2,19 +2,25 @@
 
 use std::{
     collections::BTreeMap,
+    io::{ErrorKind, Write},
+    net::SocketAddr,
     path::Path,
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
 use clap::{Args, Subcommand};
+use futures_util::StreamExt;
+use http_body_util::BodyExt;
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rust_decimal::Decimal;
 use serde_json::{Value, json};
 
 use super::{Config, Failed};
-use crate::{client::Client, settings::Settings};
+use crate::{
+    client::{Client, NoAnswer},
+    settings::Settings,
+};
 
 /// From one look at a new order to the next.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -251,11 +257,11 @@ pub(super) async fn login(config: &Path, account: &str) -> Result<(), Failed> {
         "error": parts.get("error"),
     });
     let account = ask(config, Method::POST, "login", Some(back)).await?;
-    let ends = account["loginEnds"].as_str().unwrap_or_default();
-    say!(
-        "{} is logged in until {ends}",
-        account["name"].as_str().unwrap_or_default()
-    );
+    let name = text(&account["name"]);
+    match account["loginEnds"].as_str() {
+        Some(ends) => say!("{name} is logged in until {ends}"),
+        None => say!("{name} is logged in"),
+    }
     Ok(())
 }
 
@@ -357,34 +363,52 @@ pub(super) async fn ask(
     path: &str,
     body: Option<Value>,
 ) -> Result<Value, Failed> {
-    let said = fetch(config, method, path, body).await?;
-    Ok(serde_json::from_slice(&said).unwrap_or_default())
-}
-
-/// The same, as it was said.
-pub(super) async fn fetch(
-    config: &Path,
-    method: Method,
-    path: &str,
-    body: Option<Value>,
-) -> Result<Bytes, Failed> {
     let (listen, key) = Settings::address_and_key(config)?;
     let url = format!("http://{listen}/api/v1/{path}");
     let login = [("Authorization", &*format!("Bearer {}", key.expose()))];
     let client = Client::new();
     let answer = client.send(method, &url, &login, body.as_ref()).await;
-    let answer = answer.map_err(|error| {
-        format!(
-            "nobody answers at {}: {error}. Does `tidings-trader serve` run?",
-            listen
-        )
-    })?;
+    let answer = answer.map_err(|error| unreachable(listen, &error))?;
     match answer.status.is_success() {
-        true => Ok(answer.body),
-        false => {
-            let said = answer.json();
-            let why = said["error"]["message"].as_str();
-            Err(why.unwrap_or("it cannot").to_owned().into())
+        true => Ok(answer.json()),
+        false => Err(api_error(&answer.body)),
+    }
+}
+
+/// Copies the body of a response to `out` as it arrives.
+pub(super) async fn download(
+    config: &Path,
+    path: &str,
+    out: &mut impl Write,
+) -> Result<(), Failed> {
+    let (listen, key) = Settings::address_and_key(config)?;
+    let url = format!("http://{listen}/api/v1/{path}");
+    let login = [("Authorization", &*format!("Bearer {}", key.expose()))];
+    let client = Client::new();
+    let response = client.download(&url, &login).await;
+    let response = response.map_err(|error| unreachable(listen, &error))?;
+    let incomplete = |error| format!("the response is incomplete: {error}");
+    if !response.status().is_success() {
+        let body = response.into_body().collect().await.map_err(incomplete)?;
+        return Err(api_error(&body.to_bytes()));
+    }
+    let mut chunks = response.into_body().into_data_stream();
+    while let Some(chunk) = chunks.next().await {
+        match out.write_all(&chunk.map_err(incomplete)?) {
+            // A reader such as `head` has had enough.
+            Err(error) if error.kind() == ErrorKind::BrokenPipe => break,
+            written => written.map_err(|error| format!("failed to write: {error}"))?,
         }
     }
+    Ok(())
+}
+
+fn unreachable(listen: SocketAddr, error: &NoAnswer) -> String {
+    format!("nobody answers at {listen}: {error}. Does `tidings-trader serve` run?")
+}
+
+fn api_error(body: &[u8]) -> Failed {
+    let body: Value = serde_json::from_slice(body).unwrap_or_default();
+    let message = body["error"]["message"].as_str();
+    message.unwrap_or("the request failed").to_owned().into()
 }

@@ -8,10 +8,11 @@ use serde_json::Value;
 
 use super::{Failed, ask::ask};
 use crate::{
+    account_store::AccountStore,
     broker::Broker,
     client::Client,
     serve::broker,
-    settings::{Account, Environment, Gateway, Settings},
+    settings::{Account, Environment, Gateway, Settings, SettingsError},
 };
 
 /// Accounts that are checked at a time.
@@ -23,24 +24,34 @@ pub(super) async fn check(config: &Path) -> Result<(), Failed> {
     say!("settings: good");
     let client = Client::new();
     let mut is_good = true;
-    let checks = settings.accounts.iter().map(|(name, account)| {
-        let (folder, key) = (&*settings.data_dir, settings.token_key.as_ref());
-        let (broker, oauth_account) = broker(&client, name, account, folder, key);
-        async move {
-            // A second program would renew the user's login, and end it for the first.
-            let running = match oauth_account {
-                Some(_) => running(config, name).await,
-                None => None,
-            };
-            match running {
-                Some(shown) => (name, told(&shown)),
-                None => (name, asked(&*broker, account).await),
+    let mut stored = AccountStore::new(&settings).load_all()?;
+    if let Some(name) = settings.accounts.keys().find(|it| stored.contains_key(*it)) {
+        return Err(SettingsError::AlsoStored(name.clone()).into());
+    }
+    stored.retain(|_, account| !account.is_disconnected);
+    let checks = settings
+        .accounts
+        .iter()
+        .chain(&stored)
+        .map(|(name, account)| {
+            let (folder, key) = (&*settings.data_dir, settings.token_key.as_ref());
+            let (broker, oauth_account) = broker(&client, name, account, folder, key);
+            async move {
+                // A second program would renew the user's login, and end it for the first.
+                let running = match oauth_account {
+                    Some(_) => running(config, name).await,
+                    None => None,
+                };
+                match running {
+                    Some(shown) => (name, told(&shown)),
+                    None => (name, asked(&*broker, account).await),
+                }
             }
-        }
-    });
+        });
     let mut results = stream::iter(checks).buffered(CONCURRENT_CHECKS);
     while let Some((name, found)) = results.next().await {
-        is_good &= found.is_ok();
+        // One subscriber's bad key must not stop a deployment.
+        is_good &= found.is_ok() || stored.contains_key(name);
         say!(
             "account {name}: {}",
             found.unwrap_or_else(|why| format!("NOT GOOD: {why}"))

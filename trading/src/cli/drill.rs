@@ -66,12 +66,12 @@ impl Tried {
 pub(super) async fn drill(config: &Path, account: &str, symbol: &str) -> Result<(), Failed> {
     let settings = Settings::load(config)?;
     let found = settings.accounts.get(account);
-    let found = found.ok_or_else(|| format!("there is no account {account:?}"))?;
+    let found = found.ok_or_else(|| format!("the settings file has no account {account:?}"))?;
     let (data, key) = (&*settings.data_dir, settings.token_key.as_ref());
     let (broker, oauth_account) = broker(&Client::new(), account, found, data, key);
     if oauth_account.is_some() {
         return Err(
-            "a second program would end the user's login: drill with an account at Alpaca or Interactive Brokers"
+            "a second program would end the user's login: drill with a key at Alpaca, or at Interactive Brokers"
                 .to_owned()
                 .into(),
         );

@@ -17,7 +17,7 @@ pub(super) async fn onboard(config: &Path, user: &str) -> Result<(), Failed> {
         .collect();
     if theirs.is_empty() {
         return Err(
-            format!("{user} has no account: [accounts.{user}] in the settings makes one").into(),
+            format!("{user} has no account: `tidings-trader account add` or [accounts.{user}] in the settings makes one").into(),
         );
     }
     let health = ask(config, Method::GET, "health", None).await?;

@@ -6,7 +6,7 @@ use super::{EX_USAGE, Failed};
 use crate::{
     broker::{
         Broker, Credentials,
-        alpaca::Alpaca,
+        alpaca::{Alpaca, Auth},
         ibkr::{Ibkr, Program},
         schwab::Schwab,
     },
@@ -130,7 +130,7 @@ pub(super) fn brokers(
         Some(login) => {
             let url = text("ALPACA_BASE_URL")
                 .unwrap_or_else(|| "https://paper-api.alpaca.markets".into());
-            let alpaca = Alpaca::new(client, &url, login, rate(200));
+            let alpaca = Alpaca::new(client, &url, Auth::Key(login), rate(200));
             Ok(Box::new(alpaca))
         }
     };

@@ -1,12 +1,11 @@
 //! The command that lists trades, also as a table for the tax office.
 
 use clap::Args;
-use hyper::Method;
 use serde_json::Value;
 
 use super::{
     Config, Failed,
-    ask::{ask, encoded, fetch, text},
+    ask::{download, encoded, text},
 };
 
 #[derive(Args)]
@@ -34,13 +33,11 @@ pub(super) async fn trades(options: Trades) -> Result<(), Failed> {
         year.unwrap_or_default()
     );
     if options.csv {
-        use std::io::Write as _;
-        let table = fetch(config, Method::GET, &path, None).await?;
-        // Whoever has read enough closes the pipe.
-        let _ = std::io::stdout().write_all(&table);
-        return Ok(());
+        return download(config, &path, &mut std::io::stdout()).await;
     }
-    let found = ask(config, Method::GET, &path, None).await?;
+    let mut body = Vec::new();
+    download(config, &path, &mut body).await?;
+    let found: Value = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
     for trade in found["trades"].as_array().into_iter().flatten() {
         let part = |name: &str| text(&trade[name]);
         let won = match &trade["profit"] {
@@ -56,8 +53,10 @@ pub(super) async fn trades(options: Trades) -> Result<(), Failed> {
         } else {
             ""
         };
+        let note = trade["note"].as_str().map(|note| format!(" ({note})"));
+        let note = note.unwrap_or_default();
         say!(
-            "{}  {} {} {} at {}{won}{fee}{elsewhere}",
+            "{}  {} {} {} at {}{won}{fee}{elsewhere}{note}",
             part("date"),
             part("side"),
             part("quantity"),
@@ -70,6 +69,9 @@ pub(super) async fn trades(options: Trades) -> Result<(), Failed> {
         say!("{}  fee {} ({})", part("date"), part("fee"), part("kind"));
     }
     say!("profit in all: {}", text(&found["profit"]));
+    if let Some(count @ 1..) = found["unknownProfits"].as_u64() {
+        say!("trades whose profit is not known, and not in this sum: {count}");
+    }
     match &found["netProfit"] {
         Value::Null => say!("after fees: not known, as the broker has not told all of them"),
         net => say!("after fees: {}", text(net)),

@@ -18,7 +18,6 @@ use super::{AccountStanding, Desk, files, now_ms};
 use crate::{
     broker::Failure,
     fees::{Charge, KnownFees},
-    ledger,
 };
 
 /// From a trade to the first question. Each further one comes after twice the time.
@@ -62,33 +61,34 @@ impl Fees {
 
     /// All that was charged, by the broker's names for it.
     fn all(&self) -> io::Result<BTreeMap<String, Charge>> {
-        let charges = files::read_lines::<Charge>(&self.all)?.into_iter();
-        Ok(charges.map(|charge| (charge.id.clone(), charge)).collect())
+        let mut charges = BTreeMap::new();
+        files::read_lines(&self.all, |charge: Charge| {
+            charges.insert(charge.id.clone(), charge);
+        })?;
+        Ok(charges)
     }
 
     /// Takes in what the broker has said at this time.
     fn hear(&self, told: Vec<Charge>, now: u64) -> io::Result<()> {
         let mut known = self.all()?;
-        let mut lines: Vec<Vec<u8>> = Vec::new();
+        let mut new = Vec::new();
         for charge in told {
             let before = known.get(&charge.id);
             // A fee that was said once is not forgotten.
             let is_new = before.is_none_or(|before| *before != charge && charge.fee.is_some());
             if is_new {
-                lines.push(serde_json::to_vec(&charge)?);
+                new.push(charge.clone());
                 known.insert(charge.id.clone(), charge);
             }
         }
-        if !lines.is_empty() {
-            files::append_line(&self.all, lines.join(&b'\n'))?;
-        }
+        files::append_lines(&self.all, new)?;
         files::write(&self.asked, now.to_string().as_bytes())
     }
 }
 
 impl Desk {
     /// What is known of the fees of the account.
-    pub(crate) fn fees(&self) -> io::Result<KnownFees> {
+    pub(super) fn fees(&self) -> io::Result<KnownFees> {
         let by_day = match self.broker.charges_by_day() {
             true => Some(self.fees.asked()?.unwrap_or_default()),
             false => None,
@@ -152,15 +152,8 @@ impl Desk {
 
     /// When the account was first traded with, as far as that is known here.
     async fn first_trade(&self) -> Option<u64> {
-        let (journal, account) = (self.journal.clone(), self.name.clone());
-        let first = tokio::task::spawn_blocking(move || {
-            let records = journal.whole(&account).unwrap_or_default();
-            let trades = ledger::trades(&records).trades;
-            trades.iter().map(|trade| trade.at).min()
-        });
-        let foreign = self.foreign_trades().unwrap_or_default();
-        let foreign = foreign.iter().map(|trade| trade.at).min();
-        first.await.ok().flatten().into_iter().chain(foreign).min()
+        let ledger = tokio::task::spawn_blocking(self.ledger_reader()).await;
+        ledger.ok()?.ok()?.trades.iter().map(|trade| trade.at).min()
     }
 }
 
@@ -199,7 +192,9 @@ mod tests {
         open().hear(vec![charge("1", Some(2))], 8).unwrap();
         assert_eq!((size(), open().asked().unwrap()), (before, Some(8)));
         // A power cut has torn the last line.
-        files::append_line(&folder.path().join("fees-ann.all"), b"{\"id\"".to_vec()).unwrap();
+        let path = folder.path().join("fees-ann.all");
+        let torn = std::fs::read_to_string(&path).unwrap() + "\n{\"id\"";
+        std::fs::write(path, torn).unwrap();
         open().hear(vec![charge("3", Some(4))], 9).unwrap();
         let fees = open().all().unwrap().into_values().map(|it| it.fee);
         let expected = [2, 3, 4].map(|fee| Some(Decimal::from(fee)));

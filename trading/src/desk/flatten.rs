@@ -19,8 +19,9 @@ use self::{
     step::{Progress, Status},
     stops::SavedStop,
 };
-use super::{Desk, files, lock, now_ms};
+use super::{AccountStanding, Desk, files, lock, now_ms};
 use crate::{
+    broker::Failure,
     journal::Lost,
     log,
     order::State,
@@ -55,6 +56,12 @@ pub(crate) struct Flattening {
     /// The stops that it has canceled, until their positions are closed or they are placed again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     stops: Vec<SavedStop>,
+}
+
+impl Flattening {
+    fn is_unfinished(&self) -> bool {
+        self.ended.is_none() || !self.stops.is_empty()
+    }
 }
 
 /// The last flattening of an account.
@@ -115,6 +122,9 @@ impl Flattenings {
 impl Desk {
     /// Wants all orders canceled, and all positions closed, or one of these that is under way already.
     pub(crate) fn flatten(&self, id: Option<String>, cancel_only: bool) -> io::Result<Flattening> {
+        if self.is_closed() {
+            return Err(io::Error::other(Lost));
+        }
         let last = lock(&self.flattenings.last).clone();
         let stops = last
             .as_ref()
@@ -183,7 +193,8 @@ impl Desk {
         change: impl FnOnce(&mut Flattening),
     ) -> Option<Flattening> {
         let mut last = lock(&self.flattenings.last);
-        let stored = last.as_mut().filter(|it| it.prefix == flattening.prefix)?;
+        let is_current = |it: &&mut Flattening| it.prefix == flattening.prefix && !self.is_closed();
+        let stored = last.as_mut().filter(is_current)?;
         let mut changed = stored.clone();
         change(&mut changed);
         if changed != *stored {
@@ -194,6 +205,29 @@ impl Desk {
             stored.clone_from(&changed);
         }
         Some(changed)
+    }
+
+    /// Whether orders are being canceled, positions closed or stops restored, and the broker allows it.
+    pub(crate) fn is_flattening(&self) -> bool {
+        let is_unfinished = self.last_flattening().is_some_and(|it| it.is_unfinished());
+        let has_no_login = lock(&self.trouble).as_ref().is_some_and(Failure::is_login);
+        is_unfinished && self.standing() == AccountStanding::Good && !has_no_login
+    }
+
+    /// Ends a flattening without another request to the broker.
+    pub(super) fn abandon_flattening(&self) -> io::Result<()> {
+        let Some(last) = self.last_flattening().filter(Flattening::is_unfinished) else {
+            return Ok(());
+        };
+        let reason = "it was cut off when the account was disconnected or removed; \
+                      positions may be held WITHOUT their stop";
+        self.says(&format!("flatten: {reason}"));
+        self.flattenings.keep(&Flattening {
+            ended: Some(now_ms()),
+            reason: Some(reason.into()),
+            stops: Vec::new(),
+            ..last
+        })
     }
 
     pub(crate) fn last_flattening(&self) -> Option<Flattening> {
@@ -222,8 +256,7 @@ impl Desk {
         let (mut progress, mut prefix) = (Progress::default(), String::new());
         loop {
             let last = self.last_flattening();
-            let Some(flattening) = last.filter(|it| it.ended.is_none() || !it.stops.is_empty())
-            else {
+            let Some(flattening) = last.filter(Flattening::is_unfinished) else {
                 self.flattenings.is_wanted.notified().await;
                 continue;
             };

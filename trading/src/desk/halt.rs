@@ -1,7 +1,7 @@
 //! Halts: files in the data folder that stop new orders, also after a restart.
 
 use std::{
-    fs::{self, File},
+    fs::File,
     io,
     path::{Path, PathBuf},
 };
@@ -24,8 +24,8 @@ pub(super) struct Halt {
 impl Halt {
     pub(super) fn new(folder: &Path, account: &str) -> Self {
         Self {
-            all_accounts: folder.join("halted"),
-            account: folder.join(format!("halted-{account}")),
+            all_accounts: halt_file(folder, None),
+            account: halt_file(folder, Some(account)),
         }
     }
 
@@ -41,20 +41,21 @@ impl Halt {
     }
 }
 
-impl Desk {
-    /// Sets or lifts a halt.
-    pub(crate) fn halt(&self, scope: HaltScope, is_halted: bool) -> io::Result<()> {
-        let file = self.halt.file(scope);
-        match is_halted {
-            true => File::create(file)?.sync_all()?,
-            false if file.exists() => fs::remove_file(file)?,
-            false => {}
-        }
-        files::sync_folder(file.parent().unwrap_or(Path::new("/")))?;
-        self.decide();
-        Ok(())
+/// Sets or lifts the halt of an account, or of all. Desks must [`Desk::decide`] afterwards.
+pub(crate) fn set_halt(folder: &Path, account: Option<&str>, is_halted: bool) -> io::Result<()> {
+    let file = halt_file(folder, account);
+    if !is_halted {
+        return files::remove(&file);
     }
+    File::create(file)?.sync_all()?;
+    files::sync_folder(folder)
+}
 
+fn halt_file(folder: &Path, account: Option<&str>) -> PathBuf {
+    folder.join(account.map_or_else(|| "halted".to_owned(), |name| format!("halted-{name}")))
+}
+
+impl Desk {
     pub(crate) fn is_halted(&self) -> bool {
         self.halt.is_active()
     }

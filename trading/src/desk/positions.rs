@@ -33,7 +33,7 @@ impl Desk {
     /// Finds out whether there is a position that has lost its stop, and has that told.
     pub(super) async fn doubt(&self, order: &Order, quantity: Decimal) -> Result<(), Lost> {
         // Any listing counts: a needless warning costs less than a missing one.
-        let positions = self.broker.positions().await.ok();
+        let positions = self.positions().await.ok();
         let held = positions.map(|positions| broker::held(&positions, &order.wish.symbol, None));
         let (id, symbol) = (&order.id, &order.wish.symbol);
         let is_bare = |book: &mut Book| book.is_bare(id, quantity, held, now_ms());
@@ -78,7 +78,13 @@ impl Desk {
         }
     }
 
+    pub(super) async fn positions(&self) -> Result<Vec<Position>, Failure> {
+        let positions = self.broker.positions().await?;
+        self.record_positions(&positions);
+        Ok(positions)
+    }
+
     async fn held_now(&self, symbol: &str) -> Result<Decimal, Failure> {
-        self.held(&self.broker.positions().await?, symbol).await
+        self.held(&self.positions().await?, symbol).await
     }
 }

@@ -103,7 +103,8 @@ async fn nothing_leaves_before_the_disk_has_it() {
         &[],
         folder.path(),
         figures,
-    );
+    )
+    .unwrap();
     let orders = async {
         for number in 0..50 {
             let wish = Wish::new("AAPL", Side::Buy, Kind::Market, 1);

@@ -16,7 +16,7 @@ impl Desk {
         let why = match self.standing() {
             _ if self.is_halted() => Some("halted".into()),
             AccountStanding::Wrong(why) => Some(why),
-            AccountStanding::Asked | AccountStanding::Good => self.ails(),
+            _ => self.ails(),
         };
         let why = why.filter(|why| !what.contains(why));
         why.map_or_else(|| what.to_owned(), |why| format!("{what}: {why}"))

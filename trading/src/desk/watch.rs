@@ -29,7 +29,11 @@ impl Desk {
         self.went_well();
         let _ = self.known.set(funds.number.clone());
         let is_live = self.account.environment == Environment::Live;
-        let other = self.other_account(&funds.number);
+        // A key of the wrong environment must not bind the name to its account.
+        let is_meant = funds.is_live == is_live;
+        let other = is_meant
+            .then(|| self.other_account(&funds.number))
+            .flatten();
         let standing = match (funds.is_live, is_live) {
             _ if other.is_some() => AccountStanding::Wrong(format!(
                 "the orders of {} were at the broker's account {}, and its key is for {}: give the new account a \
@@ -52,6 +56,7 @@ impl Desk {
             self.says(why);
         }
         *lock(&self.standing) = standing;
+        self.record_positions(&funds.positions);
         self.decide();
     }
 
@@ -94,40 +99,58 @@ impl Desk {
         }
     }
 
-    /// Looks at what nobody asks for: orders that were made elsewhere, and those that have ended.
+    /// Polls what no own order waits for: external orders, orders that have ended, and fills.
     pub(super) async fn review(&self) {
-        // Something strange may have ended already.
-        let mut was_strange = true;
+        // Anything may have happened before the start.
+        let mut is_due = true;
+        let mut last_error = None;
         for round in 0_u32.. {
             if self.standing() == AccountStanding::Good {
-                let open = self.broker.list(true).await;
-                self.heard(&open);
-                if let Ok(open) = open {
-                    let mut book = self.book();
-                    book.settle(&open);
-                    drop(book);
-                    self.look_elsewhere(&open, true);
-                    let book = self.book();
-                    *lock(&self.elsewhere) = book.strange(open);
-                    drop(book);
-                    self.changed.notify_waiters();
-                }
+                is_due |= round.is_multiple_of(ENDED) || self.book().has_ended_lately(now_ms());
+                is_due = !self.reconcile(is_due, &mut last_error).await;
                 if round.is_multiple_of(ENDED) {
                     self.ask_restriction().await;
                 }
-                let is_due = was_strange
-                    || round.is_multiple_of(ENDED)
-                    || self.book().has_ended_lately(now_ms());
-                if is_due && let Ok(ended) = self.broker.list(false).await {
-                    self.learn_of(&ended);
-                    self.look_elsewhere(&ended, false);
-                }
             }
             let strange = tokio::time::timeout(REVIEW, self.is_strange.notified()).await;
-            was_strange = strange.is_ok();
+            is_due |= strange.is_ok();
             // Whoever is busy elsewhere takes few requests from here.
             tokio::time::sleep(PAUSE * 10).await;
         }
+    }
+
+    /// Lists the open orders. If it is due or an external one has fills, also lists those that have
+    /// ended, and records the fills. Returns false if that must be repeated.
+    async fn reconcile(&self, is_due: bool, last_error: &mut Option<String>) -> bool {
+        let listed_at = now_ms();
+        let open = self.broker.list(true).await;
+        self.heard(&open);
+        let Ok(mut listed) = open else {
+            return false;
+        };
+        let external = {
+            let mut book = self.book();
+            book.settle(&listed);
+            book.strange(listed.clone())
+        };
+        let has_fills = external.iter().any(|order| !order.view.filled.is_zero());
+        *lock(&self.elsewhere) = external;
+        self.changed.notify_waiters();
+        if !is_due && !has_fills {
+            return true;
+        }
+        let Ok(ended) = self.broker.list(false).await else {
+            return false;
+        };
+        self.learn_of(&ended);
+        listed.extend(ended);
+        let recorded = self.record_fills(&listed, listed_at).await;
+        let error = recorded.as_ref().err().map(ToString::to_string);
+        if let Some(error) = error.as_ref().filter(|_| last_error.is_none()) {
+            self.says(error);
+        }
+        *last_error = error;
+        recorded.unwrap_or(false)
     }
 
     fn learn_of(&self, ended: &[Listed]) {

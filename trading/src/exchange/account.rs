@@ -114,6 +114,8 @@ pub(super) struct Account {
     /// What it began with.
     pub(super) began: Decimal,
     pub(super) cash: Decimal,
+    /// Deposits, and withdrawals as negative ones, the oldest first.
+    pub(super) deposits: Vec<(SystemTime, Decimal)>,
     /// Whether its broker ends the one exit as soon as a part of the other is filled. Others make it smaller.
     pub(super) ends_on_part: bool,
     /// The next order that can be split is filled by half, and its rest so much later.
@@ -137,6 +139,7 @@ impl Account {
             created: now,
             began: cash,
             cash,
+            deposits: Vec::new(),
             ends_on_part: false,
             halves: None,
             positions: BTreeMap::new(),
@@ -345,6 +348,20 @@ impl Account {
         }
         if let Some(held) = self.positions.get_mut(symbol) {
             held.quantity *= by;
+        }
+    }
+
+    pub(super) fn deposit(&mut self, cash: Decimal, now: SystemTime) {
+        self.cash += cash;
+        self.deposits.push((now, cash));
+    }
+
+    /// Changes a position by a signed quantity, and leaves the cash as it is.
+    pub(super) fn add_to_position(&mut self, symbol: &str, signed: Decimal, price: Decimal) {
+        let position = self.positions.entry(symbol.to_owned()).or_default();
+        position.take(signed, price);
+        if position.quantity.is_zero() {
+            self.positions.remove(symbol);
         }
     }
 

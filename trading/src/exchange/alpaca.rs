@@ -6,6 +6,7 @@
 //! | `show` | PURE: orders, accounts, positions and refusals, as they are answered |
 //! | `list` | PURE: which orders are listed |
 //! | `activities` | PURE: what was traded and charged |
+//! | `oauth` | logins of users |
 //! | `updates` | the stream that says what becomes of orders |
 
 use std::time::{Duration, SystemTime};
@@ -30,6 +31,7 @@ use crate::{
 
 mod activities;
 mod list;
+pub(super) mod oauth;
 mod read;
 mod show;
 mod updates;
@@ -96,8 +98,10 @@ const LIMIT: (u32, Duration) = (200, Duration::from_secs(60));
 
 /// Who asks, what is to go wrong, and how much they may still ask.
 fn enter(floor: &Floor, asked: &HttpRequest) -> Result<(Option<Fault>, Option<Room>), Failure> {
-    let (key, secret) = login(asked).ok_or(Failure::Login)?;
     let mut state = floor.lock();
+    let (key, secret) = login(asked)
+        .and_then(|it| state.resolve(it))
+        .ok_or(Failure::Login)?;
     let (_, member) = state.enter(&key, &secret).ok_or(Failure::Login)?;
     let fault = member.faults.of_request(asked.method.as_str());
     Ok((fault, state.count(&key, LIMIT)))
@@ -123,8 +127,10 @@ fn say(outcome: Outcome, room: Option<Room>) -> HttpResponse {
 
 /// Does what is asked for.
 fn act(floor: &Floor, asked: &HttpRequest) -> Outcome {
-    let (key, secret) = login(asked).ok_or(Failure::Login)?;
     let (mut state, now) = (floor.lock(), SystemTime::now());
+    let (key, secret) = login(asked)
+        .and_then(|it| state.resolve(it))
+        .ok_or(Failure::Login)?;
     let (market, member) = state.enter(&key, &secret).ok_or(Failure::Login)?;
     let path: Vec<&str> = asked.path.trim_matches('/').split('/').collect();
     let ["v2", path @ ..] = &path[..] else {

@@ -13,6 +13,7 @@ use super::{
     faults::{Fault, FaultKind, Faults},
     floor::Floor,
     hours::Hours,
+    outside::{AppOrder, Transfer},
 };
 use crate::http::{self, HttpRequest, HttpResponse};
 
@@ -100,16 +101,28 @@ fn obey(floor: &Floor, asked: &HttpRequest, what: &str) -> Result<bool, String> 
         state.split(symbol, into);
         return Ok(true);
     }
-    if !["faults", "schwab"].contains(&what) {
+    if !["faults", "schwab", "orders", "transfers", "tokens"].contains(&what) {
         return Ok(false);
     }
     let (key, secret) = alpaca::login(asked).unwrap_or_default();
     let login = state.enter(&key, &secret).filter(|_| !key.is_empty());
-    let (_, member) =
+    let (market, member) =
         login.ok_or("say whose account: its key is missing, or its secret is another")?;
     match asked.method {
         Method::PUT if what == "schwab" => state.schwab.behave(&key, asked.json()?),
-        _ if what == "schwab" => return Ok(false),
+        Method::POST if what == "orders" => {
+            asked
+                .json::<AppOrder>()?
+                .place(&mut member.account, market)?;
+            member.tell();
+        }
+        Method::POST if what == "transfers" => {
+            asked
+                .json::<Transfer>()?
+                .book(&mut member.account, market)?;
+        }
+        Method::DELETE if what == "tokens" => state.alpaca_tokens.retain(|_, login| login.0 != key),
+        _ if what != "faults" => return Ok(false),
         Method::POST => {
             let fault: Fault = asked.json()?;
             match fault.fault {

@@ -13,6 +13,8 @@ use tokio::sync::broadcast::{Receiver, Sender, error::RecvError};
 use super::{
     Settings,
     account::{Account, Happened},
+    alpaca::oauth::TOKEN_PREFIX,
+    consent::{Codes, Login},
     faults::Faults,
     ibkr,
     market::Market,
@@ -32,6 +34,9 @@ pub(super) struct State {
     settings: Settings,
     pub(super) market: Market,
     members: BTreeMap<String, Member>,
+    pub(super) codes: Codes,
+    /// The access tokens of Alpaca's OAuth logins.
+    pub(super) alpaca_tokens: BTreeMap<String, Login>,
     pub(super) schwab: schwab::Logins,
     pub(super) ibkr: ibkr::Sessions,
 }
@@ -62,6 +67,8 @@ impl Floor {
             market: Market::new(settings.seed),
             settings,
             members: BTreeMap::new(),
+            codes: Codes::default(),
+            alpaca_tokens: BTreeMap::new(),
             schwab: schwab::Logins::default(),
             ibkr: ibkr::Sessions::default(),
         }))
@@ -111,6 +118,14 @@ impl State {
                 asked: VecDeque::new(),
             });
         (member.secret == secret).then_some((&mut self.market, member))
+    }
+
+    /// Replaces an access token by the key and the secret that it stands for; none, if it was revoked.
+    pub(super) fn resolve(&self, login: Login) -> Option<Login> {
+        match login.0.starts_with(TOKEN_PREFIX) && login.1.is_empty() {
+            true => self.alpaca_tokens.get(&login.0).cloned(),
+            false => Some(login),
+        }
     }
 
     /// Splits shares, for all who hold them.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use fastrand::Rng;
 use rust_decimal::{Decimal, prelude::ToPrimitive};
 
-use super::{fees::Charging, hours::Hours, order::Quote};
+use super::{fees::Charging, hours::Hours, listing::multiplier, order::Quote};
 
 /// Half of what lies between the prices of sellers and buyers.
 const HALF_SPREAD: Decimal = Decimal::from_parts(1, 0, 0, false, 2);
@@ -42,6 +42,11 @@ impl Market {
             bid: middle - HALF_SPREAD,
             ask: middle + HALF_SPREAD,
         }
+    }
+
+    /// What a position is worth now.
+    pub(super) fn value(&mut self, symbol: &str, quantity: Decimal) -> Decimal {
+        quantity * self.quote(symbol).price() * multiplier(symbol)
     }
 
     /// Sets a price that stays; without one it moves again.

@@ -91,7 +91,10 @@ fn old_orders_move_to_the_archive_and_keep_their_story() {
     }
     // Twice, as after a death between the two files.
     for _ in 0..2 {
-        let old = BTreeSet::from(["1".to_owned()]);
+        let old = BTreeSet::from([
+            (record(1).account, "1".to_owned()),
+            ("another".to_owned(), "0".to_owned()),
+        ]);
         assert!(block_on(journal.archive(old)).unwrap());
         let mut archive = OpenOptions::new();
         let archive = archive.append(true).open(folder.path().join(ARCHIVE));

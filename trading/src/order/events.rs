@@ -129,7 +129,10 @@ pub(crate) struct View {
     pub(crate) filled: Decimal,
     /// What the filled part has cost.
     pub(crate) cost: Decimal,
-    /// Whether that is reckoned from an average, which the broker has rounded: then it says little of a small part.
+    /// The broker's time of the last fill, where it says so.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) filled_at: Option<u64>,
+    /// Whether the cost is reckoned from an average, which the broker has rounded: then it says little of a small part.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_average: bool,
     /// What was filled since the view before, where the broker tells each trade.
@@ -161,6 +164,8 @@ pub(crate) struct Listed {
     pub(crate) instrument: Instrument,
     /// An id shared by orders of which only one can fill, where the broker links them.
     pub(crate) group: Option<String>,
+    /// Whether it trades several instruments at once.
+    pub(crate) is_spread: bool,
     /// As the broker writes these.
     pub(crate) side: String,
     pub(crate) kind: String,
@@ -174,13 +179,9 @@ pub(crate) struct Listed {
 }
 
 impl Listed {
-    /// Brokers write `buy`, `BUY_TO_COVER`, `sell_short`, and nothing for a spread.
+    /// None for some spreads.
     pub(crate) fn known_side(&self) -> Option<Side> {
-        match self.side.chars().next()?.to_ascii_lowercase() {
-            'b' => Some(Side::Buy),
-            's' => Some(Side::Sell),
-            _ => None,
-        }
+        Side::from_broker(&self.side)
     }
 }
 
@@ -290,6 +291,8 @@ pub(crate) struct Traded {
     pub(crate) quantity: Decimal,
     pub(crate) cost: Decimal,
     pub(crate) filled: Decimal,
+    /// The broker's time, where it says so.
+    pub(crate) filled_at: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -137,6 +137,7 @@ impl Order {
             quantity,
             cost: cost_of_part(before, after, view.is_average),
             filled: self.filled,
+            filled_at: view.filled_at,
         });
         let mut news = vec![self.news(&self.so_far(), at, filled)];
         if self.wish.exits.is_some() {

@@ -176,6 +176,7 @@ impl Order {
                         |it| it.cost,
                     ),
                 filled: after.quantity,
+                filled_at: view.filled_at,
             });
             (self.filled, self.cost) = (after.quantity, after.cost);
             news.push(self.news(&self.so_far(), at, filled));
@@ -326,6 +327,7 @@ impl Order {
             quantity: quantity - self.filled,
             cost: cost - self.cost,
             filled: quantity,
+            filled_at: None,
         });
         (self.filled, self.cost, self.odd) = (quantity, cost, None);
         self.corrections += 1;

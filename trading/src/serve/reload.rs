@@ -1,7 +1,7 @@
-//! SIGHUP and `tidings-trader reload`: the settings are read anew and checked as a whole. New accounts come, keys and
-//! notices change; what is wrong changes nothing.
+//! SIGHUP and `tidings-trader reload`: the settings are read anew and checked as a whole. Accounts come, change
+//! and go, keys and notices change; what is wrong changes nothing.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeSet, io};
 
 use hyper::StatusCode;
 use sd_notify::NotifyState;
@@ -11,8 +11,8 @@ use tokio::sync::oneshot;
 use super::House;
 use crate::{
     api::{Api, ApiFailure, Outcome},
-    log,
-    settings::{Account, Settings},
+    log, logins,
+    settings::{Account, Settings, SettingsError},
 };
 
 /// What became of a reload that was carried out.
@@ -49,15 +49,14 @@ impl Api {
 
 impl House {
     /// Reloads, and tells systemd and the log.
-    pub(super) fn reload_and_tell(&mut self) -> Result<Reloaded, String> {
+    pub(super) async fn reload_and_tell(&mut self) -> Result<Reloaded, String> {
         // With Type=notify-reload systemd pairs signal and answer by this time.
         let began = NotifyState::monotonic_usec_now().ok();
         let states = [Some(NotifyState::Reloading), began];
         let states: Vec<_> = states.into_iter().flatten().collect();
         // Without systemd, nobody waits for it.
         let _ = sd_notify::notify(&states);
-        let outcome = Settings::load(&self.path);
-        let outcome = outcome.map(|wanted| self.take_over(wanted));
+        let outcome = self.apply_settings().await;
         match &outcome {
             Ok(Reloaded { applied, restart }) => {
                 log::say(match &applied[..] {
@@ -69,30 +68,64 @@ impl House {
                     log::say(format_args!("changed, and in need of a restart: {keys}"));
                 }
             }
-            Err(error) => log::say(format_args!("not reloaded, nothing has changed: {error}")),
+            Err(error) => log::say(format_args!("not reloaded: {error}")),
         }
         let _ = sd_notify::notify(&[NotifyState::Ready]);
-        outcome.map_err(|error| error.to_string())
+        outcome
     }
 
-    /// Goes by other settings as far as that is possible now: nothing of it can fail.
-    fn take_over(&mut self, wanted: Settings) -> Reloaded {
-        let (change, new) = between(&self.settings, &wanted);
-        self.discord.turn_to(wanted.discord_url.clone());
+    /// Applies other settings as far as that is possible without a restart.
+    async fn apply_settings(&mut self) -> Result<Reloaded, String> {
+        let new = Settings::load(&self.path).map_err(|error| error.to_string())?;
+        let (reloaded, accounts) = between(&self.settings, &new);
+        for name in &accounts {
+            if !self.is_in_settings(name) && self.running.contains_key(name) {
+                return Err(SettingsError::AlsoStored(name.clone()).to_string());
+            }
+            if !new.accounts.contains_key(name) {
+                self.ensure_not_flattening(name).map_err(|(.., why)| why)?;
+            }
+        }
+        self.api.now().discord.turn_to(new.discord_url.clone());
         let old = &mut self.settings;
-        old.keys = wanted.keys;
-        old.hook_secret = wanted.hook_secret;
-        old.discord_url = wanted.discord_url;
-        // Where there was none, no login depends on it.
-        old.token_key = old.token_key.take().or(wanted.token_key);
-        old.accounts.extend(new.clone());
-        self.staff(new);
-        change
+        old.keys = new.keys;
+        old.hook_secret = new.hook_secret;
+        old.discord_url = new.discord_url;
+        // Where there was none, nothing is encrypted with it.
+        old.token_key = old.token_key.take().or(new.token_key);
+        let mut errors = Vec::new();
+        for name in accounts {
+            if let Err(error) = self.apply_account(&name, new.accounts.get(&name)).await {
+                errors.push(format!("accounts.{name} is stopped: {error}"));
+            }
+        }
+        self.publish();
+        match errors.is_empty() {
+            true => Ok(reloaded),
+            false => Err(format!("{}; the rest is applied", errors.join("; "))),
+        }
+    }
+
+    /// Adds, changes or removes an account of the file. If that fails, the next reload finds it new.
+    async fn apply_account(&mut self, name: &str, new: Option<&Account>) -> io::Result<()> {
+        let old = self.settings.accounts.remove(name);
+        let Some(new) = new else {
+            let reserved = self.reserve_name(name);
+            return self.retire(name).await.and(reserved);
+        };
+        if old.is_some_and(|old| old.broker != new.broker) {
+            // One broker's token must not go to another.
+            self.stop_account(name).await;
+            logins::delete(&self.settings.data_dir, name)?;
+        }
+        self.replace_account(name, new.clone()).await?;
+        self.settings.accounts.insert(name.to_owned(), new.clone());
+        Ok(())
     }
 }
 
-/// What has changed, and the accounts that are new.
-fn between(old: &Settings, new: &Settings) -> (Reloaded, BTreeMap<String, Account>) {
+/// What has changed, and the accounts among that.
+fn between(old: &Settings, new: &Settings) -> (Reloaded, Vec<String>) {
     let mut change = Reloaded::default();
     let is_first_key = old.token_key.is_none();
     for (name, has_changed, can_change) in [
@@ -111,22 +144,11 @@ fn between(old: &Settings, new: &Settings) -> (Reloaded, BTreeMap<String, Accoun
             }
         }
     }
-    let mut accounts = BTreeMap::new();
-    for (name, account) in &new.accounts {
-        match old.accounts.get(name) {
-            None => {
-                change.applied.push(format!("accounts.{name}"));
-                accounts.insert(name.clone(), account.clone());
-            }
-            Some(known) if known != account => change.restart.push(format!("accounts.{name}")),
-            Some(_) => {}
-        }
-    }
-    let gone = old.accounts.keys();
-    let gone = gone.filter(|name| !new.accounts.contains_key(*name));
-    change
-        .restart
-        .extend(gone.map(|name| format!("accounts.{name}")));
+    let names: BTreeSet<&String> = old.accounts.keys().chain(new.accounts.keys()).collect();
+    let has_changed = |name: &&String| old.accounts.get(*name) != new.accounts.get(*name);
+    let accounts: Vec<String> = names.into_iter().filter(has_changed).cloned().collect();
+    let keys = accounts.iter().map(|name| format!("accounts.{name}"));
+    change.applied.extend(keys);
     (change, accounts)
 }
 
@@ -137,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn new_accounts_come_and_those_that_are_there_stay_as_they_are() {
+    fn only_accounts_that_have_changed_are_applied() {
         let folder = tempfile::tempdir().unwrap();
         let load = |top: &str, accounts: &[(&str, &str)]| {
             let path = folder.path().join("trader.toml");
@@ -156,9 +178,17 @@ mod tests {
             &[("ann", "a"), ("bob", "other"), ("joe", "j")],
         );
         let (change, accounts) = between(&old, &new);
-        assert_eq!(change.applied, ["discord_url", "accounts.joe"]);
-        assert_eq!(change.restart, ["listen", "accounts.bob", "accounts.eve"]);
-        assert_eq!(accounts.keys().collect::<Vec<_>>(), ["joe"]);
+        assert_eq!(
+            change.applied,
+            [
+                "discord_url",
+                "accounts.bob",
+                "accounts.eve",
+                "accounts.joe"
+            ]
+        );
+        assert_eq!(change.restart, ["listen"]);
+        assert_eq!(accounts, ["bob", "eve", "joe"]);
         assert_eq!(between(&old, &old).0, Reloaded::default());
     }
 }

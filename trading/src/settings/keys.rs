@@ -26,6 +26,8 @@ pub(crate) enum Scope {
     Halt,
     /// Beginning and ending logins at brokers.
     Login,
+    /// Adding, changing, disconnecting and removing accounts.
+    Accounts,
 }
 
 impl Scope {
@@ -35,6 +37,7 @@ impl Scope {
             _ if *method == Method::GET => Some(Self::Read),
             ["halt" | "resume"] => Some(Self::Halt),
             ["login"] | ["accounts", _, "login"] => Some(Self::Login),
+            ["accounts"] | ["accounts", _] | ["accounts", _, "disconnect"] => Some(Self::Accounts),
             ["orders", ..] | ["accounts", _, "orders" | "flatten", ..] => Some(Self::Trade),
             _ => None,
         }
@@ -46,6 +49,7 @@ impl Scope {
             Self::Trade => "trade",
             Self::Halt => "halt",
             Self::Login => "login",
+            Self::Accounts => "accounts",
         }
     }
 }

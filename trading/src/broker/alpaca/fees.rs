@@ -1,7 +1,6 @@
 //! Fees of Alpaca. It takes no commission for shares; what authorities take is summed up for each
 //! day, and booked after its end (docs.alpaca.markets/docs/regulatory-fees).
 
-use hyper::Method;
 use rust_decimal::Decimal;
 use serde_json::Value;
 
@@ -12,46 +11,19 @@ use crate::{
     times,
 };
 
-/// Charges that an answer has, at most.
-const PAGE: usize = 100;
-
 impl Alpaca {
     /// What was booked since then.
     pub(super) async fn charged(&self, since: u64) -> Result<Vec<Charge>, Failure> {
-        // Whole seconds.
-        let since = times::written(times::at(since / 1_000 * 1_000));
-        let (mut all, mut last) = (vec![], None::<String>);
+        let (mut all, mut page) = (vec![], None);
         loop {
-            let path = path(&since, last.as_deref());
-            self.limit.ready().await;
-            let page = self.ask(Method::GET, &path, None).await?;
-            let rows = page.as_array();
-            let missing = || Failure::Unclear("the answer is no list of charges".into());
-            let rows = rows.ok_or_else(missing)?;
+            let (rows, next) = self.activities("FEE,CFEE", since, page.as_deref()).await?;
             all.extend(rows.iter().filter_map(charge));
-            let next = rows.last().and_then(|row| row["id"].as_str());
-            if rows.len() < PAGE || next.is_none() || next == last.as_deref() {
+            if next.is_none() {
                 return Ok(all);
             }
-            last = next.map(str::to_owned);
+            page = next;
         }
     }
-}
-
-/// Asks for the charges after a time, and after the last one of the page before.
-fn path(since: &str, last: Option<&str>) -> String {
-    let size = PAGE.to_string();
-    let wanted = [
-        ("activity_types", "FEE,CFEE"),
-        ("after", since),
-        ("direction", "asc"),
-        ("page_size", &size),
-    ];
-    let query = form_urlencoded::Serializer::new(String::new())
-        .extend_pairs(wanted)
-        .extend_pairs(last.map(|last| ("page_token", last)))
-        .finish();
-    format!("/v2/account/activities?{query}")
 }
 
 fn charge(row: &Value) -> Option<Charge> {

@@ -10,7 +10,7 @@ use crate::{
     broker::{Failure, Position, decimal, id_text, price},
     client::ClientResponse,
     clock::date,
-    instrument::{AssetClass, Instrument},
+    instrument::{AssetClass, Instrument, US_OPTION_MULTIPLIER},
     order::{Fills, Listed, Now, Order, Replaced, Standing, View},
     times::{self, now_ms},
 };
@@ -77,10 +77,17 @@ pub(super) fn view(order: &Value) -> Result<View, Failure> {
         status: status.to_owned(),
         filled,
         cost: filled * decimal(&order["filled_avg_price"]),
+        filled_at: filled_at(order),
         is_average: true,
         now: now(order),
         ..View::default()
     })
+}
+
+fn filled_at(order: &Value) -> Option<u64> {
+    let is_partial = order["status"] == "partially_filled";
+    let updated_at = order["updated_at"].as_str().filter(|_| is_partial);
+    times::read(order["filled_at"].as_str().or(updated_at)?).map(times::ms)
 }
 
 /// What an order is for; none, if that is a sum of money.
@@ -145,6 +152,7 @@ pub(super) fn listed(order: &Value) -> Result<Listed, Failure> {
         symbol: text("symbol"),
         instrument: instrument(order),
         group: group(order),
+        is_spread: order["order_class"] == "mleg" && text("side").is_empty(),
         side: text("side"),
         kind: text("type"),
         holds: text("time_in_force"),
@@ -187,6 +195,7 @@ fn instrument(row: &Value) -> Instrument {
     Instrument {
         id: id_text(&row["asset_id"]),
         class,
+        multiplier: (class == AssetClass::Option).then(|| US_OPTION_MULTIPLIER.into()),
         ..Instrument::default()
     }
 }

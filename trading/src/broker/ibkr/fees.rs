@@ -52,7 +52,7 @@ pub(super) fn charges(trades: &Value, account: &str, now: u64) -> Result<Vec<Cha
 
 /// What a trade is called, however often it is corrected: that changes "only the digits after the final period" (TWS API,
 /// `Execution.ExecId`).
-fn lasting(id: &str) -> &str {
+pub(super) fn lasting(id: &str) -> &str {
     match id.rsplit_once('.') {
         Some((lasting, _)) if lasting.matches('.').count() == 2 => lasting,
         _ => id,

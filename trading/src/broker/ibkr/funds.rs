@@ -80,10 +80,10 @@ pub(super) fn position(held: &Value) -> Result<Position, Failure> {
     })
 }
 
-/// The instrument of a position or an order.
+/// The instrument of a position, an order or a fill.
 pub(super) fn instrument(row: &Value) -> Instrument {
-    let any = |names: [&str; 2]| names.into_iter().find_map(|name| row[name].as_str());
-    let class = match any(["secType", "assetClass"]) {
+    let any = |names: &[&str]| names.iter().find_map(|name| row[*name].as_str());
+    let class = match any(&["secType", "assetClass", "sec_type"]) {
         None | Some("STK") => AssetClass::Stock,
         Some("OPT") => AssetClass::Option,
         Some("CRYPTO") => AssetClass::Crypto,
@@ -92,7 +92,7 @@ pub(super) fn instrument(row: &Value) -> Instrument {
     Instrument {
         id: id_text(&row["conid"]),
         class,
-        currency: any(["currency", "cashCcy"]).map(str::to_owned),
+        currency: any(&["currency", "cashCcy"]).map(str::to_owned),
         multiplier: price(&row["multiplier"]),
         ..Instrument::default()
     }

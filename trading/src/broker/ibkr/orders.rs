@@ -206,6 +206,8 @@ pub(super) fn view(order: &Value) -> Result<View, Failure> {
         },
         filled,
         cost: filled * price.unwrap_or_default(),
+        // Any change of an order sets this time.
+        filled_at: (order["lastExecutionTime_r"].as_u64()).filter(|_| status == "Filled"),
         is_average: true,
         // Splits change it, and people do.
         now: size.filter(|size| !size.is_zero()).map(|quantity| Now {
@@ -225,6 +227,7 @@ pub(super) fn joined(alone: Option<View>, listed: Option<View>) -> Option<View> 
                 true => listed.status,
                 false => alone.status,
             },
+            filled_at: listed.filled_at.filter(|_| listed.filled == alone.filled),
             now: alone.now.map(|now| match &listed.now {
                 Some(Now { limit, stop, .. }) => Now {
                     limit: *limit,
@@ -248,7 +251,9 @@ pub(super) fn traded(trades: &Value, order: &Order) -> Option<View> {
         has_number || !order.is_leg && trade["order_ref"] == name
     };
     let (mut filled, mut cost) = (Decimal::ZERO, Decimal::ZERO);
+    let mut filled_at = None;
     for trade in trades.as_array()?.iter().filter(is_its) {
+        filled_at = filled_at.max(trade["trade_time_r"].as_u64());
         let size = decimal(&trade["size"]);
         filled += size;
         cost += size * decimal(&trade["price"]);
@@ -265,6 +270,7 @@ pub(super) fn traded(trades: &Value, order: &Order) -> Option<View> {
         View {
             filled,
             cost,
+            filled_at,
             legs: seen.map(|seen| seen.legs.clone()).unwrap_or_default(),
             ..bare(id, standing, "traded on an earlier day")
         }
@@ -284,6 +290,7 @@ fn listed(order: &Value) -> Result<Listed, Failure> {
         },
         instrument,
         group: id_text(&order["parentId"]),
+        is_spread: order["secType"] == "BAG",
         side: text("side").to_lowercase(),
         kind: text("orderType").to_lowercase(),
         holds: text("timeInForce").to_lowercase(),

@@ -3,41 +3,20 @@
 use rust_decimal::Decimal;
 use serde_json::Value;
 
-use super::{Schwab, moment, read};
+use super::{Schwab, read};
 use crate::{
     broker::{Failure, decimal},
     fees::{Charge, Reason},
 };
 
-/// Of which time transactions are asked for at once, and at least, in ms. The broker allows a year.
-const SPAN: (u64, u64) = (30 * 24 * 3_600_000, 3_600_000);
-/// It answers no more transactions than that, and leaves out the others.
-const MOST: usize = 3_000;
-
 impl Schwab {
     /// What was charged for trades since then, as far as the broker still tells it.
     pub(super) async fn charged(&self, since: u64) -> Result<Vec<Charge>, Failure> {
-        self.link.limit.ready().await;
-        let account = self.account().await?;
-        let since = self.link.clock.theirs(since);
-        // The newest first: it is not documented how far back they go.
-        let (mut to, mut span, mut all) = (self.link.clock.now() + 1_000, SPAN.0, vec![]);
-        while to > since {
-            let from = to.saturating_sub(span).max(since);
-            let times = format!("startDate={}&endDate={}", moment(from), moment(to));
-            let path = format!("{account}/transactions?{times}&types=TRADE");
-            self.link.limit.ready().await;
-            let found = match self.link.json(&path).await {
-                Err(Failure::Rejected(_)) if !all.is_empty() => break,
-                found => found?,
-            };
-            let rows = found.as_array().map(Vec::as_slice).unwrap_or_default();
-            if rows.len() >= MOST && span > SPAN.1 {
-                span /= 2;
-                continue;
-            }
+        let (mut all, mut next) = (vec![], Some(self.link.clock.theirs(since)));
+        while let Some(from_ms) = next {
+            let rows;
+            (rows, next) = self.trade_rows(from_ms).await?;
             all.extend(rows.iter().filter_map(charge));
-            to = from;
         }
         Ok(all)
     }

@@ -6,14 +6,13 @@ use std::{
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use bytes::Bytes;
-use http_body_util::Full;
-use hyper::{Method, Request, StatusCode, header};
+use hyper::{Method, StatusCode};
 use serde_json::Value;
 use tokio::sync::Mutex;
 
 use super::{super::limit::Limit, Credentials, Failure, read::failure};
 use crate::{
+    broker::NoTokens,
     client::{Client, ClientResponse},
     clock::Clock,
     logins::Login,
@@ -139,14 +138,6 @@ pub(crate) struct Tokens {
     lasts: Duration,
 }
 
-/// Why there are none.
-#[derive(Debug)]
-pub(crate) enum NoTokens {
-    /// The broker takes what it was given no more, or never did.
-    Refused(String),
-    Other(Failure),
-}
-
 /// Trades a code or an older token for new ones.
 pub(crate) async fn tokens(
     client: &Client,
@@ -154,19 +145,11 @@ pub(crate) async fn tokens(
     program: &Credentials,
     form: &[(&str, &str)],
 ) -> Result<Tokens, NoTokens> {
-    let form = form_urlencoded::Serializer::new(String::new())
-        .extend_pairs(form)
-        .finish();
     let basic = STANDARD.encode(format!("{}:{}", program.key, program.secret));
     let unclear = |why: String| NoTokens::Other(Failure::Unclear(why));
-    let request = Request::builder()
-        .method(Method::POST)
-        .uri(format!("{}/v1/oauth/token", url.trim_end_matches('/')))
-        .header(header::AUTHORIZATION, format!("Basic {basic}"))
-        .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
-        .body(Full::new(Bytes::from(form)))
-        .map_err(|error| unclear(error.to_string()))?;
-    let answer = client.ask(request).await;
+    let url = format!("{}/v1/oauth/token", url.trim_end_matches('/'));
+    let login = [("Authorization", &*format!("Basic {basic}"))];
+    let answer = client.post_form(&url, &login, form).await;
     let answer = answer.map_err(|error| NoTokens::Other(error.into()))?;
     let said = answer.json();
     let text = |name: &str| said[name].as_str().map(str::to_owned);

@@ -103,6 +103,9 @@ pub(super) fn view(order: &Value) -> Result<View, Failure> {
         status: why.map_or_else(|| status.to_owned(), |why| format!("{status}: {why}")),
         filled,
         cost: cost(order),
+        filled_at: executions(order)
+            .filter_map(|leg| moment(&leg["time"]))
+            .max(),
         now: now(order),
         legs: exits.into_iter().map(view).collect::<Result<_, _>>()?,
         ..View::default()
@@ -119,14 +122,19 @@ fn now(order: &Value) -> Option<Now> {
     })
 }
 
-/// What the filled part has cost: the sum of its executions.
-fn cost(order: &Value) -> Decimal {
+/// The executions of an order. A cancellation is listed as one too.
+fn executions(order: &Value) -> impl Iterator<Item = &Value> {
     let activities = order["orderActivityCollection"].as_array();
-    let legs = activities.into_iter().flatten();
-    let legs = legs.filter_map(|activity| activity["executionLegs"].as_array());
-    let legs = legs.flatten();
-    legs.map(|leg| decimal(&leg["quantity"]) * decimal(&leg["price"]))
-        .sum()
+    let fills = activities.into_iter().flatten();
+    let fills = fills.filter(|it| it["executionType"].as_str().is_none_or(|it| it == "FILL"));
+    let legs = fills.filter_map(|activity| activity["executionLegs"].as_array());
+    legs.flatten()
+}
+
+/// What the filled part has cost.
+fn cost(order: &Value) -> Decimal {
+    let costs = executions(order).map(|leg| decimal(&leg["quantity"]) * decimal(&leg["price"]));
+    costs.fold(Decimal::ZERO, Decimal::saturating_add)
 }
 
 /// An order, and those below it.
@@ -158,6 +166,7 @@ fn listed(order: &Value) -> Result<Listed, Failure> {
     Ok(Listed {
         symbol: ours(leg["instrument"]["symbol"].as_str().unwrap_or_default()),
         instrument: instrument(&leg["instrument"]),
+        is_spread: !order["orderLegCollection"][1].is_null(),
         side: text(&leg["instruction"]),
         kind: text(&order["orderType"]),
         holds: text(&order["duration"]),
@@ -240,7 +249,7 @@ fn position(position: &Value) -> Position {
     }
 }
 
-fn instrument(instrument: &Value) -> Instrument {
+pub(super) fn instrument(instrument: &Value) -> Instrument {
     let class = match instrument["assetType"].as_str() {
         // Exchange-traded funds are collective investments.
         None | Some("EQUITY" | "COLLECTIVE_INVESTMENT") => AssetClass::Stock,
@@ -250,7 +259,8 @@ fn instrument(instrument: &Value) -> Instrument {
     Instrument {
         id: id_text(&instrument["cusip"]),
         class,
-        multiplier: price(&instrument["optionMultiplier"]),
+        multiplier: price(&instrument["optionMultiplier"])
+            .or(price(&instrument["optionPremiumMultiplier"])),
         ..Instrument::default()
     }
 }

@@ -120,7 +120,9 @@ impl Desk {
             };
             match act {
                 Act::Wait(why) => waits.push(why),
-                Act::Close(number) => waits.push(self.close(flattening, target, number).await?),
+                Act::Close(number) => {
+                    waits.push(self.close_position(flattening, target, number).await?)
+                }
                 Act::Leave(what) => match self.restore_stops(flattening, position, &kept).await? {
                     Restored::Nothing => left.push(what),
                     Restored::Pending => {
@@ -150,8 +152,7 @@ impl Desk {
         &self,
         flattening: &Flattening,
     ) -> Result<Option<Vec<String>>, Lost> {
-        let (Ok(listed), Ok(positions)) =
-            (self.broker.list(true).await, self.broker.positions().await)
+        let (Ok(listed), Ok(positions)) = (self.broker.list(true).await, self.positions().await)
         else {
             return Ok(None);
         };
@@ -325,7 +326,7 @@ impl Desk {
     }
 
     /// Places the order that closes a position, and returns what is awaited then.
-    async fn close(
+    async fn close_position(
         &self,
         flattening: &Flattening,
         target: &Target,

@@ -121,7 +121,8 @@ async fn with_desk(limits: &str, ledger: Ledger, test: impl AsyncFnOnce(&Desk, &
         &[],
         folder.path(),
         Arc::default(),
-    );
+    )
+    .unwrap();
     tokio::select! {
         lost = Box::pin(desk.run()) => panic!("{lost}"),
         () = tokio::time::sleep(Duration::from_secs(90)) => panic!("{:?}", desk.last_flattening()),

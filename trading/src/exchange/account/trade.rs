@@ -5,7 +5,10 @@ use std::time::SystemTime;
 use rust_decimal::Decimal;
 
 use super::{
-    super::order::{Part, Quote, Status},
+    super::{
+        listing::multiplier,
+        order::{Part, Quote, Status},
+    },
     Account, OrderChange, Trade, new_id,
 };
 use crate::order_types::{Side, TimeInForce};
@@ -100,12 +103,8 @@ impl Account {
             price,
             filled: order.filled,
         });
-        self.cash -= signed * price;
-        let position = self.positions.entry(symbol.clone()).or_default();
-        position.take(signed, price);
-        if position.quantity.is_zero() {
-            self.positions.remove(&symbol);
-        }
+        self.cash -= signed * price * multiplier(&symbol);
+        self.add_to_position(&symbol, signed, price);
         self.tell(at, OrderChange::Filled { quantity, price });
         match is_filled {
             true => self.go_on(at, now),

@@ -1,4 +1,4 @@
-//! PURE: account activities: trades, and what was charged for a day of them.
+//! PURE: account activities: trades, what was charged for a day of them, and transfers of cash.
 
 use std::{collections::BTreeMap, time::SystemTime};
 
@@ -21,7 +21,7 @@ use crate::{hours::in_new_york, http, order_types::Side, times::written};
 
 /// Most that one answer lists.
 const MOST: usize = 100;
-/// All kinds in the broker's documents. Only the first two happen here.
+/// All kinds in the broker's documents. Only FILL, FEE, CSD and CSW happen here.
 const KINDS: &str = "FILL FEE CFEE TRANS MISC ACATC ACATS CGD CSD CSW DIV DIVCGL DIVCGS DIVFEE DIVFT DIVNRA DIVROC DIVTW \
     DIVTXEX INT INTNRA INTTW JNL JNLC JNLS MA NC OPASN OPCA OPCSH OPEXC OPEXP OPTRD PTC PTR REORG SPIN SPLIT FOPT";
 
@@ -84,6 +84,12 @@ impl ActivityQuery {
             .iter()
             .filter_map(|trade| Some(fill(account.order(trade.order)?, trade)))
             .chain(fees(account, charging, now))
+            .chain(
+                account
+                    .deposits
+                    .iter()
+                    .map(|(at, cash)| transfer(*at, *cash)),
+            )
             .filter(|activity| self.wants(activity))
             .collect();
         all.sort_by(|one, other| match self.is_oldest_first {
@@ -139,6 +145,33 @@ fn fill(order: &Order, trade: &Trade) -> Activity {
         id,
         created: trade.at,
         kind: "FILL",
+        shown,
+    }
+}
+
+fn transfer(at: SystemTime, cash: Decimal) -> Activity {
+    let kind = if cash.is_sign_negative() {
+        "CSW"
+    } else {
+        "CSD"
+    };
+    let midnight = in_new_york(at.into()).replace_time(Time::MIDNIGHT);
+    let unique = OffsetDateTime::from(at)
+        .unix_timestamp_nanos()
+        .unsigned_abs();
+    let id = named(midnight, Uuid::from_u128(unique));
+    let shown = json!({
+        "id": id,
+        "activity_type": kind,
+        "date": midnight.date().to_string(),
+        "created_at": written(at),
+        "net_amount": cash,
+        "status": "executed",
+    });
+    Activity {
+        id,
+        created: at,
+        kind,
         shown,
     }
 }

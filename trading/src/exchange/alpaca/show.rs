@@ -10,6 +10,7 @@ use uuid::Uuid;
 use super::{
     super::{
         account::{Account, ExchangeRefusal, Happened, OrderChange, Position},
+        listing::{Listing, multiplier},
         market::Market,
         order::{Order, Part, Quote, Status},
     },
@@ -57,7 +58,7 @@ pub(super) fn alone(order: &Order) -> Value {
         "replaces": order.replaces,
         "asset_id": asset(&order.symbol),
         "symbol": order.symbol,
-        "asset_class": "us_equity",
+        "asset_class": asset_class(&order.symbol),
         "notional": null,
         "qty": order.quantity,
         "filled_qty": order.filled,
@@ -93,7 +94,7 @@ pub(super) fn alone(order: &Order) -> Value {
 pub(super) fn account(account: &Account, market: &mut Market) -> Value {
     let (mut long, mut short) = (Decimal::ZERO, Decimal::ZERO);
     for (symbol, position) in &account.positions {
-        let value = position.quantity * market.quote(symbol).price();
+        let value = market.value(symbol, position.quantity);
         *(if value < Decimal::ZERO {
             &mut short
         } else {
@@ -128,21 +129,26 @@ pub(super) fn account(account: &Account, market: &mut Market) -> Value {
 
 pub(super) fn position(symbol: &str, position: Position, quote: Quote) -> Value {
     let price = quote.price();
-    let value = position.quantity * price;
-    let gain = value - position.cost;
-    let gained = (gain / position.cost.abs()).round_dp(6).normalize();
+    let value = position.quantity * price * multiplier(symbol);
+    let cost = position.cost * multiplier(symbol);
+    let gain = value - cost;
+    let gained = gain
+        .checked_div(cost.abs())
+        .unwrap_or_default()
+        .round_dp(6)
+        .normalize();
     json!({
         "asset_id": asset(symbol),
-        "symbol": symbol,
+        "symbol": symbol.replace('/', ""),
         "exchange": "NASDAQ",
-        "asset_class": "us_equity",
+        "asset_class": asset_class(symbol),
         "asset_marginable": false,
         "avg_entry_price": position.price(),
         "qty": position.quantity,
         "qty_available": position.quantity,
         "side": if position.quantity > Decimal::ZERO { "long" } else { "short" },
         "market_value": value,
-        "cost_basis": position.cost,
+        "cost_basis": cost,
         "unrealized_pl": gain,
         "unrealized_plpc": gained,
         "unrealized_intraday_pl": gain,
@@ -259,12 +265,21 @@ fn status(order: &Order) -> &'static str {
     }
 }
 
+/// Alpaca has no foreign listings.
+fn asset_class(symbol: &str) -> &'static str {
+    match Listing::of(symbol) {
+        Listing::UsStock | Listing::ForeignStock => "us_equity",
+        Listing::Option => "us_option",
+        Listing::Crypto => "crypto",
+    }
+}
+
 /// The same for the same symbol.
 fn asset(symbol: &str) -> Uuid {
     let mut bytes = [0; 16];
     symbol
         .bytes()
-        .zip(&mut bytes)
-        .for_each(|(from, to)| *to = from);
+        .enumerate()
+        .for_each(|(at, byte)| bytes[at % 16] ^= byte);
     uuid::Builder::from_random_bytes(bytes).into_uuid()
 }

@@ -88,8 +88,8 @@ impl Listener {
         };
         match said.action.as_str() {
             "authenticate" | "auth" => {
-                let (key, secret) = said.login();
                 let mut state = floor.lock();
+                let (key, secret) = state.resolve(said.login()).unwrap_or_default();
                 let member = state.enter(&key, &secret).filter(|_| !key.is_empty());
                 self.account = member.map(|(_, member)| member.updates.subscribe());
                 let status = match self.account.is_some() {

@@ -7,6 +7,7 @@ use uuid::Uuid;
 use super::{
     super::{
         account::{Account, ExchangeRefusal},
+        listing::{Listing, multiplier, ticker},
         market::Market,
         order::{Order, Part, Status},
     },
@@ -43,6 +44,23 @@ pub(super) fn symbol(mut conid: u64) -> Option<String> {
     let symbol = String::from_utf8(letters).ok()?;
     // The exchange writes a point where this broker has a space.
     (!symbol.is_empty()).then(|| symbol.replace(' ', "."))
+}
+
+pub(super) fn security_type(symbol: &str) -> &'static str {
+    match Listing::of(symbol) {
+        Listing::UsStock | Listing::ForeignStock => "STK",
+        Listing::Option => "OPT",
+        Listing::Crypto => "CRYPTO",
+    }
+}
+
+/// That of an option has its OCC symbol and its multiplier in brackets, as in recorded positions.
+fn description(symbol: &str) -> String {
+    let ticker = ticker(symbol);
+    match Listing::of(symbol) {
+        Listing::Option => format!("{ticker:6} [{ticker:6}{} 100]", &symbol[ticker.len()..]),
+        _ => ticker.replace('.', " "),
+    }
 }
 
 /// What people call the account; those on paper begin so.
@@ -110,9 +128,9 @@ pub(super) fn live(account: &Account, order: &Order) -> Value {
         "conid": conid(&contract),
         "conidex": conid(&contract).to_string(),
         "orderId": order_number(account, order.id),
-        "cashCcy": "USD",
-        "ticker": contract,
-        "secType": "STK",
+        "cashCcy": Listing::of(&order.symbol).currency(),
+        "ticker": ticker(&order.symbol).replace('.', " "),
+        "secType": security_type(&order.symbol),
         "remainingQuantity": shown(order.left()),
         "filledQuantity": shown(order.filled),
         "totalSize": shown(order.quantity),
@@ -231,20 +249,23 @@ pub(super) fn quote(conid: u64, market: &mut Market) -> Value {
 pub(super) fn positions(account: &Account, market: &mut Market) -> Vec<Value> {
     let held = account.positions.iter();
     let shown = held.map(|(symbol, held)| {
-        let price = market.quote(symbol).price();
+        let (price, value) = (
+            market.quote(symbol).price(),
+            market.value(symbol, held.quantity),
+        );
         json!({
             "acctId": number(account),
             "conid": conid(&symbol.replace('.', " ")),
-            "contractDesc": symbol.replace('.', " "),
+            "contractDesc": description(symbol),
             "position": shown(held.quantity),
             "mktPrice": shown(price),
-            "mktValue": shown(held.quantity * price),
-            "currency": "USD",
-            "avgCost": shown(held.price()),
+            "mktValue": shown(value),
+            "currency": Listing::of(symbol).currency(),
+            "avgCost": shown(held.price() * multiplier(symbol)),
             "avgPrice": shown(held.price()),
             "realizedPnl": 0.0,
-            "unrealizedPnl": shown(held.quantity * price - held.cost),
-            "assetClass": "STK",
+            "unrealizedPnl": shown(value - held.cost * multiplier(symbol)),
+            "assetClass": security_type(symbol),
         })
     });
     shown.collect()
@@ -274,7 +295,9 @@ pub(super) fn fresh_positions(account: &Account, market: &mut Market) -> Value {
 /// What was won or lost today.
 pub(super) fn profit(account: &Account, market: &mut Market) -> Value {
     let total = account.cash + held(account, market);
-    let parts = json!({"rowType": 1, "dpl": shown(total - account.began), "nl": shown(total)});
+    let deposits: Decimal = account.deposits.iter().map(|(_, cash)| cash).sum();
+    let parts =
+        json!({"rowType": 1, "dpl": shown(total - account.began - deposits), "nl": shown(total)});
     let part = format!("{}.Core", number(account));
     json!({"topic": "spl", "args": {part: parts}})
 }
@@ -282,7 +305,7 @@ pub(super) fn profit(account: &Account, market: &mut Market) -> Value {
 /// The worth of all shares.
 fn held(account: &Account, market: &mut Market) -> Decimal {
     let held = account.positions.iter();
-    held.map(|(symbol, held)| held.quantity * market.quote(symbol).price())
+    held.map(|(symbol, held)| market.value(symbol, held.quantity))
         .sum()
 }
 

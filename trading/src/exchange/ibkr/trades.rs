@@ -9,8 +9,9 @@ use super::{
     super::{
         account::{Account, Trade},
         fees::{Charging, commission},
+        listing::ticker,
     },
-    show::{conid, name, number, order_number},
+    show::{conid, name, number, order_number, security_type},
 };
 use crate::{form::shown, order_types::Side, times};
 
@@ -45,7 +46,7 @@ fn show(account: &Account, at: usize, trade: &Trade, is_charged: bool) -> Option
     let (quantity, price) = (trade.quantity, trade.price);
     let mut row = json!({
         "execution_id": format!("0000e0d5.{:08x}.01.01", at + 1),
-        "symbol": contract,
+        "symbol": ticker(&order.symbol).replace('.', " "),
         "side": side,
         "order_description": format!("{sold} {quantity} @ {price} on ISLAND"),
         "trade_time": format!("{}-{hour:02}:{minute:02}:{second:02}", date.to_string().replace('-', "")),
@@ -57,7 +58,7 @@ fn show(account: &Account, at: usize, trade: &Trade, is_charged: bool) -> Option
         "net_amount": shown(quantity * price),
         "account": number(account),
         "accountCode": number(account),
-        "sec_type": "STK",
+        "sec_type": security_type(&order.symbol),
         "conid": conid(&contract),
         "conidEx": conid(&contract).to_string(),
         "order_id": order_number(account, order.id),

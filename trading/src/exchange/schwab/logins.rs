@@ -6,22 +6,21 @@ use std::{
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use hyper::{
-    StatusCode,
-    header::{HeaderValue, LOCATION},
-};
+use hyper::StatusCode;
 use serde_json::json;
 
-use super::{super::floor::Floor, manners::Manners};
+use super::{
+    super::{
+        consent::{self, Codes, Login, random_text},
+        floor::{Floor, State},
+    },
+    manners::Manners,
+};
 use crate::http::{self, HttpRequest, HttpResponse};
 
-/// How long they hold: what a browser brings back, what requests are made with, what renews that.
-const CODE: Duration = Duration::from_secs(30);
+/// How long they hold: what requests are made with, what renews that.
 const ACCESS: Duration = Duration::from_secs(30 * 60);
 const RENEWAL: Duration = Duration::from_secs(7 * 24 * 3_600);
-
-/// The key and the secret of an account.
-type Login = (String, String);
 
 #[derive(Clone, Debug)]
 struct Token {
@@ -34,15 +33,10 @@ struct Token {
 /// By what each is said to be.
 #[derive(Debug, Default)]
 pub(in super::super) struct Logins {
-    codes: BTreeMap<String, Token>,
     accesses: BTreeMap<String, Token>,
     renewals: BTreeMap<String, Token>,
     /// By the key of the login's account.
     manners: BTreeMap<String, Manners>,
-}
-
-fn text() -> String {
-    format!("{:032x}", fastrand::u128(..))
 }
 
 impl Logins {
@@ -63,25 +57,21 @@ impl Logins {
         self.manners.insert(key.to_owned(), manners);
     }
 
-    fn code(&mut self, login: Login, client: &str) -> String {
-        let code = format!("C0.{}@", text());
-        let until = Instant::now() + CODE;
-        let client = client.to_owned();
-        let token = Token {
-            login,
-            client,
-            until,
-        };
-        self.codes.insert(code.clone(), token);
-        code
-    }
-
     /// New tokens for a code or a renewal; the second one is for the next renewal.
-    fn trade(&mut self, kind: &str, given: &str, client: &str) -> Option<(String, String)> {
+    fn trade(
+        &mut self,
+        codes: &mut Codes,
+        kind: &str,
+        given: &str,
+        client: &str,
+    ) -> Option<(String, String)> {
         let now = Instant::now();
         let held = match kind {
-            // Each code once.
-            "authorization_code" => self.codes.remove(given)?,
+            "authorization_code" => Token {
+                login: codes.redeem(given, client)?,
+                client: client.to_owned(),
+                until: now,
+            },
             "refresh_token" => self.renewals.get(given)?.clone(),
             _ => return None,
         };
@@ -89,7 +79,7 @@ impl Logins {
         if is_over || held.until < now || held.client != client {
             return None;
         }
-        let (access, renewal) = (format!("I0.{}@", text()), given.to_owned());
+        let (access, renewal) = (format!("I0.{}@", random_text()), given.to_owned());
         let renewal = match kind {
             // Its week goes on.
             "refresh_token" => renewal,
@@ -97,7 +87,7 @@ impl Logins {
                 if let Some(manners) = self.manners.get_mut(&held.login.0) {
                     manners.ended = false;
                 }
-                let renewal = text();
+                let renewal = random_text();
                 let token = Token {
                     until: now + RENEWAL,
                     ..held.clone()
@@ -121,60 +111,9 @@ impl Logins {
 /// Answers to `/v1/oauth/…`.
 pub(super) fn answer(floor: &Floor, asked: &HttpRequest, what: &str) -> HttpResponse {
     match (asked.method.as_str(), what) {
-        ("GET", "authorize") => page(),
-        ("POST", "authorize") => log_in(floor, asked),
+        (_, "authorize") => consent::authorize(floor, asked),
         ("POST", "token") => token(floor, asked),
         _ => http::nothing(StatusCode::NOT_FOUND),
-    }
-}
-
-/// What a user sees: a form that is sent to where it came from.
-fn page() -> HttpResponse {
-    const FORM: &str = "<form method=post>\
-        <p><label>Name <input name=user required></label>\
-        <p><label>Password <input name=password type=password required></label>\
-        <p><button name=answer value=allow>Allow</button> \
-        <button name=answer value=deny formnovalidate>Deny</button></form>";
-    let text =
-        "Log in at the exchange. Any name with any password opens an account with play money.";
-    http::html(StatusCode::OK, text, FORM)
-}
-
-fn log_in(floor: &Floor, asked: &HttpRequest) -> HttpResponse {
-    let wrong = |message: &str| {
-        let body = json!({"error": "invalid_request", "error_description": message});
-        http::json(StatusCode::BAD_REQUEST, &body)
-    };
-    let query = |name| asked.query::<String>(name).ok().flatten();
-    let (Some(client), Some(back)) = (query("client_id"), query("redirect_uri")) else {
-        return wrong("client_id and redirect_uri are required");
-    };
-    let said = asked.form();
-    let field = |name: &str| said.get(name).cloned().unwrap_or_default();
-    let mut parts = form_urlencoded::Serializer::new(String::new());
-    if field("answer") == "deny" {
-        parts.append_pair("error", "access_denied");
-    } else {
-        let login = (field("user"), field("password"));
-        let mut state = floor.lock();
-        if login.0.is_empty() || state.enter(&login.0, &login.1).is_none() {
-            return wrong("the password is another");
-        }
-        let code = state.schwab.code(login, &client);
-        parts.append_pair("code", &code);
-        parts.append_pair("session", &text());
-    }
-    if let Some(state) = query("state") {
-        parts.append_pair("state", &state);
-    }
-    let mut answer = http::nothing(StatusCode::FOUND);
-    let between = if back.contains('?') { '&' } else { '?' };
-    match HeaderValue::try_from(format!("{back}{between}{}", parts.finish())) {
-        Ok(back) => {
-            answer.headers_mut().insert(LOCATION, back);
-            answer
-        }
-        Err(_) => wrong("redirect_uri is no address"),
     }
 }
 
@@ -194,7 +133,8 @@ fn token(floor: &Floor, asked: &HttpRequest) -> HttpResponse {
         "refresh_token" => field("refresh_token"),
         _ => field("code"),
     };
-    match floor.lock().schwab.trade(&kind, &given, client) {
+    let State { schwab, codes, .. } = &mut *floor.lock();
+    match schwab.trade(codes, &kind, &given, client) {
         Some((access, renewal)) => {
             let body = json!({
                 "expires_in": ACCESS.as_secs(),
@@ -202,7 +142,7 @@ fn token(floor: &Floor, asked: &HttpRequest) -> HttpResponse {
                 "scope": "api",
                 "refresh_token": renewal,
                 "access_token": access,
-                "id_token": text(),
+                "id_token": random_text(),
             });
             http::json(StatusCode::OK, &body)
         }

@@ -11,6 +11,7 @@ use uuid::Uuid;
 use super::{
     super::{
         account::{Account, ExchangeRefusal, Position},
+        listing::{Listing, multiplier},
         market::Market,
         order::{Order, Part, Status},
     },
@@ -73,7 +74,7 @@ fn alone(account: &Account, order: &Order, manners: &Manners) -> Value {
     let ended = order.status.is_final().then(|| moment_of(order.updated));
     let instrument = instrument(&order.symbol);
     let leg = json!({
-        "orderLegType": "EQUITY",
+        "orderLegType": instrument["assetType"],
         "legId": 1,
         "instrument": instrument,
         "instruction": order.side.name().to_uppercase(),
@@ -140,7 +141,19 @@ fn alone(account: &Account, order: &Order, manners: &Manners) -> Value {
 }
 
 pub(super) fn instrument(symbol: &str) -> Value {
-    json!({"assetType": "EQUITY", "cusip": "000000000", "symbol": symbol.replace('.', "/")})
+    let cusip = format!("{:09X}", crc32fast::hash(symbol.as_bytes()));
+    match Listing::of(symbol) {
+        Listing::Option => {
+            // The root is padded to six characters.
+            let (root, contract) = symbol
+                .split_at_checked(symbol.len() - 15)
+                .unwrap_or_default();
+            let (symbol, multiplier) = (format!("{root:6}{contract}"), shown(multiplier(symbol)));
+            json!({"assetType": "OPTION", "cusip": cusip, "symbol": symbol, "optionPremiumMultiplier": multiplier})
+        }
+        // Schwab has no coins and no foreign listings.
+        _ => json!({"assetType": "EQUITY", "cusip": cusip, "symbol": symbol.replace('.', "/")}),
+    }
 }
 
 fn status(status: Status) -> &'static str {
@@ -160,7 +173,7 @@ pub(super) fn account(account: &Account, market: &mut Market, manners: &Manners)
     let positions = positions.map(|(symbol, held)| position(symbol, *held, market));
     let positions: Vec<Value> = positions.collect();
     let held = account.positions.iter();
-    let held = held.map(|(symbol, held)| held.quantity * market.quote(symbol).price());
+    let held = held.map(|(symbol, held)| market.value(symbol, held.quantity));
     let total = shown(account.cash + held.sum::<Decimal>());
     json!({
         "securitiesAccount": {
@@ -190,15 +203,15 @@ pub(super) fn account(account: &Account, market: &mut Market, manners: &Manners)
 }
 
 fn position(symbol: &str, held: Position, market: &mut Market) -> Value {
-    let price = market.quote(symbol).price();
-    let change = shown(held.quantity * price - held.cost);
+    let value = market.value(symbol, held.quantity);
+    let change = shown(value - held.cost * multiplier(symbol));
     json!({
         "shortQuantity": shown((-held.quantity).max(Decimal::ZERO)),
         "longQuantity": shown(held.quantity.max(Decimal::ZERO)),
         "averagePrice": shown(held.price()),
         "currentDayProfitLoss": change,
         "instrument": instrument(symbol),
-        "marketValue": shown(held.quantity * price),
+        "marketValue": shown(value),
         "longOpenProfitLoss": change,
     })
 }

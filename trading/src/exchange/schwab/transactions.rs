@@ -1,4 +1,4 @@
-//! PURE: transactions: the shares that were traded, and beside them each fee.
+//! PURE: transactions: the shares that were traded, and beside them each fee; transfers of cash.
 
 use std::time::{Duration, SystemTime};
 
@@ -9,6 +9,7 @@ use super::{
     super::{
         account::{Account, Trade},
         fees::{Charging, activity, section_31},
+        listing::multiplier,
         moment,
     },
     manners::Manners,
@@ -24,7 +25,7 @@ const FIRST: usize = 80_000_000_000;
 pub(super) struct TransactionQuery {
     from: SystemTime,
     to: SystemTime,
-    has_trades: bool,
+    types: Vec<String>,
 }
 
 impl TransactionQuery {
@@ -40,7 +41,7 @@ impl TransactionQuery {
         Ok(Self {
             from,
             to,
-            has_trades: text("types")?.split(',').any(|kind| kind == "TRADE"),
+            types: text("types")?.split(',').map(str::to_owned).collect(),
         })
     }
 
@@ -53,20 +54,33 @@ impl TransactionQuery {
         now: SystemTime,
     ) -> Value {
         let trades = account.trades.iter().enumerate().rev();
-        let is_meant = |trade: &Trade| {
-            let at = manners.theirs(trade.at);
-            self.has_trades && (self.from..=self.to).contains(&at) && charging.knows(trade.at, now)
+        let is_meant = |kind: &str, at| {
+            let is_within = (self.from..=self.to).contains(&manners.theirs(at));
+            is_within && self.types.iter().any(|it| it == kind)
         };
-        let trades = trades.filter(|(_, trade)| is_meant(trade)).take(MOST.0);
-        trades
-            .filter_map(|(at, trade)| show(account, FIRST + at + 1, trade, manners))
-            .collect()
+        let trades =
+            trades.filter(|(_, it)| is_meant("TRADE", it.at) && charging.knows(it.at, now));
+        let trades = trades.filter_map(|(at, trade)| show(account, FIRST + at + 1, trade, manners));
+        let deposits = account.deposits.iter().enumerate();
+        let transfers = deposits.filter_map(|(index, (at, cash))| {
+            let kind = if cash.is_sign_negative() {
+                "ACH_DISBURSEMENT"
+            } else {
+                "ACH_RECEIPT"
+            };
+            is_meant(kind, *at).then(|| {
+                let time = moment_of(manners.theirs(*at));
+                json!({"activityId": FIRST - index, "time": time, "type": kind, "status": "VALID",
+                       "netAmount": shown(*cash), "transferItems": []})
+            })
+        });
+        trades.chain(transfers).take(MOST.0).collect()
     }
 }
 
 fn show(account: &Account, id: usize, trade: &Trade, manners: &Manners) -> Option<Value> {
     let order = account.order(trade.order)?;
-    let value = trade.quantity * trade.price;
+    let value = trade.quantity * trade.price * multiplier(&order.symbol);
     let (signed, change, sold) = match order.side {
         Side::Buy => (trade.quantity, -value, Decimal::ZERO),
         Side::Sell => (-trade.quantity, value, trade.quantity),

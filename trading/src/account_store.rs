@@ -1,0 +1,101 @@
+//! Accounts that were added through the API. Each is a file in `accounts`, encrypted with `token_key`.
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
+};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::{
+    cipher::Cipher,
+    files,
+    settings::{Account, AccountRequest, Settings, SettingsError},
+};
+
+/// The fields of a request, without `name`.
+pub(crate) type Fields = Map<String, Value>;
+
+/// The content of a file.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct StoredAccount {
+    pub(crate) fields: Fields,
+    /// Whether its key was deleted.
+    pub(crate) is_disconnected: bool,
+}
+
+impl StoredAccount {
+    pub(crate) fn resolve(&self, name: &str) -> Result<Account, SettingsError> {
+        let request = AccountRequest::deserialize(&self.fields);
+        let request = request.map_err(|error| SettingsError::Request(error.to_string()))?;
+        request.resolve(name, self.is_disconnected)
+    }
+}
+
+pub(crate) struct AccountStore {
+    folder: PathBuf,
+    cipher: Option<Cipher>,
+}
+
+impl AccountStore {
+    pub(crate) fn new(settings: &Settings) -> Self {
+        Self {
+            folder: settings.data_dir.join("accounts"),
+            cipher: settings.token_key.as_ref().map(Cipher::new),
+        }
+    }
+
+    /// Fails if any cannot be read: its open orders would go unwatched.
+    pub(crate) fn load_all(&self) -> Result<BTreeMap<String, Account>, SettingsError> {
+        let mut accounts = BTreeMap::new();
+        let entries = match fs::read_dir(&self.folder) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(accounts),
+            entries => entries.map_err(file_error(&self.folder))?,
+        };
+        for entry in entries {
+            let name = entry.map_err(file_error(&self.folder))?.file_name();
+            // No name has a point, but the leftover of an interrupted write has.
+            if let Some(name) = name.to_str().filter(|name| !name.contains('.')) {
+                accounts.insert(name.to_owned(), self.load(name)?.resolve(name)?);
+            }
+        }
+        Ok(accounts)
+    }
+
+    pub(crate) fn load(&self, name: &str) -> Result<StoredAccount, SettingsError> {
+        let path = self.folder.join(name);
+        let text = fs::read(&path).map_err(file_error(&path))?;
+        let cipher = self.cipher.as_ref();
+        let stored = cipher.and_then(|cipher| cipher.decrypt(&purpose(name), &text));
+        stored.ok_or(SettingsError::Undecryptable(path))
+    }
+
+    pub(crate) fn save(&self, name: &str, account: &StoredAccount) -> io::Result<()> {
+        let cipher = self.cipher.as_ref();
+        let cipher = cipher.ok_or_else(|| io::Error::other("there is no token_key"))?;
+        if !self.folder.exists() {
+            fs::DirBuilder::new().mode(0o700).create(&self.folder)?;
+            files::sync_folder(&self.folder.join(".."))?;
+        }
+        let text = cipher.encrypt(&purpose(name), account)?;
+        files::write(&self.folder.join(name), &text)
+    }
+
+    pub(crate) fn remove(&self, name: &str) -> io::Result<()> {
+        files::remove(&self.folder.join(name))
+    }
+}
+
+fn purpose(name: &str) -> String {
+    format!("account:{name}")
+}
+
+fn file_error(path: &Path) -> impl Fn(io::Error) -> SettingsError {
+    move |error| SettingsError::File {
+        path: path.to_owned(),
+        error,
+    }
+}

@@ -1,0 +1,124 @@
+//! Alpaca's account activities, page by page, and the fills among them
+//! (docs.alpaca.markets/docs/account-activities).
+
+use hyper::Method;
+use rust_decimal::Decimal;
+use serde_json::Value;
+
+use super::Alpaca;
+use crate::{
+    broker::{Failure, perhaps},
+    fill::{Fill, FillPage},
+    instrument::{AssetClass, Instrument, US_OPTION_MULTIPLIER, option_right},
+    order_types::Side,
+    times,
+};
+
+/// Maximum number of activities in a response.
+const PAGE_SIZE: usize = 100;
+
+impl Alpaca {
+    /// Requests activities of these types that were created after a time, oldest first. Returns
+    /// them with the token of the next page.
+    pub(super) async fn activities(
+        &self,
+        types: &str,
+        since_ms: u64,
+        page: Option<&str>,
+    ) -> Result<(Vec<Value>, Option<String>), Failure> {
+        // The documents give whole seconds, and do not say whether the bound is exclusive.
+        let after = times::written(times::at(since_ms.saturating_sub(1) / 1_000 * 1_000));
+        let query = form_urlencoded::Serializer::new(String::new())
+            .append_pair("activity_types", types)
+            .append_pair("after", &after)
+            .append_pair("direction", "asc")
+            .append_pair("page_size", &PAGE_SIZE.to_string())
+            .extend_pairs(page.map(|token| ("page_token", token)))
+            .finish();
+        self.limit.ready().await;
+        let path = format!("/v2/account/activities?{query}");
+        let Value::Array(rows) = self.ask(Method::GET, &path, None).await? else {
+            return Err(Failure::Unclear(
+                "the response is no list of activities".into(),
+            ));
+        };
+        let last = rows.last().and_then(|row| row["id"].as_str());
+        let next = last.filter(|last| rows.len() >= PAGE_SIZE && Some(*last) != page);
+        let next = next.map(str::to_owned);
+        Ok((rows, next))
+    }
+
+    pub(super) async fn fill_page(
+        &self,
+        since_ms: u64,
+        page: Option<&str>,
+    ) -> Result<FillPage, Failure> {
+        let (rows, next) = self.activities("FILL", since_ms, page).await?;
+        let fills = rows.iter().filter_map(fill).collect();
+        Ok(FillPage { fills, next })
+    }
+}
+
+fn fill(row: &Value) -> Option<Fill> {
+    let text = |name: &str| row[name].as_str();
+    let symbol = text("symbol")?;
+    Some(Fill {
+        id: text("id")?.to_owned(),
+        order: text("order_id")?.to_owned(),
+        client_id: None,
+        at: times::ms(times::read(text("transaction_time")?)?),
+        symbol: symbol.to_owned(),
+        instrument: instrument(symbol),
+        side: Side::from_broker(text("side")?)?,
+        quantity: perhaps(&row["qty"])?.abs(),
+        price: perhaps(&row["price"])?,
+    })
+}
+
+/// A fill has no asset class, but a pair of coins has a slash and an option an OCC symbol.
+fn instrument(symbol: &str) -> Instrument {
+    match (symbol.split_once('/'), option_right(symbol)) {
+        (Some((_, currency)), _) => Instrument {
+            class: AssetClass::Crypto,
+            currency: Some(currency.to_owned()),
+            ..Instrument::default()
+        },
+        (None, Some(_)) => Instrument {
+            class: AssetClass::Option,
+            multiplier: Some(Decimal::from(US_OPTION_MULTIPLIER)),
+            ..Instrument::default()
+        },
+        (None, None) => Instrument::default(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// The row is the example of `TradingActivities` in Alpaca's OpenAPI document of the Trading API.
+    #[test]
+    fn a_fill_has_the_brokers_time_and_its_instrument() {
+        let mut row = json!({
+            "activity_type": "FILL", "id": "20220202135509981::2d7be4ff", "type": "fill",
+            "transaction_time": "2022-02-02T18:55:09.981482Z", "price": "174.78", "qty": "2", "side": "buy",
+            "symbol": "AAPL", "leaves_qty": "0", "cum_qty": "2", "order_id": "b5abe576", "order_status": "filled",
+        });
+        let read = fill(&row).unwrap();
+        assert_eq!((read.at, read.side), (1_643_828_109_981, Side::Buy));
+        assert_eq!(read.quantity * read.price, Decimal::new(34_956, 2));
+        assert!(read.instrument.is_tradable());
+        row["side"] = json!("sell_short");
+        for (symbol, class) in [
+            ("BRK.B", AssetClass::Stock),
+            ("BTC/USD", AssetClass::Crypto),
+            ("QS240301C00006500", AssetClass::Option),
+        ] {
+            row["symbol"] = json!(symbol);
+            let read = fill(&row).unwrap();
+            assert_eq!((read.side, read.instrument.class), (Side::Sell, class));
+        }
+    }
+}

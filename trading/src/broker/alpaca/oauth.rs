@@ -1,0 +1,94 @@
+//! Alpaca's OAuth 2 login (docs.alpaca.markets/docs/using-oauth2-and-trading-api). Its token has no
+//! documented expiry and no refresh token; users revoke it at Alpaca.
+
+use hyper::Method;
+
+use super::read::understood;
+use crate::{
+    broker::{Credentials, Failure, NoTokens},
+    client::Client,
+};
+
+/// Orders, and the prices that limits need.
+pub(crate) const SCOPE: &str = "trading data";
+
+/// The login page for accounts whose API is at `api_url`. An exchange has everything at one address.
+pub(crate) fn authorize_url(api_url: &str) -> String {
+    let origin = origin(api_url, "https://app.alpaca.markets");
+    format!("{origin}/oauth/authorize")
+}
+
+fn token_url(api_url: &str) -> String {
+    let origin = origin(api_url, "https://api.alpaca.markets");
+    format!("{origin}/oauth/token")
+}
+
+fn origin<'a>(api_url: &'a str, at_alpaca: &'a str) -> &'a str {
+    match api_url.ends_with(".alpaca.markets") {
+        true => at_alpaca,
+        false => api_url,
+    }
+}
+
+/// Exchanges the code of a login for an access token.
+pub(crate) async fn access_token(
+    client: &Client,
+    api_url: &str,
+    application: &Credentials,
+    code: &str,
+    redirect: &str,
+) -> Result<String, NoTokens> {
+    let form = [
+        ("grant_type", "authorization_code"),
+        ("code", code),
+        ("client_id", &application.key),
+        ("client_secret", &application.secret),
+        ("redirect_uri", redirect),
+    ];
+    let response = client.post_form(&token_url(api_url), &[], &form).await;
+    let response = response.map_err(|error| NoTokens::Other(error.into()))?;
+    let (status, body) = (response.status, response.json());
+    if let Some(token) = body["access_token"]
+        .as_str()
+        .filter(|_| status.is_success())
+    {
+        return Ok(token.to_owned());
+    }
+    let reason = ["message", "error"].iter().find_map(|it| body[it].as_str());
+    let reason = reason.map_or_else(|| status.to_string(), str::to_owned);
+    Err(match status.is_client_error() {
+        true => NoTokens::Refused(reason),
+        false => NoTokens::Other(Failure::Unclear(reason)),
+    })
+}
+
+/// The number of the account that a token reaches at `api_url`.
+pub(crate) async fn account_number(
+    client: &Client,
+    api_url: &str,
+    token: &str,
+) -> Result<String, Failure> {
+    let (url, bearer) = (format!("{api_url}/v2/account"), format!("Bearer {token}"));
+    let headers = [("Authorization", &*bearer)];
+    let account = understood(&client.send(Method::GET, &url, &headers, None).await?)?;
+    let number = account["account_number"].as_str().map(str::to_owned);
+    number.ok_or_else(|| Failure::Unclear("the response is no account".into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The addresses are those of the guide that is named above.
+    #[test]
+    fn paper_and_live_accounts_log_in_at_the_same_addresses() {
+        for api in [
+            "https://paper-api.alpaca.markets",
+            "https://api.alpaca.markets",
+        ] {
+            let page = "https://app.alpaca.markets/oauth/authorize";
+            assert_eq!(authorize_url(api), page);
+            assert_eq!(token_url(api), "https://api.alpaca.markets/oauth/token");
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! The fills in Interactive Brokers' list of trades. It has seven days, and no pages.
+
+use std::collections::HashMap;
+
+use serde_json::Value;
+
+use super::{Ibkr, fees::lasting, funds::instrument};
+use crate::{
+    broker::{Failure, id_text, perhaps},
+    fill::Fill,
+    instrument::AssetClass,
+    order_types::Side,
+};
+
+impl Ibkr {
+    pub(super) async fn recent_fills(&self) -> Result<Vec<Fill>, Failure> {
+        let account = &self.account().await?.0;
+        let Value::Array(rows) = self.trades().await? else {
+            return Err(Failure::Unclear("the response is no list of trades".into()));
+        };
+        // A login may have several accounts.
+        let is_own = |row: &&Value| row["account"].as_str().is_none_or(|of| of == account);
+        let mut fills: Vec<Fill> = rows.iter().filter(is_own).filter_map(fill).collect();
+        // A row has no currency, so only its contract tells a US stock from another with its symbol.
+        let mut us_listings: HashMap<String, Option<String>> = HashMap::new();
+        for fill in fills.iter_mut().filter(|it| it.instrument.is_tradable()) {
+            if !us_listings.contains_key(&fill.symbol) {
+                let contract = match self.contract(&fill.symbol).await {
+                    Err(Failure::Rejected(_)) => None,
+                    found => Some(found?.to_string()),
+                };
+                us_listings.insert(fill.symbol.clone(), contract);
+            }
+            match &us_listings[&fill.symbol] {
+                Some(contract) => fill.instrument.compare_listing(Some(contract)),
+                None => fill.instrument.is_other_listing = true,
+            }
+        }
+        Ok(fills)
+    }
+}
+
+fn fill(row: &Value) -> Option<Fill> {
+    let text = |name: &str| row[name].as_str().filter(|text| !text.is_empty());
+    let (id, symbol) = (lasting(text("execution_id")?), text("symbol")?);
+    let instrument = instrument(row);
+    Some(Fill {
+        id: id.to_owned(),
+        order: id_text(&row["order_id"]).unwrap_or_else(|| id.to_owned()),
+        client_id: text("order_ref").map(str::to_owned),
+        at: row["trade_time_r"].as_u64()?,
+        symbol: match (instrument.class, text("contract_description_2")) {
+            (AssetClass::Stock, _) => symbol.replace(' ', "."),
+            // The symbol of an option is that of its stock.
+            (_, Some(contract)) => format!("{symbol} {contract}"),
+            (_, None) => format!("{symbol} {}", text("sec_type")?),
+        },
+        instrument,
+        side: Side::from_broker(text("side")?)?,
+        quantity: perhaps(&row["size"])?.abs(),
+        price: perhaps(&row["price"])?,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// The row is the example of `/iserver/account/trades` in the Web API's OpenAPI document.
+    #[test]
+    fn an_option_is_not_its_stock() {
+        let mut row = json!({
+            "execution_id": "0000e0d5.6576fd38.01.01", "symbol": "AAPL", "side": "S", "size": 5.0, "price": "192.26",
+            "trade_time_r": 1_702_317_649_000_u64, "order_ref": "Order123", "contract_description_1": "AAPL",
+            "sec_type": "STK", "conid": 265_598, "order_id": 17_437_897_932_u64,
+        });
+        let stock = fill(&row).unwrap();
+        assert_eq!((&*stock.symbol, stock.side), ("AAPL", Side::Sell));
+        assert_eq!(
+            (&*stock.order, stock.at),
+            ("17437897932", 1_702_317_649_000)
+        );
+        row["sec_type"] = json!("OPT");
+        let option = fill(&row).unwrap();
+        assert_eq!(option.symbol, "AAPL OPT");
+        assert!(stock.instrument.is_tradable() && !option.instrument.is_tradable());
+    }
+}

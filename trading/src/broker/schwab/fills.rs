@@ -1,0 +1,120 @@
+//! Schwab's transactions of type `TRADE`, and the fills among them.
+
+use serde_json::Value;
+
+use super::{Schwab, moment, read};
+use crate::{
+    broker::{Failure, id_text, perhaps},
+    fill::{Fill, FillPage},
+    order_types::Side,
+};
+
+/// The span that a request covers at first. The broker allows a year.
+const MAX_SPAN_MS: u64 = 30 * 24 * 3_600_000;
+const MIN_SPAN_MS: u64 = 1_000;
+/// A response has at most so many rows, and there is no way to request the rest.
+const MAX_ROWS: usize = 3_000;
+/// According to schwab-py's documentation, a request that starts earlier may be rejected.
+const HISTORY_MS: u64 = 59 * 24 * 3_600_000;
+
+impl Schwab {
+    /// Requests the trades of the longest span from `from_ms` on that fits in a response. Returns
+    /// them with the end of that span, unless it is now. Both times are the broker's.
+    pub(super) async fn trade_rows(
+        &self,
+        from_ms: u64,
+    ) -> Result<(Vec<Value>, Option<u64>), Failure> {
+        self.link.limit.ready().await;
+        let account = self.account().await?;
+        let end_ms = self.link.clock.now() + 1_000;
+        let mut span_ms = end_ms.saturating_sub(from_ms).min(MAX_SPAN_MS);
+        loop {
+            let to_ms = from_ms + span_ms;
+            let span = format!("startDate={}&endDate={}", moment(from_ms), moment(to_ms));
+            let path = format!("{account}/transactions?{span}&types=TRADE");
+            let rows = match self.link.json(&path).await {
+                Ok(Value::Array(rows)) => rows,
+                Ok(_) => return Err(Failure::Unclear("the response is no list of trades".into())),
+                Err(Failure::Rejected(_)) if from_ms + HISTORY_MS < end_ms - 3_600_000 => {
+                    return Ok((Vec::new(), Some(end_ms - HISTORY_MS)));
+                }
+                Err(failure) => return Err(failure),
+            };
+            if rows.len() < MAX_ROWS || span_ms < 2 * MIN_SPAN_MS {
+                return Ok((rows, (to_ms < end_ms).then_some(to_ms)));
+            }
+            span_ms /= 2;
+            self.link.limit.ready().await;
+        }
+    }
+
+    pub(super) async fn fill_page(
+        &self,
+        since_ms: u64,
+        page: Option<&str>,
+    ) -> Result<FillPage, Failure> {
+        let from_ms = page.and_then(|token| token.parse().ok());
+        let (rows, next) = self.trade_rows(from_ms.unwrap_or(since_ms)).await?;
+        Ok(FillPage {
+            fills: rows.iter().filter_map(fill).collect(),
+            next: next.map(|ms| ms.to_string()),
+        })
+    }
+}
+
+/// A row without an order is no fill, but a transfer.
+fn fill(row: &Value) -> Option<Fill> {
+    let mut items = row["transferItems"].as_array()?.iter();
+    let is_traded = |item: &&Value| {
+        !item["feeType"].is_string() && item["instrument"]["assetType"] != "CURRENCY"
+    };
+    let item = items
+        .find(is_traded)
+        .filter(|_| row["status"] != "INVALID")?;
+    let amount = perhaps(&item["amount"])?;
+    Some(Fill {
+        id: id_text(&row["activityId"])?,
+        order: id_text(&row["orderId"])?,
+        client_id: None,
+        at: read::moment(&row["time"])?,
+        symbol: read::ours(item["instrument"]["symbol"].as_str()?),
+        instrument: read::instrument(&item["instrument"]),
+        side: match amount.is_sign_negative() {
+            true => Side::Sell,
+            false => Side::Buy,
+        },
+        quantity: amount.abs(),
+        price: perhaps(&item["price"])?,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use rust_decimal::Decimal;
+    use serde_json::json;
+
+    use super::*;
+    use crate::instrument::AssetClass;
+
+    /// The fields are those of `Transaction` in Schwab's OpenAPI document. That fees come first and
+    /// that a sale has a negative amount is from recordings (schwab_rb, `transactions_response_body.json`).
+    #[test]
+    fn a_fill_is_the_item_that_is_no_fee() {
+        let mut row = json!({
+            "activityId": 100_209_943_191_u64, "time": "2025-07-25T16:02:06+0000", "type": "TRADE", "status": "VALID",
+            "orderId": 1_003_807_445_992_u64,
+            "transferItems": [
+                {"instrument": {"assetType": "CURRENCY"}, "amount": 0.65, "cost": -0.65, "feeType": "COMMISSION"},
+                {"instrument": {"assetType": "OPTION", "symbol": "HIMS  250801P00046000", "optionPremiumMultiplier": 100},
+                 "amount": -1, "cost": 81, "price": 0.81},
+            ],
+        });
+        let read = fill(&row).unwrap();
+        assert_eq!((read.at, read.side), (1_753_459_326_000, Side::Sell));
+        assert_eq!((read.quantity, read.price), (1.into(), Decimal::new(81, 2)));
+        assert_eq!(read.instrument.class, AssetClass::Option);
+        assert_eq!(read.instrument.multiplier, Some(100.into()));
+        row["orderId"].take();
+        assert_eq!(fill(&row), None);
+    }
+}

@@ -1,0 +1,208 @@
+//! Commands that list, add, re-key, disconnect and remove the accounts of the running executor.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use clap::{Args, Subcommand};
+use hyper::Method;
+use serde_json::{Value, json};
+
+use super::{
+    Config, EX_USAGE, Failed,
+    ask::{ask, encoded, line, text},
+};
+
+#[derive(Subcommand)]
+pub(super) enum Account {
+    /// List all accounts with their states
+    List(Config),
+    /// Add an account; it is stored encrypted with token_key
+    Add(Box<Add>),
+    /// Replace the key of an account
+    Rekey {
+        #[command(flatten)]
+        account: Named,
+        #[command(flatten)]
+        key: Key,
+    },
+    /// Delete the user's key or login, and keep the account; open orders stay at the broker
+    Disconnect(Named),
+    /// Remove an account; open orders stay at the broker
+    Remove(Named),
+}
+
+#[derive(Args)]
+pub(super) struct Named {
+    /// The account
+    name: String,
+    #[command(flatten)]
+    config: Config,
+}
+
+#[derive(Args)]
+pub(super) struct Key {
+    /// The key, or the client id of an OAuth application
+    #[arg(long, requires = "secret_file")]
+    key: Option<String>,
+    /// A file with the secret, or - for standard input
+    #[arg(long, value_name = "FILE")]
+    secret_file: Option<PathBuf>,
+    /// Interactive Brokers: the name of the private key
+    #[arg(long, value_name = "NAME")]
+    key_id: Option<String>,
+    /// Interactive Brokers: the user's name there
+    #[arg(long, value_name = "NAME")]
+    login: Option<String>,
+    /// Interactive Brokers: the address that requests come from
+    #[arg(long, value_name = "ADDRESS")]
+    ip: Option<String>,
+}
+
+#[derive(Args)]
+pub(super) struct Add {
+    #[command(flatten)]
+    account: Named,
+    /// The broker
+    #[arg(long, value_parser = ["alpaca", "schwab", "ibkr"])]
+    broker: String,
+    /// The user who gets the events; by default the account's name
+    #[arg(long)]
+    user: Option<String>,
+    /// Whether it is real money
+    #[arg(long, value_parser = ["paper", "live"], default_value = "paper")]
+    environment: String,
+    /// The base URL of the broker's API
+    #[arg(long)]
+    url: Option<String>,
+    #[command(flatten)]
+    key: Key,
+    /// Alpaca: the user logs in, and key and secret are those of your application
+    #[arg(long)]
+    oauth: bool,
+    /// Where the broker sends the user after a login
+    #[arg(long, value_name = "URL")]
+    redirect: Option<String>,
+    /// The broker's number for the account, if a login has several
+    #[arg(long)]
+    number: Option<String>,
+    /// Limits, such as '{"orderValue": 20000}'
+    #[arg(long, value_name = "JSON", value_parser = |text: &str| text.parse::<Value>())]
+    limits: Option<Value>,
+}
+
+pub(super) async fn account(command: Account) -> Result<(), Failed> {
+    match command {
+        Account::List(Config { config }) => {
+            let accounts = ask(&config, Method::GET, "accounts", None).await?;
+            let accounts = accounts.as_array().map(Vec::as_slice).unwrap_or_default();
+            accounts.iter().for_each(print_account);
+            if accounts.is_empty() {
+                say!("there is no account: `tidings-trader account add` adds one");
+            }
+        }
+        Account::Add(options) => add(*options).await?,
+        Account::Rekey { account, key } => {
+            let fields = without_nulls(key.fields()?);
+            if fields == json!({}) {
+                let message = "give the new key: --key with --secret-file";
+                return Err(Failed(EX_USAGE, message.into()));
+            }
+            print_account(&account.request(Method::PATCH, "", Some(fields)).await?);
+        }
+        Account::Disconnect(account) => {
+            let response = account.request(Method::POST, "/disconnect", None).await?;
+            say!("{} is disconnected", account.name);
+            print_open_orders(&response);
+        }
+        Account::Remove(account) => {
+            let response = account.request(Method::DELETE, "", None).await?;
+            say!("{} is removed", account.name);
+            print_open_orders(&response);
+        }
+    }
+    Ok(())
+}
+
+async fn add(options: Add) -> Result<(), Failed> {
+    let Named { name, config } = &options.account;
+    let needs_login = options.oauth || options.broker == "schwab";
+    let mut fields = options.key.fields()?;
+    for (field, value) in [
+        ("name", json!(name)),
+        ("broker", json!(options.broker)),
+        ("user", json!(options.user)),
+        ("environment", json!(options.environment)),
+        ("url", json!(options.url)),
+        ("oauth", json!(options.oauth)),
+        ("redirect", json!(options.redirect)),
+        ("number", json!(options.number)),
+        ("limits", json!(options.limits)),
+    ] {
+        fields[field] = value;
+    }
+    let fields = Some(without_nulls(fields));
+    ask(&config.config, Method::POST, "accounts", fields).await?;
+    match needs_login {
+        true => say!("{name} is added; its user logs in with `tidings-trader login {name}`"),
+        false => say!("{name} is added; `tidings-trader account list` shows whether its key works"),
+    }
+    Ok(())
+}
+
+impl Named {
+    async fn request(
+        &self,
+        method: Method,
+        suffix: &str,
+        body: Option<Value>,
+    ) -> Result<Value, Failed> {
+        let path = format!("accounts/{}{suffix}", encoded(&self.name));
+        ask(&self.config.config, method, &path, body).await
+    }
+}
+
+impl Key {
+    fn fields(&self) -> Result<Value, Failed> {
+        let read = |path: &Path| {
+            let text = match path == Path::new("-") {
+                true => io::read_to_string(io::stdin()),
+                false => fs::read_to_string(path),
+            };
+            text.map_err(|error| format!("{}: {error}", path.display()))
+        };
+        let secret = self.secret_file.as_deref().map(read).transpose()?;
+        Ok(json!({
+            "key": self.key,
+            "secret": secret,
+            "keyId": self.key_id,
+            "login": self.login,
+            "ip": self.ip,
+        }))
+    }
+}
+
+fn without_nulls(mut object: Value) -> Value {
+    if let Some(fields) = object.as_object_mut() {
+        fields.retain(|_, value| !value.is_null());
+    }
+    object
+}
+
+fn print_account(account: &Value) {
+    let [name, user, broker, environment, state] =
+        ["name", "user", "broker", "environment", "state"].map(|field| text(&account[field]));
+    let state = match (account["reason"].as_str(), &*state) {
+        (Some(reason), _) => format!("{state} ({reason})"),
+        (None, "asked") => "waiting for the broker".into(),
+        (None, _) => state,
+    };
+    say!("{name}  user {user}, {broker}, {environment}: {state}");
+}
+
+fn print_open_orders(response: &Value) {
+    for order in response["openOrders"].as_array().into_iter().flatten() {
+        say!("stays at the broker: {}", line(order));
+    }
+}

@@ -1,0 +1,116 @@
+//! Reading an account's fills from the broker, from the stored cursor on and oldest first.
+
+use std::{collections::HashMap, io};
+
+use super::{Desk, ExternalTrade, lock, now_ms};
+use crate::{book::Origin, broker::Failure, fill::Fill, order::Listed};
+
+/// While there are no fills, the cursor follows this far behind, whatever the broker's clock says.
+const IDLE_LAG_MS: u64 = 24 * 3_600_000;
+/// The step in which it does so, as each step is a write.
+const IDLE_STEP_MS: u64 = 3_600_000;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FillError {
+    #[error("failed to read fills from the broker: {0}")]
+    Broker(#[from] Failure),
+    #[error("failed to store fills: {0}")]
+    Disk(#[from] io::Error),
+}
+
+impl Desk {
+    /// Records all new fills. `listed` are the open and the recently ended orders, as requested
+    /// after `listed_at`. Returns false if some fills must wait until their origin is known.
+    pub(super) async fn record_fills(
+        &self,
+        listed: &[Listed],
+        listed_at: u64,
+    ) -> Result<bool, FillError> {
+        let origins = self.book().origins(listed);
+        let is_external = |order: &&Listed| origins[&*order.view.id] == Origin::External;
+        let external: Vec<Listed> = listed.iter().filter(is_external).cloned().collect();
+        lock(&self.fills).begin(&external, listed_at)?;
+        let is_complete = self.read_fills(listed, &origins).await;
+        lock(&self.fills).add_orders(&external, now_ms())?;
+        self.has_external_trade.notify_one();
+        is_complete
+    }
+
+    async fn read_fills(
+        &self,
+        listed: &[Listed],
+        origins: &HashMap<&str, Origin>,
+    ) -> Result<bool, FillError> {
+        let Some(from_ms) = lock(&self.fills).read_from(self.broker.fill_delay_ms()) else {
+            return Ok(false);
+        };
+        let started_ms = now_ms();
+        let mut newest_ms = started_ms.saturating_sub(IDLE_LAG_MS) / IDLE_STEP_MS * IDLE_STEP_MS;
+        let (mut token, mut undecided_ms) = (None, None::<u64>);
+        loop {
+            let page = self.broker.fills(from_ms, token.as_deref()).await?;
+            let mut fills = page.fills;
+            fills.sort_by(|one, other| (one.at, &one.id).cmp(&(other.at, &other.id)));
+            fills.dedup_by(|one, other| one.id == other.id);
+            newest_ms = newest_ms.max(fills.last().map_or(0, |fill| fill.at));
+            let undecided = self.store_fills(fills, from_ms, listed, origins)?;
+            undecided_ms = undecided_ms.or(undecided);
+            self.has_external_trade.notify_one();
+            token = page.next;
+            if token.is_none() {
+                let read_until_ms = undecided_ms.unwrap_or(newest_ms).min(started_ms);
+                lock(&self.fills).advance(read_until_ms)?;
+                return Ok(undecided_ms.is_none());
+            }
+        }
+    }
+
+    /// Returns the time of the first fill that was left out, as its origin is not known yet.
+    fn store_fills(
+        &self,
+        mut fills: Vec<Fill>,
+        from_ms: u64,
+        listed: &[Listed],
+        listed_origins: &HashMap<&str, Origin>,
+    ) -> io::Result<Option<u64>> {
+        let mut log = lock(&self.fills);
+        fills.retain(|fill| fill.at >= from_ms && !fill.quantity.is_zero() && !log.contains(fill));
+        let origins = self.book().fill_origins(&fills, listed_origins);
+        let (mut decided, mut undecided_ms) = (Vec::new(), None);
+        for (mut fill, origin) in fills.into_iter().zip(origins) {
+            if origin == Origin::Undecided {
+                undecided_ms.get_or_insert(fill.at);
+                continue;
+            }
+            // An order says more about its instrument than a fill.
+            let order = listed.iter().find(|order| order.view.id == fill.order);
+            if let Some(order) = order.filter(|order| !order.is_spread) {
+                fill.instrument.complete_from(&order.instrument);
+            }
+            decided.push((fill, origin == Origin::External));
+        }
+        log.add_fills(&decided)?;
+        Ok(undecided_ms)
+    }
+
+    /// Waits for an external trade of which the user has not been notified.
+    pub(crate) async fn next_external_trade(&self) -> ExternalTrade {
+        loop {
+            let next = lock(&self.fills).next_unnotified().cloned();
+            match next {
+                Some(trade) => return trade,
+                None => self.has_external_trade.notified().await,
+            }
+        }
+    }
+
+    pub(crate) fn mark_external_trade_notified(&self) {
+        self.fees.has_traded();
+        let stored = lock(&self.fills).mark_notified();
+        if let Err(error) = stored {
+            self.says(&format!(
+                "failed to store a notification, so it may be sent again: {error}"
+            ));
+        }
+    }
+}

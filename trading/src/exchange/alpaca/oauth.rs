@@ -1,0 +1,41 @@
+//! Alpaca's OAuth login (docs.alpaca.markets/docs/using-oauth2-and-trading-api).
+
+use hyper::StatusCode;
+use serde_json::json;
+
+use super::super::{
+    consent::{self, random_text},
+    floor::Floor,
+};
+use crate::http::{self, HttpRequest, HttpResponse};
+
+/// The prefix of access tokens. Any other token is the key of an account without a secret.
+pub(in super::super) const TOKEN_PREFIX: &str = "oauth-";
+
+/// Responds to `/oauth/…`.
+pub(in super::super) fn answer(floor: &Floor, request: &HttpRequest) -> HttpResponse {
+    match (request.method.as_str(), &*request.path) {
+        (_, "/oauth/authorize") => consent::authorize(floor, request),
+        ("POST", "/oauth/token") => token(floor, request),
+        _ => http::nothing(StatusCode::NOT_FOUND),
+    }
+}
+
+/// The application's id and secret are in the form, and the token does not expire.
+fn token(floor: &Floor, request: &HttpRequest) -> HttpResponse {
+    let form = request.form();
+    let field = |name: &str| form.get(name).map_or("", String::as_str);
+    let is_complete = field("grant_type") == "authorization_code"
+        && !field("client_secret").is_empty()
+        && !field("redirect_uri").is_empty();
+    let mut state = floor.lock();
+    let login = state.codes.redeem(field("code"), field("client_id"));
+    let Some(login) = login.filter(|_| is_complete) else {
+        let body = json!({"code": 40_110_000, "message": "request is not authorized"});
+        return http::json(StatusCode::UNAUTHORIZED, &body);
+    };
+    let token = format!("{TOKEN_PREFIX}{}", random_text());
+    state.alpaca_tokens.insert(token.clone(), login);
+    let body = json!({"access_token": token, "token_type": "bearer", "scope": "trading data"});
+    http::json(StatusCode::OK, &body)
+}

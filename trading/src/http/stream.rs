@@ -1,0 +1,69 @@
+//! Responses that are sent while they are written.
+
+use std::{
+    io::{self, BufWriter, Write},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, StreamBody};
+use hyper::{
+    Response,
+    body::Frame,
+    header::{CONTENT_TYPE, HeaderValue},
+};
+use tokio::{runtime::Handle, sync::mpsc};
+
+use super::HttpResponse;
+
+const CHUNK_SIZE: usize = 64 << 10;
+/// Chunks that wait for the client. When they are full, the writer waits.
+const QUEUED_CHUNKS: usize = 4;
+/// How long it waits; a client that reads nothing must not hold a thread for good.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The writing end of a response. `None` marks the regular end.
+pub(crate) struct BodyWriter(mpsc::Sender<Option<Bytes>>);
+
+/// Responds with what `write` writes on a blocking thread. If that fails, the connection is reset, so
+/// that the client does not take a part for the whole.
+pub(crate) fn stream(
+    content_type: &'static str,
+    write: impl FnOnce(&mut BufWriter<BodyWriter>) -> io::Result<()> + Send + 'static,
+) -> HttpResponse {
+    let (sender, mut receiver) = mpsc::channel(QUEUED_CHUNKS);
+    tokio::task::spawn_blocking(move || {
+        let mut out = BufWriter::with_capacity(CHUNK_SIZE, BodyWriter(sender));
+        write(&mut out)?;
+        out.flush()?;
+        out.get_ref().send(None)
+    });
+    let frames = futures_util::stream::poll_fn(move |context| {
+        receiver.poll_recv(context).map(|chunk| match chunk {
+            Some(chunk) => chunk.map(|chunk| Ok(Frame::data(chunk))),
+            None => Some(Err(io::ErrorKind::UnexpectedEof.into())),
+        })
+    });
+    let mut response = Response::new(StreamBody::new(frames).boxed_unsync());
+    let content_type = HeaderValue::from_static(content_type);
+    response.headers_mut().insert(CONTENT_TYPE, content_type);
+    response
+}
+
+impl BodyWriter {
+    fn send(&self, chunk: Option<Bytes>) -> io::Result<()> {
+        let sent = Handle::current().block_on(self.0.send_timeout(chunk, WRITE_TIMEOUT));
+        sent.map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+}
+
+impl Write for BodyWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.send(Some(Bytes::copy_from_slice(bytes)))?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

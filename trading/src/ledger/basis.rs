@@ -1,0 +1,94 @@
+//! PURE: where the cost basis is lost. Shares that were held from before, split, transferred or
+//! assigned come without a trade, so the broker's position then differs from the sum of the trades.
+//! Brokers report such events in different ways, or not at all; each reports positions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rust_decimal::Decimal;
+use serde::{Deserialize, Serialize};
+
+use super::Trade;
+
+/// How long a position may lag behind a trade.
+const POSITION_LAG_MS: u64 = 120_000;
+/// How far a broker's clock may be ahead.
+const CLOCK_SKEW_MS: u64 = 60_000;
+
+/// Positions in US stocks, as the broker has reported them.
+#[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
+pub(crate) struct Holdings {
+    /// By this machine's clock, in ms since 1970.
+    pub(crate) at: u64,
+    /// Whether a symbol that is missing is not held. Else it has not changed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_complete: bool,
+    pub(crate) shares: BTreeMap<String, Decimal>,
+}
+
+impl Holdings {
+    pub(crate) fn changes_since(&self, before: &Self) -> Self {
+        let symbols: BTreeSet<&String> = self.shares.keys().chain(before.shares.keys()).collect();
+        let changed = symbols.into_iter().filter_map(|symbol| {
+            let held = self.of(symbol)?;
+            (before.of(symbol) != Some(held)).then(|| (symbol.clone(), held))
+        });
+        Self {
+            at: self.at,
+            is_complete: false,
+            shares: changed.collect(),
+        }
+    }
+
+    fn of(&self, symbol: &str) -> Option<Decimal> {
+        let none = self.is_complete.then_some(Decimal::ZERO);
+        self.shares.get(symbol).copied().or(none)
+    }
+}
+
+/// A position that the trades do not explain. Indices are those of the symbol's trades.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Discrepancy {
+    /// The trades before this one were borne out by a position.
+    pub(super) verified: usize,
+    /// The first trade after the position was reported.
+    pub(super) next: usize,
+    pub(super) held: Decimal,
+    /// Whether it is the first position that was reported.
+    pub(super) is_opening: bool,
+}
+
+/// Compares the trades of one symbol, oldest first, with its positions.
+pub(super) fn discrepancies(trades: &[&Trade], holdings: &[Holdings]) -> Vec<Discrepancy> {
+    let Some(symbol) = trades.first().map(|trade| &trade.symbol) else {
+        return Vec::new();
+    };
+    // The sum of the first `n` trades, and the time by which all of them had happened.
+    let (mut sums, mut times) = (vec![Decimal::ZERO], Vec::<u64>::new());
+    for trade in trades {
+        sums.push(sums[sums.len() - 1] + trade.signed_quantity());
+        times.push(trade.local_time().max(times.last().copied().unwrap_or(0)));
+    }
+    let count_until = |ms: u64| times.partition_point(|at| *at <= ms);
+    let (mut found, mut offset, mut verified) = (Vec::new(), Decimal::ZERO, 0);
+    let positions = holdings
+        .iter()
+        .filter_map(|it| Some((it.at, it.of(symbol)?)));
+    for (index, (at, held)) in positions.enumerate() {
+        let earliest = count_until(at.saturating_sub(POSITION_LAG_MS));
+        let (next, latest) = (count_until(at), count_until(at + CLOCK_SKEW_MS));
+        let candidates = (earliest..=next).rev().chain(next + 1..=latest);
+        let mut matches = candidates.filter(|count| sums[*count] + offset == held);
+        if let Some(count) = matches.next() {
+            verified = verified.max(count);
+            continue;
+        }
+        found.push(Discrepancy {
+            verified: verified.min(next),
+            next,
+            held,
+            is_opening: index == 0,
+        });
+        (offset, verified) = (held - sums[next], next);
+    }
+    found
+}

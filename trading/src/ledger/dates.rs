@@ -1,0 +1,128 @@
+//! PURE: dating own trades by the broker's fills. A poll of an order shows only its total, which
+//! after an outage may be that of several days.
+
+use std::collections::HashMap;
+
+use rust_decimal::Decimal;
+
+use super::{Ledger, Trade, day};
+use crate::fill::Fill;
+
+/// The fills of own orders, by the orders' ids.
+#[derive(Debug, Default)]
+pub(crate) struct OwnFills(HashMap<String, Vec<Part>>);
+
+#[derive(Clone, Copy, Debug)]
+struct Part {
+    at: u64,
+    quantity: Decimal,
+    price: Decimal,
+}
+
+impl OwnFills {
+    /// Ignores the fill of an external order.
+    pub(crate) fn add(&mut self, ledger: &Ledger, fill: &Fill) {
+        if let Some(order) = ledger.orders.get(&fill.order) {
+            self.0.entry(order.clone()).or_default().push(Part {
+                at: fill.at,
+                quantity: fill.quantity,
+                price: fill.price,
+            });
+        }
+    }
+
+    /// Gives each trade the time of its last fill, and splits one whose fills are of several days.
+    pub(crate) fn date(mut self, trades: &mut Vec<Trade>) {
+        let mut filled: HashMap<&str, Decimal> = HashMap::new();
+        for trade in trades.iter() {
+            *filled.entry(&trade.order).or_default() += trade.quantity;
+        }
+        // Unless all fills of an order are known, it is not known which are whose.
+        self.0.retain(|order, parts| {
+            parts.sort_by_key(|part| part.at);
+            let sum: Decimal = parts.iter().map(|part| part.quantity).sum();
+            filled.get(&**order) == Some(&sum)
+        });
+        let mut earlier = Vec::new();
+        for trade in trades.iter_mut() {
+            if let Some(parts) = self.0.get(&trade.order) {
+                earlier.extend(split_off_earlier_days(trade, parts));
+            }
+        }
+        trades.extend(earlier);
+    }
+}
+
+/// Leaves the trade with its last day, and returns a trade for each day before.
+fn split_off_earlier_days(trade: &mut Trade, parts: &[Part]) -> Vec<Trade> {
+    let (begin, end) = (trade.filled - trade.quantity, trade.filled);
+    let (mut days, mut total) = (Vec::<Trade>::new(), Decimal::ZERO);
+    for part in parts {
+        let quantity = (total + part.quantity).min(end) - total.max(begin);
+        total += part.quantity;
+        if quantity <= Decimal::ZERO {
+            continue;
+        }
+        let same_day = days.pop_if(|last| day(last.at) == day(part.at));
+        let (before, cost) = same_day.map_or_else(Default::default, |it| (it.quantity, it.cost));
+        let filled = total.min(end);
+        days.push(Trade {
+            at: part.at,
+            id: format!("{}:{}", trade.order, filled.normalize()),
+            quantity: before + quantity,
+            cost: quantity.saturating_mul(part.price).saturating_add(cost),
+            filled,
+            ..trade.clone()
+        });
+    }
+    if let Some(last) = days.pop() {
+        trade.at = last.at;
+    }
+    for earlier in &days {
+        trade.quantity -= earlier.quantity;
+        trade.cost = trade.cost.saturating_sub(earlier.cost);
+    }
+    days
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::tests::trade, *};
+    use crate::order_types::Side;
+
+    #[test]
+    fn a_trade_over_new_year_is_split_by_its_fills() {
+        const DAY_MS: u64 = 24 * 3_600_000;
+        // 2026-12-31, 13:00 in New York.
+        const EVE_MS: u64 = 1_798_740_000_000;
+        let dated = |fills: &[(u64, i64, i64)]| {
+            let mut polled = trade(EVE_MS + 5 * DAY_MS, Side::Sell, 10, 150);
+            polled.order = "own".into();
+            let mut ledger = Ledger {
+                trades: vec![polled],
+                orders: [("17".to_owned(), "own".to_owned())].into(),
+            };
+            let mut own = OwnFills::default();
+            for (at, quantity, price) in fills.iter().copied() {
+                let fill = Fill {
+                    order: "17".into(),
+                    at,
+                    quantity: quantity.into(),
+                    price: price.into(),
+                    ..Fill::default()
+                };
+                own.add(&ledger, &fill);
+            }
+            own.date(&mut ledger.trades);
+            let row = |it: &Trade| format!("{} {} {}", day(it.at), it.quantity, it.cost);
+            ledger.trades.iter().map(row).collect::<Vec<_>>()
+        };
+        let fills = [
+            (EVE_MS, 1, 140),
+            (EVE_MS + 1, 4, 140),
+            (EVE_MS + 4 * DAY_MS, 5, 160),
+        ];
+        assert_eq!(dated(&fills), ["2027-01-04 5 800", "2026-12-31 5 700"]);
+        assert_eq!(dated(&fills[..2]), ["2027-01-05 10 1500"]);
+    }
+}

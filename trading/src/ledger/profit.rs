@@ -1,0 +1,138 @@
+//! PURE: realized profits, first in, first out.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+
+use rust_decimal::Decimal;
+
+use super::{
+    Entry, NoProfit, Trade,
+    basis::{Discrepancy, Holdings, discrepancies},
+};
+use crate::order_types::Side;
+
+/// Shares that were bought, or sold short, together.
+struct Lot {
+    /// Negative for a short position.
+    shares: Decimal,
+    /// The price of one share, or why it is not known.
+    price: Result<Decimal, NoProfit>,
+    /// The fee for one share.
+    fee: Option<Decimal>,
+}
+
+/// Returns the trades, oldest first, with their profits. `holdings` are in the same order.
+pub(crate) fn entries(mut trades: Vec<Trade>, holdings: &[Holdings]) -> Vec<Entry> {
+    trades.sort_by_key(|trade| trade.at);
+    let mut entries: Vec<Entry> = trades.into_iter().map(Entry::from).collect();
+    let mut by_symbol: BTreeMap<String, Vec<&mut Entry>> = BTreeMap::new();
+    for entry in &mut entries {
+        match entry.trade.instrument.is_tradable() {
+            true => (by_symbol.entry(entry.trade.symbol.clone()).or_default()).push(entry),
+            // Exercises and exchange rates are not followed.
+            false => entry.no_profit = Some(NoProfit::Instrument),
+        }
+    }
+    for entries in by_symbol.values_mut() {
+        let trades: Vec<&Trade> = entries.iter().map(|entry| &entry.trade).collect();
+        let discrepancies = discrepancies(&trades, holdings);
+        match_lots(entries, &discrepancies);
+    }
+    entries
+}
+
+/// Computes the profits of one symbol.
+fn match_lots(entries: &mut [&mut Entry], discrepancies: &[Discrepancy]) {
+    let mut lots = VecDeque::new();
+    let mut pending = discrepancies.iter().peekable();
+    let mut oversold_orders = HashMap::new();
+    for (index, entry) in entries.iter_mut().enumerate() {
+        while let Some(discrepancy) = pending.next_if(|it| it.next <= index) {
+            let unknown = (!discrepancy.held.is_zero()).then(|| Lot {
+                shares: discrepancy.held,
+                price: Err(discrepancy.reason()),
+                fee: None,
+            });
+            lots = unknown.into_iter().collect();
+        }
+        let left = close_lots(entry, &mut lots);
+        let trade = &entry.trade;
+        let ahead = pending.peek().filter(|it| it.verified <= index);
+        if trade.only_closes && !left.is_zero() {
+            // It closed shares that no trade has opened.
+            let reason = ahead.map_or(NoProfit::PositionChanged, |it| it.reason());
+            oversold_orders.insert(trade.order.clone(), reason);
+        } else if !left.is_zero() {
+            lots.push_back(Lot {
+                shares: left,
+                price: Ok(trade.price()),
+                fee: fee_per_share(trade),
+            });
+        }
+        // The position changed before or after this trade, and nobody knows which.
+        if let Some(discrepancy) = ahead
+            && (entry.won.is_some() || trade.side == Side::Sell)
+        {
+            entry.void_profit(discrepancy.reason());
+        }
+    }
+    for entry in entries {
+        if let Some(reason) = oversold_orders.get(&entry.trade.order) {
+            entry.void_profit(*reason);
+        }
+    }
+}
+
+/// Closes the oldest lots that a trade is against, and sets its profit. Returns the signed quantity
+/// that closed nothing.
+fn close_lots(entry: &mut Entry, lots: &mut VecDeque<Lot>) -> Decimal {
+    let (price, fee) = (entry.trade.price(), fee_per_share(&entry.trade));
+    let mut left = entry.trade.signed_quantity();
+    let (mut profit, mut fees) = (Ok(Decimal::ZERO), Some(Decimal::ZERO));
+    while let Some(lot) = lots.front_mut()
+        && !left.is_zero()
+        && lot.shares.is_sign_negative() != left.is_sign_negative()
+    {
+        let count = lot.shares.abs().min(left.abs());
+        let closed = match lot.shares.is_sign_negative() {
+            true => -count,
+            false => count,
+        };
+        profit = profit.and_then(|sum: Decimal| {
+            let gain = closed.saturating_mul(price.saturating_sub(lot.price?));
+            Ok(sum.saturating_add(gain))
+        });
+        fees =
+            fees.and_then(|sum| sum.checked_add(count.checked_mul(fee?.checked_add(lot.fee?)?)?));
+        lot.shares -= closed;
+        left += closed;
+        if lot.shares.is_zero() {
+            lots.pop_front();
+        }
+    }
+    let rounded = |sum: Decimal| sum.round_dp(6).normalize();
+    match profit {
+        _ if left == entry.trade.signed_quantity() => {}
+        Ok(profit) => {
+            entry.won = Some(rounded(profit));
+            entry.net = fees.map(|fees| rounded(profit.saturating_sub(fees)));
+        }
+        Err(reason) => entry.void_profit(reason),
+    }
+    left
+}
+
+fn fee_per_share(trade: &Trade) -> Option<Decimal> {
+    trade.fee.own()?.checked_div(trade.quantity)
+}
+
+impl Discrepancy {
+    fn reason(&self) -> NoProfit {
+        match self.is_opening {
+            true => NoProfit::HeldBefore,
+            false => NoProfit::PositionChanged,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

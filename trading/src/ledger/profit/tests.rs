@@ -1,0 +1,105 @@
+use super::{super::tests::trade, *};
+use crate::fees::Fee;
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// Runs steps that are `step_ms` apart: `+10@100` buys, `-10@100` sells, `!10@100` sells with
+/// `closeOnly`, and `=10` is a position. Returns the profit of each trade: `-` if it closes nothing.
+fn profits(steps: &str, step_ms: u64) -> String {
+    let (mut trades, mut holdings) = (Vec::new(), Vec::new());
+    for (index, step) in steps.split(' ').enumerate() {
+        let at = HOUR_MS + index as u64 * step_ms;
+        let (kind, numbers) = step.split_at(1);
+        let Some((quantity, price)) = numbers.split_once('@') else {
+            holdings.push(Holdings {
+                at,
+                is_complete: true,
+                shares: [("AAPL".to_owned(), numbers.parse().unwrap())].into(),
+            });
+            continue;
+        };
+        let side = if kind == "+" { Side::Buy } else { Side::Sell };
+        trades.push(Trade {
+            only_closes: kind == "!",
+            ..trade(at, side, quantity.parse().unwrap(), price.parse().unwrap())
+        });
+    }
+    let shown = |entry: Entry| match (entry.won, entry.no_profit) {
+        (Some(profit), None) => profit.to_string(),
+        (None, Some(reason)) => format!("{reason:?}"),
+        (None, None) => "-".into(),
+        (Some(_), Some(_)) => panic!("{entry:?}"),
+    };
+    let shown: Vec<String> = entries(trades, &holdings).into_iter().map(shown).collect();
+    shown.join(" ")
+}
+
+#[test]
+fn what_was_bought_first_is_sold_first() {
+    // Of the second sale, three close what is left and two are sold short.
+    let steps = "=0 +10@100 +5@120 =15 -12@130 -5@110 =-2 +2@100 =0";
+    assert_eq!(profits(steps, HOUR_MS), "- - 320 -30 20");
+}
+
+#[test]
+fn shares_without_a_trade_have_no_profit_and_later_ones_have_it_again() {
+    for (steps, expected) in [
+        (
+            "=100 +10@100 =110 -100@110 =10 -10@110 =0",
+            "- HeldBefore 100",
+        ),
+        // The folder is from a release that did not record positions.
+        ("-5@110 +5@100 =100", "HeldBefore HeldBefore"),
+        // A split, seen before the sale or only after it.
+        (
+            "=0 +10@1000 =10 =100 -100@110 =0 +1@100 -1@101 =0",
+            "- PositionChanged - 1",
+        ),
+        ("=0 +10@1000 =10 -5@110 =95", "- PositionChanged"),
+        // A reverse split; the sale before it is not affected.
+        ("=0 +110@1 -10@2 =100 =10 -10@11 =0", "- 10 PositionChanged"),
+        // Shares were transferred in and sold during an outage.
+        ("=0 -10@100 =0 +10@90 =10", "PositionChanged -"),
+    ] {
+        assert_eq!(profits(steps, HOUR_MS), expected, "{steps}");
+    }
+}
+
+#[test]
+fn positions_that_lag_behind_trades_change_nothing() {
+    let steps = "=0 +10@100 =0 +5@100 =10 -15@101 =15 =10 =0";
+    assert_eq!(profits(steps, 1_000), "- - 15");
+    // A position that is ahead of the broker's clock.
+    assert_eq!(profits("=0 =10 +10@100 -10@101 =0", 1_000), "- 10");
+    // Only the order reveals this split, as the position may be the one from before the purchase.
+    let split = profits("=0 +10@1000 !100@110 =0", 1_000);
+    assert_eq!(split, "- PositionChanged");
+}
+
+#[test]
+fn fees_of_what_was_opened_count_when_it_is_closed() {
+    let (buy, sell) = (Side::Buy, Side::Sell);
+    let mut all = vec![
+        trade(1, buy, 10, 100),
+        trade(2, buy, 10, 100),
+        trade(3, sell, 15, 101),
+        trade(4, sell, 2, 101),
+        trade(5, sell, 6, 101),
+    ];
+    for (trade, fee) in all.iter_mut().zip([10, 20, 15, 4, 6]) {
+        trade.fee = Fee::Told(fee.into());
+    }
+    let net = |all: &[Trade]| {
+        let all = entries(all.to_vec(), &[]).into_iter();
+        let net = all.map(|entry| entry.net.map(|net| i64::try_from(net).unwrap()));
+        net.collect::<Vec<_>>()
+    };
+    // Of the last six, three are sold short: their fee counts when they are bought back.
+    let known = [None, None, Some(15 - 35), Some(2 - 8), Some(3 - 9)];
+    assert_eq!(net(&all), known);
+    all[1].fee = Fee::Unknown;
+    assert_eq!(net(&all), [None; 5]);
+    // What is charged for the day is counted there.
+    all[1].fee = Fee::InDay;
+    assert_eq!(net(&all)[2], Some(15 - 25));
+}
