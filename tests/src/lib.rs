@@ -115,7 +115,16 @@ pub fn assert_within(limit: Duration, since: Instant) {
 }
 
 /// Awaits `condition` becoming true, asking every 20 ms; panics with `what` after [`PATIENCE`].
-pub async fn eventually<F, R>(what: &str, mut condition: F)
+pub async fn eventually<F, R>(what: &str, condition: F)
+where
+    F: FnMut() -> R,
+    R: Future<Output = bool>,
+{
+    eventually_within(PATIENCE, what, condition).await;
+}
+
+/// Like [`eventually`], with another timeout.
+pub async fn eventually_within<F, R>(timeout: Duration, what: &str, mut condition: F)
 where
     F: FnMut() -> R,
     R: Future<Output = bool>,
@@ -123,8 +132,8 @@ where
     let begun = Instant::now();
     while !condition().await {
         assert!(
-            begun.elapsed() < PATIENCE,
-            "not so within {PATIENCE:?}: {what}"
+            begun.elapsed() < timeout,
+            "not so within {timeout:?}: {what}"
         );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::{
-    PATIENCE, RawHttp, eventually,
+    PATIENCE, RawHttp, eventually, eventually_within,
     node::{self, API_KEY, RunningNode},
     port,
     process::Process,
@@ -150,6 +150,16 @@ impl Trader {
         more: &str,
         account: &str,
     ) -> Trader {
+        let account = format!("[accounts.ann]\nrequests_per_minute = 100000\n{account}");
+        Trader::with_tables(address, node, more, &account).await
+    }
+
+    /// Starts one that has no account.
+    pub async fn without_accounts(node: &RunningNode) -> Trader {
+        Trader::with_tables(port::address(), node, "", "").await
+    }
+
+    async fn with_tables(address: String, node: &RunningNode, more: &str, tables: &str) -> Trader {
         let home = TempDir::new().expect("a folder can be made");
         let settings = format!(
             "listen = '{address}'
@@ -159,15 +169,13 @@ impl Trader {
              token_key = '{KEY}'
              {more}
              gateway = {{ url = '{}', api_key = '{API_KEY}' }}
-             [accounts.ann]
-             requests_per_minute = 100000
-             {account}",
+             {tables}",
             home.path().join("data").display(),
             node.private_url(),
         );
         fs::write(home.path().join("trader.toml"), settings).expect("a file can be written");
         let mut trader = Trader {
-            process: launch(&home),
+            process: launch(&home, &[]),
             address,
             home,
         };
@@ -212,15 +220,54 @@ impl Trader {
 
     /// Writes more settings below those that there are.
     pub fn add_settings(&self, more: &str) {
+        self.edit_settings(|text| format!("{text}\n{more}\n"));
+    }
+
+    /// Rewrites the settings file.
+    pub fn edit_settings(&self, edit: impl FnOnce(&str) -> String) {
         let path = self.home.path().join("trader.toml");
         let text = fs::read_to_string(&path).expect("there are settings");
-        fs::write(&path, format!("{text}\n{more}\n")).expect("a file can be written");
+        fs::write(&path, edit(&text)).expect("a file can be written");
+    }
+
+    /// The setting `data_dir`.
+    pub fn data_dir(&self) -> PathBuf {
+        self.home.path().join("data")
+    }
+
+    /// The id of its process.
+    pub fn pid(&self) -> u32 {
+        self.process.id()
+    }
+
+    /// The log of all its runs.
+    pub fn log(&self) -> String {
+        self.process.log()
+    }
+
+    /// Waits until it has first read ann's account: later fills are reported, earlier ones are not.
+    pub async fn has_read_fills(&self) {
+        let baseline = self.data_dir().join("elsewhere-ann");
+        eventually_within(4 * PATIENCE, "the account is read", async || {
+            baseline.exists()
+        })
+        .await;
     }
 
     /// `kill -9`, and a new start.
     pub async fn dies_and_returns(&mut self) {
+        self.kill();
+        self.start_through(&[]).await;
+    }
+
+    /// `kill -9`.
+    pub fn kill(&mut self) {
         self.process.kill9();
-        self.process = launch(&self.home);
+    }
+
+    /// Starts it again after [`Self::kill`], as the last arguments of a `wrapper` unless that is empty.
+    pub async fn start_through(&mut self, wrapper: &[&str]) {
+        self.process = launch(&self.home, wrapper);
         self.is_up().await;
     }
 
@@ -296,9 +343,11 @@ pub fn run(args: &[&str]) -> (bool, String) {
     (output.status.success(), said)
 }
 
-fn launch(home: &TempDir) -> Process {
-    let mut command = Command::new(binary());
+fn launch(home: &TempDir, wrapper: &[&str]) -> Process {
+    let mut words = wrapper.iter().map(PathBuf::from).chain([binary()]);
+    let mut command = Command::new(words.next().expect("there is a program"));
     command
+        .args(words)
         .arg("serve")
         .arg("--config")
         .arg(home.path().join("trader.toml"));

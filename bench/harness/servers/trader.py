@@ -90,6 +90,7 @@ class Executor(Server):
 listen = "127.0.0.1:0"
 data_dir = "{self.data}"
 api_key = "{API_KEY}"
+token_key = "{API_KEY}"
 gateway = {{ url = "http://{self.node.private}", api_key = "{KEY}" }}
 """
         account = """

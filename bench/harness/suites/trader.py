@@ -25,6 +25,8 @@ PACE = 50
 MANY = 4_000
 ACCOUNTS = (1, 1_000)
 OLD = (0, 10_000, 100_000)
+# Trades in the export.
+EXPORTED = 20_000
 # What is allocated in the first moments is part of the start.
 SETTLE_S = 2
 # All accounts are looked at when the program starts.
@@ -32,9 +34,11 @@ CALM_S = 6
 
 
 def suite(session: Session) -> None:
-    """By accounts, then by orders in the journal."""
+    """By accounts, by orders in the journal, with accounts that come and go, and an export."""
     session.measure(orders(session.seconds))
     session.measure(start())
+    session.measure(turnover())
+    session.measure(export())
 
 
 def orders(seconds: float) -> Scenario:
@@ -85,6 +89,81 @@ def start() -> Scenario:
     )
     entries = (Entry(Executor, f"{it:,} orders", {"orders": it}) for it in OLD)
     return Scenario("start by orders in the journal", run, tuple(entries), figures)
+
+
+def turnover() -> Scenario:
+    """Accounts are added through the API, each places an order, and all are removed."""
+
+    def run(server: Executor, options: Mapping[str, int]) -> Report:
+        accounts = options["accounts"]
+        server.begin(0)
+        api = http.client.HTTPConnection(server.target, timeout=PATIENCE_S)
+        account = {"broker": "alpaca", "url": f"http://{server.exchange.target}", "secret": "secret"}
+        names = [f"user-{number}" for number in range(accounts)]
+        begun = time.monotonic()
+        for name in names:
+            _request(api, "POST", "accounts", {**account, "name": name, "key": name})
+        added = time.monotonic() - begun
+        _place(server, accounts, "one", accounts, None)
+        deadline = time.monotonic() + PATIENCE_S
+        for number in range(accounts):
+            while json.loads(_request(api, "GET", f"orders/one-{number}"))["state"] != "filled":
+                if time.monotonic() > deadline:
+                    raise Invalid(f"order {number} is not filled after {PATIENCE_S} s")
+                time.sleep(0.1)
+        begun = time.monotonic()
+        for name in names:
+            _request(api, "DELETE", f"accounts/{name}")
+        removed = time.monotonic() - begun
+        if server.states():
+            raise Invalid("accounts are left")
+        return {"added": added, "removed": removed, "kib": server.memory_kib()["peak"]}
+
+    figures = (
+        Figure("s to add them", at("added"), 1),
+        Figure("s to remove them", at("removed"), 1),
+        Figure("peak MiB of memory", at("kib", scale=1 / 1024), 0, drawn=True),
+    )
+    entries = (Entry(Executor, "1,000 accounts", {"accounts": 1_000}),)
+    return Scenario("accounts come, trade and go", run, entries, figures)
+
+
+def export() -> Scenario:
+    """Time and memory of the list of trades."""
+
+    def run(server: Executor, options: Mapping[str, int]) -> Report:
+        server.data.mkdir()
+        _write_journal(server.data / "orders", EXPORTED)
+        server.begin(1)
+        time.sleep(SETTLE_S)
+        before = server.memory_kib()["resident"]
+        api = http.client.HTTPConnection(server.target, timeout=PATIENCE_S)
+        begun = time.monotonic()
+        query = "?format=csv" if options["csv"] else ""
+        body = _request(api, "GET", f"accounts/user-0/trades{query}")
+        seconds = time.monotonic() - begun
+        rows = body.count(b"\n") - 1 if options["csv"] else len(json.loads(body)["trades"])
+        if rows != EXPORTED:
+            raise Invalid(f"{rows} of {EXPORTED} trades are listed")
+        return {"seconds": seconds, "before": before, "peak": server.memory_kib()["peak"]}
+
+    figures = (
+        Figure("s", at("seconds"), 1),
+        Figure("MiB before", at("before", scale=1 / 1024), 0),
+        Figure("peak MiB of memory", at("peak", scale=1 / 1024), 0, drawn=True),
+    )
+    entries = (Entry(Executor, "JSON", {"csv": 0}), Entry(Executor, "CSV", {"csv": 1}))
+    return Scenario(f"export of {EXPORTED:,} trades", run, entries, figures)
+
+
+def _request(api: http.client.HTTPConnection, method: str, path: str, body: object = None) -> bytes:
+    """Returns the body of a successful response."""
+    api.request(method, f"/api/v1/{path}", json.dumps(body), {"Authorization": f"Bearer {API_KEY}"})
+    response = api.getresponse()
+    content = response.read()
+    if response.status >= 300:
+        raise Invalid(f"{method} {path} got {response.status}: {content[:200]!r}")
+    return content
 
 
 def _place(server: Executor, accounts: int, name: str, count: int, pace: float | None) -> Report:

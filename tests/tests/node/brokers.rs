@@ -12,12 +12,25 @@ use crate::executor::{becomes, executed, noticed, told};
 
 /// A node, an exchange, the executor with an account for ann, and ann, who listens.
 pub(crate) async fn market(broker: &str) -> (RunningNode, Exchange, Trader, SioClient) {
+    market_with(broker, "").await
+}
+
+/// The same, with more settings of the account.
+pub(crate) async fn market_with(
+    broker: &str,
+    more: &str,
+) -> (RunningNode, Exchange, Trader, SioClient) {
     let (node, exchange) = tokio::join!(Node::new().start(), Exchange::start(&["--rate", "0"]));
     exchange.price(100).await;
     let account = match broker {
+        "alpaca" => format!(
+            "broker = 'alpaca'\nurl = '{}'\nkey = 'ann'\nsecret = 'secret'",
+            exchange.url()
+        ),
         "schwab" => schwab(&exchange),
         other => format!("broker = '{other}'\nurl = '{}/v1/api'", exchange.url()),
     };
+    let account = format!("{account}\n{more}");
     let trader = Trader::with_account(port::address(), &node, &account).await;
     let mut ann = node.client_of("ann").await;
     ann.subscribe("trades", Value::Null).await;

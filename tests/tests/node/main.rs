@@ -2,6 +2,7 @@
 //!
 //! All are one program, so that it is linked once and tests that wait leave the cores to others.
 
+mod accounts;
 mod acme;
 mod acme_orders;
 mod addresses;
@@ -29,6 +30,7 @@ mod executor;
 mod executor_deaths;
 mod exits;
 mod fees;
+mod fills;
 mod first_request;
 mod flood;
 mod full_disk;
@@ -61,6 +63,7 @@ mod released;
 mod reload;
 mod restart;
 mod rooms;
+mod scenarios;
 mod sessions;
 mod slow_reader;
 mod soak;

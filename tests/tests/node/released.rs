@@ -7,7 +7,8 @@ use std::process::Command;
 use serde_json::{Value, json};
 use tidings_tests::Recovery;
 use tidings_tests::raw_http::Response;
-use tidings_tests::{Node, RawHttp, RunningNode};
+use tidings_tests::trader::Trader;
+use tidings_tests::{Node, RawHttp, RunningNode, port};
 
 /// The data was written with a window as long, or its history would have ended.
 const WINDOW: &str = "87600h";
@@ -109,5 +110,49 @@ async fn a_backup_is_restored() {
         let restore = ["restore", backup.to_str().expect("a text")];
         node.does(&restore, "");
         lets_everybody_in(&node.start().await, &holds(format)).await;
+    }
+}
+
+/// The broker is out of reach, so all that is shown comes from the folder.
+#[tokio::test]
+async fn a_folder_of_the_trader_opens_whole_and_stays_so() {
+    let node = Node::new().start().await;
+    for format in &FORMATS[1..] {
+        let url = format!("http://{}", port::address());
+        let account = format!("broker = 'alpaca'\nurl = '{url}'\nkey = 'k'\nsecret = 's'");
+        let mut trader = Trader::with_account(port::address(), &node, &account).await;
+        trader.kill();
+        let mut tar = Command::new("tar");
+        tar.arg("-xzf").arg(released(format, "trader.tar.gz"));
+        assert!(
+            tar.arg("-C")
+                .arg(trader.data_dir())
+                .status()
+                .expect("tar runs")
+                .success()
+        );
+        let text = std::fs::read_to_string(released(format, "trader-orders.json"));
+        let held: Vec<Value> = serde_json::from_str(&text.expect("it is there")).expect("JSON");
+        let filled: f64 = held.iter().filter_map(|it| it["filled"].as_f64()).sum();
+        for _ in 0..2 {
+            trader.start_through(&[]).await;
+            let orders = trader.get("accounts/ann/orders").await;
+            assert_eq!(orders.as_array().map(Vec::len), Some(held.len()));
+            for order in &held {
+                let id = order["id"].as_str().expect("an id");
+                let shown = trader.get(&format!("orders/{id}")).await;
+                for (field, value) in order.as_object().expect("an order") {
+                    assert_eq!(&shown[field], value, "{field} of {id} in {format}");
+                }
+            }
+            let statement = trader.get("accounts/ann/trades").await;
+            let trades = statement["trades"].as_array().expect("a list").iter();
+            let traded: f64 = trades.filter_map(|it| it["quantity"].as_f64()).sum();
+            assert!(
+                filled > 0.0 && (traded - filled).abs() < 1e-9,
+                "{statement}"
+            );
+            trader.kill();
+        }
     }
 }

@@ -1,0 +1,326 @@
+//! Accounts that are added, re-keyed, disconnected and removed while the executor runs.
+
+use std::fs;
+
+use serde_json::{Value, json};
+use tidings_tests::{
+    Node, RawHttp, RunningNode, eventually,
+    trader::{Exchange, Trader},
+};
+
+use crate::executor::{becomes, executed, market_with, noticed};
+
+/// A node, an exchange, and an executor without any account.
+async fn empty() -> (RunningNode, Exchange, Trader) {
+    let (node, exchange) = tokio::join!(Node::new().start(), Exchange::start(&["--rate", "0"]));
+    exchange.price(100).await;
+    let trader = Trader::without_accounts(&node).await;
+    (node, exchange, trader)
+}
+
+/// The request that adds ann's account at the exchange under a name.
+fn account(exchange: &Exchange, name: &str, more: Value) -> Value {
+    let mut account = json!({
+        "name": name, "user": "ann", "broker": "alpaca", "url": exchange.url(), "key": "ann",
+        "secret": "secret", "requestsPerMinute": 100_000,
+    });
+    for (field, value) in more.as_object().into_iter().flatten() {
+        account[field] = value.clone();
+    }
+    account
+}
+
+/// Sends a request such as `POST halt`, and expects a status.
+async fn request(trader: &Trader, line: &str, body: Value, status: u16) -> Value {
+    let (method, path) = line.split_once(' ').expect("a method and a path");
+    let response = trader.ask(method, path, &body).await.expect("it responds");
+    assert_eq!(response.0, status, "{line} {body}: {}", response.1);
+    response.1
+}
+
+/// Waits until an account's state and reason, as `state: reason`, contain a text.
+async fn shows(trader: &Trader, name: &str, text: &str) {
+    let is_so = |all: &Value| {
+        let mut accounts = all.as_array().into_iter().flatten();
+        let account = accounts.find(|it| it["name"] == name);
+        account.is_some_and(|it| {
+            let [state, reason] = ["state", "reason"].map(|field| it[field].as_str());
+            format!("{}: {}", state.unwrap_or(""), reason.unwrap_or("")).contains(text)
+        })
+    };
+    let what = format!("{name} shows {text:?}");
+    trader.comes_to(&what, "accounts", is_so).await;
+}
+
+async fn status_of(trader: &Trader, path: &str) -> u16 {
+    let response = RawHttp::once(&trader.address, "GET", path, &[], b"").await;
+    response.status
+}
+
+fn buy(id: &str) -> Value {
+    json!({"id": id, "symbol": "AAPL", "side": "buy", "type": "market", "quantity": 1, "validFor": 600})
+}
+
+#[tokio::test]
+async fn an_account_is_added_rekeyed_disconnected_and_removed() {
+    let (node, exchange, mut trader) = empty().await;
+    let mut ann = node.client_of("ann").await;
+    ann.subscribe("trades", Value::Null).await;
+    // The exchange keeps the first secret of a key.
+    exchange.get("/v2/account").await;
+    let limits = json!({"secret": "mistyped-secret", "limits": {"orderShares": 5}});
+    let new = account(&exchange, "ann", limits);
+    request(&trader, "POST accounts", new.clone(), 201).await;
+    request(&trader, "POST accounts", new, 200).await;
+    request(
+        &trader,
+        "POST accounts",
+        account(&exchange, "ann", json!({})),
+        409,
+    )
+    .await;
+    shows(&trader, "ann", "refuses the key").await;
+    assert_eq!(status_of(&trader, "/health/live").await, 200);
+    assert_eq!(status_of(&trader, "/health").await, 503);
+    let stored = fs::read_to_string(trader.data_dir().join("accounts/ann")).expect("it is stored");
+    assert!(!stored.contains("mistyped") && !stored.contains("alpaca"));
+
+    // An order that waited for the key goes out with the new one.
+    request(&trader, "POST accounts/ann/orders", buy("first"), 201).await;
+    request(
+        &trader,
+        "PATCH accounts/ann",
+        json!({"secret": "secret\n"}),
+        200,
+    )
+    .await;
+    executed(&mut ann, "first", 1.0).await;
+    trader.dies_and_returns().await;
+    let (is_done, said) = trader.command("order buy 6 AAPL --account ann");
+    assert!(!is_done && said.contains("order_shares is 5"), "{said}");
+    trader.order("resting", "buy 2 AAPL --limit 90");
+    becomes(&trader, "resting", "working").await;
+
+    let shown = request(&trader, "POST accounts/ann/disconnect", Value::Null, 200).await;
+    assert_eq!(shown["openOrders"][0]["id"], "resting", "{shown}");
+    trader.dies_and_returns().await;
+    shows(&trader, "ann", "disconnected").await;
+    assert_eq!(status_of(&trader, "/health").await, 200);
+    request(&trader, "POST accounts/ann/orders", buy("never"), 409).await;
+    request(&trader, "POST accounts/ann/flatten", Value::Null, 409).await;
+    assert_eq!(
+        trader.get("accounts/ann/trades").await["trades"][0]["orderId"],
+        "first"
+    );
+    exchange.price(80).await;
+    request(&trader, "PATCH accounts/ann", json!({"key": "ann"}), 400).await;
+    let key = json!({"key": "ann", "secret": "secret"});
+    request(&trader, "PATCH accounts/ann", key, 200).await;
+    executed(&mut ann, "resting", 2.0).await;
+
+    request(&trader, "DELETE accounts/ann", Value::Null, 200).await;
+    request(&trader, "POST accounts/ann/orders", buy("never"), 404).await;
+    trader.dies_and_returns().await;
+    assert_eq!(trader.get("accounts").await, json!([]));
+    let for_bob = account(&exchange, "ann", json!({"user": "bob"}));
+    let refused = request(&trader, "POST accounts", for_bob, 409).await;
+    assert_eq!(refused["error"]["code"], "name_taken");
+    request(
+        &trader,
+        "POST accounts",
+        account(&exchange, "ann", json!({})),
+        201,
+    )
+    .await;
+    assert_eq!(trader.get("orders/resting").await["state"], "filled");
+}
+
+#[tokio::test]
+async fn a_removed_account_sends_nothing_even_if_it_returns() {
+    let (_node, exchange, trader) = empty().await;
+    let new = account(&exchange, "ann", json!({}));
+    // A halt also holds for accounts that come later.
+    trader.does("halt");
+    request(&trader, "POST accounts", new.clone(), 201).await;
+    shows(&trader, "ann", "halted").await;
+    request(&trader, "POST accounts/ann/orders", buy("unsent"), 201).await;
+    let removed = request(&trader, "DELETE accounts/ann", Value::Null, 200).await;
+    assert_eq!(removed["openOrders"], json!([]));
+    trader.does("resume");
+    request(&trader, "POST accounts", new, 201).await;
+    trader.order("later", "buy 1 AAPL --wait 10");
+    assert_eq!(trader.get("orders/unsent").await["state"], "canceled");
+    let orders = exchange.get("/v2/orders?status=all").await;
+    assert_eq!(orders.as_array().map(Vec::len), Some(1), "{orders}");
+
+    // Its stops may be gone in the middle of a flatten.
+    request(&trader, "POST accounts/ann/flatten", Value::Null, 202).await;
+    let refused = request(&trader, "DELETE accounts/ann", Value::Null, 409).await;
+    assert_eq!(refused["error"]["code"], "flattening");
+}
+
+#[tokio::test]
+async fn requests_for_accounts_are_strict() {
+    let (_node, exchange, trader) = empty().await;
+    for wrong in [
+        json!({"name": "../ann"}),
+        json!({"name": ""}),
+        json!({"name": "a".repeat(65)}),
+        json!({"user": ""}),
+        json!({"secret": " "}),
+        json!({"secret": null}),
+        json!({"secret": {"env": "PATH"}}),
+        json!({"secret": null, "secret_file": "/etc/hostname"}),
+        json!({"limit": {"orderValue": 1}}),
+        json!({"limits": {"orderValu": 1}}),
+        json!({"limits": {"noSymbols": ["GME, AMC"]}}),
+        json!({"broker": "ibkr", "oauth": true}),
+        json!({"url": "file:///"}),
+    ] {
+        request(
+            &trader,
+            "POST accounts",
+            account(&exchange, "ann", wrong),
+            400,
+        )
+        .await;
+    }
+    assert_eq!(trader.get("accounts").await, json!([]));
+    request(
+        &trader,
+        "POST accounts",
+        account(&exchange, "ann", json!({})),
+        201,
+    )
+    .await;
+    for wrong in [
+        json!({"url": "http://127.0.0.1:1"}),
+        json!({"user": "bob"}),
+        json!({"limits": null}),
+        json!({"limits": {"dayLoss": -1}}),
+    ] {
+        request(&trader, "PATCH accounts/ann", wrong, 400).await;
+    }
+    request(
+        &trader,
+        "POST accounts/ann/disconnect",
+        json!({"cancel": true}),
+        400,
+    )
+    .await;
+    request(&trader, "DELETE accounts/bob", Value::Null, 404).await;
+    trader.add_settings("[accounts.ann]\nbroker = 'ibkr'");
+    let (is_done, said) = trader.command("reload");
+    assert!(
+        !is_done && said.contains("also added through the API"),
+        "{said}"
+    );
+}
+
+#[tokio::test]
+async fn the_commands_manage_accounts() {
+    let (_node, exchange, trader) = empty().await;
+    exchange.get("/v2/account").await;
+    let secret = trader.data_dir().join("secret.txt");
+    let key = format!("--key ann --secret-file {}", secret.display());
+    fs::write(&secret, "wrong\n").expect("it can be written");
+    let url = exchange.url();
+    trader.does(&format!(
+        "account add ann --broker alpaca --url {url} {key}"
+    ));
+    shows(&trader, "ann", "refuses the key").await;
+    // One user's key does not fail the check.
+    assert!(trader.does("check").contains("account ann: NOT GOOD"));
+    fs::write(&secret, "secret\n").expect("it can be written");
+    trader.does(&format!("account rekey ann {key}"));
+    trader.order("resting", "buy 2 AAPL --limit 90");
+    becomes(&trader, "resting", "working").await;
+    assert_eq!(
+        trader.does("account list"),
+        "ann  user ann, alpaca, paper: ok\n"
+    );
+    trader.does("account disconnect ann");
+    let said = trader.does("account remove ann");
+    assert!(said.contains("stays at the broker: resting"), "{said}");
+}
+
+#[tokio::test]
+async fn a_reload_applies_new_keys_and_removals() {
+    let (_node, exchange, trader, mut ann) = market_with("100000").await;
+    trader.order("resting", "buy 2 AAPL --limit 90");
+    becomes(&trader, "resting", "working").await;
+    let refused = request(&trader, "DELETE accounts/ann", Value::Null, 409).await;
+    assert_eq!(refused["error"]["code"], "in_settings");
+    trader.edit_settings(|text| text.replace("secret = 'secret'", "secret = 'wrong'"));
+    assert_eq!(trader.does("reload"), "taken over: accounts.ann\n");
+    shows(&trader, "ann", "refuses the key").await;
+    exchange.price(80).await;
+    trader.edit_settings(|text| text.replace("secret = 'wrong'", "secret = 'secret'"));
+    trader.does("reload");
+    executed(&mut ann, "resting", 2.0).await;
+    trader.edit_settings(|text| text[..text.find("[accounts.ann]").expect("ann")].to_owned());
+    assert_eq!(trader.does("reload"), "taken over: accounts.ann\n");
+    request(&trader, "POST accounts/ann/orders", buy("never"), 404).await;
+}
+
+/// The parameters, the token request and the stream's message are those of
+/// docs.alpaca.markets/docs/using-oauth2-and-trading-api.
+#[tokio::test]
+async fn a_user_logs_in_at_alpaca_and_revokes_it() {
+    let (node, exchange, mut trader) = empty().await;
+    let mut ann = node.client_of("ann").await;
+    ann.subscribe("trades", Value::Null).await;
+    let application = json!({"oauth": true, "key": "client", "secret": "known"});
+    request(
+        &trader,
+        "POST accounts",
+        account(&exchange, "ann", application),
+        201,
+    )
+    .await;
+    shows(&trader, "ann", "nobody has logged in").await;
+    let begun = request(&trader, "POST accounts/ann/login", Value::Null, 200).await;
+    let url = begun["url"].as_str().expect("an address");
+    for part in [
+        "/oauth/authorize?client_id=client&",
+        "response_type=code",
+        "env=paper",
+        "scope=trading%20data",
+    ] {
+        assert!(url.contains(part), "{url}");
+    }
+    assert_eq!(trader.log_in(&exchange, "deny").await.0, 403);
+    let (status, shown) = trader.log_in(&exchange, "allow").await;
+    assert!(status == 200 && shown["loginEnds"].is_null(), "{shown}");
+    trader.dies_and_returns().await;
+    trader.order("first", "buy 2 AAPL");
+    executed(&mut ann, "first", 2.0).await;
+
+    exchange
+        .ask("DELETE", "/exchange/tokens", Value::Null)
+        .await;
+    trader.order("second", "buy 1 AAPL");
+    shows(&trader, "ann", "log in again").await;
+    noticed(&mut ann, "login").await;
+    assert_eq!(trader.log_in(&exchange, "allow").await.0, 200);
+    executed(&mut ann, "second", 1.0).await;
+
+    request(&trader, "POST accounts/ann/disconnect", Value::Null, 200).await;
+    shows(&trader, "ann", "nobody has logged in").await;
+    assert!(!trader.data_dir().join("login-ann").exists());
+}
+
+#[tokio::test]
+async fn the_limit_of_open_files_is_raised() {
+    let (_node, _exchange, mut trader) = empty().await;
+    trader.kill();
+    trader
+        .start_through(&["prlimit", "--nofile=100:1000"])
+        .await;
+    eventually("the soft limit is the hard one", async || {
+        let limits = fs::read_to_string(format!("/proc/{}/limits", trader.pid())).expect("it runs");
+        let line = limits.lines().find(|line| line.contains("open files"));
+        line.is_some_and(|line| line.matches(" 1000 ").count() == 2)
+    })
+    .await;
+}

@@ -1,0 +1,409 @@
+//! Seeded scenarios at each broker: own orders among foreign listings, options, coins, deposits, splits
+//! and old external orders, then a `flatten`. The exchange's own books are the oracle.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use fastrand::Rng;
+use serde_json::{Value, json};
+use tidings_tests::{
+    RawHttp, RunningNode, SioClient, cases, eventually_within,
+    trader::{Exchange, Trader},
+};
+
+use crate::brokers;
+
+/// Interactive Brokers lists orders once in five seconds, and `flatten` waits ten for positions.
+const TIMEOUT: Duration = Duration::from_secs(120);
+const MAX_SHARES: f64 = 150.0;
+const MAX_VALUE: f64 = 8_000.0;
+const HALF_SPREAD: f64 = 0.01;
+const STOCKS: [&str; 3] = ["AAPL", "T", "NVDA"];
+const FORBIDDEN: &str = "GME";
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    OwnOrder,
+    OwnStop,
+    OddRequests,
+    ExternalStock,
+    OldOrderFills,
+    /// A coin at Alpaca and a foreign listing at Interactive Brokers, with a stop.
+    OtherInstrument,
+    CoveredCall,
+    Deposit,
+    Split,
+    Restart,
+}
+
+struct Scenario {
+    broker: &'static str,
+    random: Rng,
+    _node: RunningNode,
+    exchange: Exchange,
+    trader: Trader,
+    ann: SioClient,
+    prices: BTreeMap<String, f64>,
+}
+
+fn number(value: &Value) -> f64 {
+    let text = value.as_str().and_then(|text| text.parse().ok());
+    text.or(value.as_f64()).unwrap_or_default()
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+impl Scenario {
+    async fn start(broker: &'static str, seed: u64) -> Self {
+        let limits = format!(
+            "limits = {{ order_shares = {MAX_SHARES}, order_value = {MAX_VALUE}, no_symbols = ['{FORBIDDEN}'] }}"
+        );
+        let (node, exchange, trader, ann) = brokers::market_with(broker, &limits).await;
+        trader.has_read_fills().await;
+        let mut scenario = Self {
+            broker,
+            random: Rng::with_seed(seed),
+            _node: node,
+            exchange,
+            trader,
+            ann,
+            prices: BTreeMap::new(),
+        };
+        for symbol in STOCKS.into_iter().chain([FORBIDDEN]) {
+            let price = scenario.random.u32(40..120);
+            scenario.set_price(symbol, price.into()).await;
+        }
+        scenario
+    }
+
+    /// Requests the account at the exchange. Its API of Alpaca shows the accounts of all brokers.
+    async fn oracle(&self, method: &str, path: &str, body: Value) -> Value {
+        let (key, secret) = match self.broker {
+            "ibkr" => ("gateway", ""),
+            _ => ("ann", "secret"),
+        };
+        let login = [("APCA-API-KEY-ID", key), ("APCA-API-SECRET-KEY", secret)];
+        let body = body.to_string();
+        let response = RawHttp::once(
+            &self.exchange.address,
+            method,
+            path,
+            &login,
+            body.as_bytes(),
+        );
+        // An order that the account cannot afford is no fault.
+        let response = response.await;
+        assert!(
+            response.status < 300 || path == "/exchange/orders",
+            "{path}"
+        );
+        serde_json::from_str(response.text()).unwrap_or_default()
+    }
+
+    async fn rows(&self, path: &str) -> Vec<Value> {
+        let rows = self.oracle("GET", path, Value::Null).await;
+        rows.as_array().expect("a list").clone()
+    }
+
+    async fn positions(&self) -> BTreeMap<String, f64> {
+        let rows = self.rows("/v2/positions").await;
+        let position = |row: &Value| (text(&row["symbol"]).to_owned(), number(&row["qty"]));
+        rows.iter().map(position).collect()
+    }
+
+    async fn has_stop(&self, symbol: &str) -> bool {
+        let is_stop = |it: &Value| it["type"] == "stop" && it["side"] == "sell";
+        let orders = self.rows("/v2/orders?limit=500").await;
+        let mut stops = orders.iter().filter(|order| is_stop(order));
+        stops.any(|order| text(&order["symbol"]).replace('/', "") == symbol)
+    }
+
+    async fn set_price(&mut self, symbol: &str, price: f64) {
+        let price = (price * 100.0).round() / 100.0;
+        let path = format!("/exchange/prices/{symbol}");
+        self.oracle("PUT", &path, json!({ "price": price })).await;
+        self.prices.insert(symbol.to_owned(), price);
+        self.settle().await;
+    }
+
+    /// Waits until no open order can fill at the present prices.
+    async fn settle(&self) {
+        let can_fill = |order: &Value| {
+            let sign = if order["side"] == "buy" { 1.0 } else { -1.0 };
+            let price = self.prices[text(&order["symbol"])] + sign * HALF_SPREAD;
+            match text(&order["type"]) {
+                "limit" => sign * (number(&order["limit_price"]) - price) > -1e-9,
+                "stop" => sign * (price - number(&order["stop_price"])) > -1e-9,
+                _ => true,
+            }
+        };
+        eventually_within(TIMEOUT, "the exchange is at rest", async || {
+            !self.rows("/v2/orders?limit=500").await.iter().any(can_fill)
+        })
+        .await;
+    }
+
+    async fn in_app(&self, symbol: &str, side: &str, quantity: u32, mut order: Value) {
+        (order["symbol"], order["side"]) = (json!(symbol), json!(side));
+        order["quantity"] = json!(quantity);
+        self.oracle("POST", "/exchange/orders", order).await;
+        self.settle().await;
+    }
+
+    /// Invariant: no fill exceeds a limit at the prices that were known when its order was sent.
+    async fn place(&self, order: Value) {
+        let all = "/v2/orders?status=all&limit=500&direction=asc";
+        let before = self.rows(all).await.len();
+        let response = self.trader.ask("POST", "accounts/ann/orders", &order).await;
+        let (status, placed) = response.expect("it responds");
+        assert!([201, 422].contains(&status), "{order}: {placed}");
+        if status == 201 {
+            let path = format!("orders/{}", text(&placed["id"]));
+            eventually_within(TIMEOUT, "the order is sent or refused", async || {
+                !["queued", "unknown"].contains(&text(&self.trader.get(&path).await["state"]))
+            })
+            .await;
+        }
+        self.settle().await;
+        for sent in &self.rows(all).await[before..] {
+            let filled = number(&sent["filled_qty"]);
+            let value = filled * (number(&sent["filled_avg_price"]) - HALF_SPREAD);
+            let is_allowed = filled <= MAX_SHARES && value <= MAX_VALUE + 1e-6;
+            assert!(is_allowed && sent["symbol"] != FORBIDDEN, "{order}: {sent}");
+        }
+    }
+
+    /// Invariant: no request panics.
+    async fn send_odd_requests(&mut self) {
+        let values = json!([
+            1e26,
+            -1,
+            0,
+            1e-20,
+            "79228162514264337593543950335",
+            "x",
+            [],
+            {},
+            true
+        ]);
+        let values = values.as_array().expect("a list");
+        let fields = [
+            "quantity",
+            "limitPrice",
+            "stopPrice",
+            "validFor",
+            "takeProfit",
+            "side",
+        ];
+        for _ in 0..20 {
+            // The limits forbid it whatever the other fields are.
+            let mut order = json!({"symbol": FORBIDDEN, "side": "buy", "type": "limit", "quantity": 1, "limitPrice": 1});
+            let field = fields[self.random.usize(..fields.len())];
+            order[field] = values[self.random.usize(..values.len())].clone();
+            let response = self.trader.ask("POST", "accounts/ann/orders", &order).await;
+            let status = response.map(|(status, _)| status);
+            assert!(matches!(status, Some(400 | 422)), "{order}: {status:?}");
+        }
+    }
+
+    async fn run(&mut self, step: Step) {
+        let symbol = STOCKS[self.random.usize(..STOCKS.len())];
+        let (price, quantity) = (self.prices[symbol], self.random.u32(1..200));
+        let times = |factor: f64| (price * factor).round();
+        match step {
+            Step::OwnOrder => {
+                let mut order = match self.random.u8(0..4) {
+                    0 => json!({"type": "limit", "limitPrice": times(1.1)}),
+                    // It is far below the price, and fills at once.
+                    1 => json!({"type": "stop", "stopPrice": 1}),
+                    2 => json!({"type": "limit", "limitPrice": times(0.5), "timeInForce": "gtc"}),
+                    _ => json!({"type": "market"}),
+                };
+                (order["symbol"], order["side"]) = (json!(symbol), json!("buy"));
+                order["quantity"] = json!(quantity);
+                self.place(order).await;
+            }
+            Step::OwnStop => {
+                let buy =
+                    json!({"symbol": symbol, "side": "buy", "type": "market", "quantity": 10});
+                self.place(buy).await;
+                let stop = json!({"symbol": symbol, "side": "sell", "type": "stop", "quantity": 10,
+                                  "stopPrice": times(0.7), "timeInForce": "gtc"});
+                self.place(stop).await;
+            }
+            Step::OddRequests => self.send_odd_requests().await,
+            Step::ExternalStock => self.in_app(symbol, "buy", quantity, json!({})).await,
+            Step::OldOrderFills => {
+                let old = json!({"limit": times(0.95), "days_ago": 20});
+                self.in_app(symbol, "buy", quantity, old).await;
+                self.set_price(symbol, times(0.95) - 1.0).await;
+            }
+            Step::OtherInstrument => {
+                let symbol = match self.broker {
+                    "alpaca" => "BTC/USD".to_owned(),
+                    "ibkr" => format!("{symbol}:TSE"),
+                    _ => format!("{symbol}300118P00050000"),
+                };
+                self.set_price(&symbol, 20.0).await;
+                self.in_app(&symbol, "buy", 3, json!({})).await;
+                self.in_app(&symbol, "sell", 3, json!({"stop": 10})).await;
+            }
+            Step::CoveredCall => {
+                let call = format!("{symbol}300118C00250000");
+                self.set_price(&call, 3.0).await;
+                self.in_app(symbol, "buy", 100, json!({})).await;
+                self.in_app(&call, "sell", 1, json!({})).await;
+            }
+            Step::Deposit => {
+                let cash = json!({"cash": self.random.i32(-5_000..20_000)});
+                self.oracle("POST", "/exchange/transfers", cash).await;
+            }
+            Step::Split => {
+                let path = format!("/exchange/splits/{symbol}");
+                self.oracle("POST", &path, json!({"into": 2})).await;
+                self.set_price(symbol, price / 2.0).await;
+            }
+            Step::Restart => self.trader.dies_and_returns().await,
+        }
+    }
+
+    /// Invariant: afterwards no position is larger, reversed, or newly without its stop.
+    async fn flatten(&self) {
+        let (before, mut protected) = (self.positions().await, Vec::new());
+        for symbol in before.keys() {
+            protected.extend(self.has_stop(symbol).await.then_some(symbol));
+        }
+        let path = "accounts/ann/flatten";
+        self.trader.ask("POST", path, &Value::Null).await;
+        eventually_within(TIMEOUT, "the flatten has ended", async || {
+            self.trader.get(path).await["state"] == "ended"
+        })
+        .await;
+        let (after, result) = (self.positions().await, self.trader.get(path).await);
+        let context = format!("{before:?} became {after:?}: {}", result["reason"]);
+        for (symbol, held) in &after {
+            let was = before.get(symbol).copied().unwrap_or_default();
+            assert!(held * was > 0.0 && held.abs() <= was.abs(), "{context}");
+            let is_bare = protected.contains(&symbol) && !self.has_stop(symbol).await;
+            assert!(!is_bare, "{symbol} has lost its stop: {context}");
+        }
+        for (symbol, was) in &before {
+            let held = after.get(symbol).copied().unwrap_or_default();
+            let calls = before.get(&format!("{symbol}300118C00250000"));
+            match (STOCKS.contains(&&**symbol), calls) {
+                (true, None) => assert!(held.abs() < 1e-9, "{context}"),
+                (true, Some(calls)) => assert!(held >= was.min(-100.0 * calls), "{context}"),
+                (false, _) => assert!((held - was).abs() < 1e-9, "{context}"),
+            }
+        }
+    }
+
+    /// Invariant: every fill at the exchange is reported exactly once, in the statement and as an event.
+    async fn audit(&mut self) {
+        // Schwab lists a fill with its fee.
+        self.oracle("POST", "/exchange/fees", Value::Null).await;
+        let mut expected = Totals::default();
+        for order in self.rows("/v2/orders?status=all&limit=500").await {
+            let symbol = Some(text(&order["symbol"])).filter(|it| STOCKS.contains(it));
+            expected.add(symbol, &order["side"], &order["filled_qty"]);
+        }
+        // A start reads the fills at once, and must not repeat any.
+        self.trader.dies_and_returns().await;
+        let booked = async || {
+            let (statement, mut totals) = (
+                self.trader.get("accounts/ann/trades").await,
+                Totals::default(),
+            );
+            let trades = statement["trades"].as_array().expect("a list");
+            trades.iter().for_each(|trade| totals.add_trade(trade));
+            totals
+        };
+        eprintln!(
+            "at the exchange: {expected:?}\nbooked so far: {:?}",
+            booked().await
+        );
+        eventually_within(TIMEOUT, "all fills are booked once", async || {
+            booked().await == expected
+        })
+        .await;
+        let mut notified = Totals::default();
+        while notified != expected {
+            notified.add_trade(&told_of_fill(&mut self.ann).await);
+        }
+    }
+}
+
+async fn told_of_fill(ann: &mut SioClient) -> Value {
+    loop {
+        let event = ann.next_event().await;
+        if event.name == "trade:executed" {
+            return event.args[0].clone();
+        }
+    }
+}
+
+/// Quantities by side and US stock. Brokers have different names for the other instruments.
+#[derive(Debug, Default, PartialEq)]
+struct Totals(BTreeMap<String, f64>);
+
+impl Totals {
+    fn add(&mut self, stock: Option<&str>, side: &Value, quantity: &Value) {
+        if number(quantity) > 0.0 {
+            let key = format!("{} {}", text(side), stock.unwrap_or("other"));
+            *self.0.entry(key).or_default() += number(quantity);
+        }
+    }
+
+    fn add_trade(&mut self, trade: &Value) {
+        let stock = trade["instrument"]
+            .is_null()
+            .then(|| text(&trade["symbol"]));
+        self.add(stock, &trade["side"], &trade["quantity"]);
+    }
+}
+
+async fn holds_its_invariants(broker: &'static str, seed: u64) {
+    use Step::*;
+    let mut scenario = Scenario::start(broker, seed).await;
+    let mut steps = [
+        OwnOrder,
+        OwnOrder,
+        OwnOrder,
+        OwnOrder,
+        OwnStop,
+        OddRequests,
+        ExternalStock,
+        OldOrderFills,
+        OtherInstrument,
+        CoveredCall,
+        Deposit,
+        Split,
+        Restart,
+    ];
+    scenario.random.shuffle(&mut steps);
+    eprintln!("{broker}, seed {seed}: {steps:?}");
+    for step in steps {
+        scenario.run(step).await;
+    }
+    scenario.flatten().await;
+    scenario.audit().await;
+    assert!(!scenario.trader.log().contains("panicked"));
+}
+
+cases! {
+    alpaca: holds_its_invariants("alpaca", 1),
+    schwab: holds_its_invariants("schwab", 2),
+    interactive_brokers: holds_its_invariants("ibkr", 3),
+}
+
+#[tokio::test]
+#[ignore = "ten minutes; tests/run --long runs it"]
+async fn more_seeds() {
+    for round in 0..4 {
+        let brokers = ["alpaca", "schwab", "ibkr"].into_iter().cycle();
+        let seeds = (10 + round * 9..).zip(brokers).take(9);
+        let runs = seeds.map(|(seed, broker)| holds_its_invariants(broker, seed));
+        futures_util::future::join_all(runs).await;
+    }
+}
