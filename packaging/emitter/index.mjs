@@ -1,4 +1,5 @@
 // One copy of the class for both kinds of import.
-import all from "./dist/index.js";
+import all from "./index.js";
 
 export const { Emitter } = all;
+export default all;

@@ -2,3 +2,4 @@
 import all from "./index.js";
 
 export const { Server, Namespace, Socket } = all;
+export default all;
