@@ -16,8 +16,8 @@ jobs:
         machine: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.machine }}
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-node@v4
+      - uses: actions/checkout@v7
+      - uses: actions/setup-node@v7
         with:
           node-version: 20
       - run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends musl-tools
@@ -30,7 +30,7 @@ jobs:
           "$RUNNER_TEMP/deny/bin/pip" install --no-deps "$(grep cargo-deny tests/requirements.txt)"
           "$RUNNER_TEMP/deny/bin/cargo-deny" --locked check advisories
       - run: packaging/release
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: ${{ matrix.machine }}
           path: target/offered/
@@ -42,7 +42,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           path: offered
           # What does not depend on the architecture is the same in both.
