@@ -7,6 +7,7 @@
 
 import { join } from 'node:path';
 import { createInterface } from 'node:readline';
+import { checkPayloads } from './payloads.mjs';
 import { changes, complaints, drive, step, TIMEOUT_MS } from './steps.mjs';
 
 const [url, password, screenshots, transport] = process.argv.slice(2);
@@ -135,6 +136,8 @@ async function main(page) {
   });
 
   await page.screenshot({ path: join(screenshots, 'after-restart.png') });
+
+  await step('events with missing or oddly typed fields are shown', () => checkPayloads(page));
 
   await step('log out, and the session is gone', async () => {
     const session = await page.evaluate(() => sessionStorage.getItem('tidings.session'));

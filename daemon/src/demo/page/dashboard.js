@@ -75,11 +75,11 @@ export class Dashboard {
       .on('disconnect', ({ final }) => final && this.#onEnd('The server ended this session.'))
       .on('connect_error', (error) => this.#onEnd(format.sentence(error)))
       .on('reconnecting', (next) => this.#showWaiting(next))
-      .on('error', (error) => toast('error', 'Refused', format.sentence(error)))
-      .on('portfolio:updated', (portfolio) => this.#portfolio.show(portfolio))
-      .on('trade:executed', (trade) => this.#traded('executed', trade))
-      .on('trade:failed', (trade) => this.#traded('failed', trade))
-      .on('watchlist:quote', (quote) => this.#watchlist.show(quote));
+      .on('error', (error) => toast('error', 'Refused', format.sentence(parseError(error))))
+      .on('portfolio:updated', (portfolio) => this.#portfolio.show(parsePortfolio(portfolio)))
+      .on('trade:executed', (trade) => this.#traded('executed', parseTrade(trade)))
+      .on('trade:failed', (trade) => this.#traded('failed', parseTrade(trade)))
+      .on('watchlist:quote', (quote) => this.#watchlist.show(parseQuote(quote)));
   }
 
   #traded(outcome, trade) {
@@ -185,4 +185,88 @@ function milliseconds(duration) {
 function transports() {
   const wanted = new URLSearchParams(location.search).get('transport');
   return wanted in TRANSPORTS ? [wanted] : Object.keys(TRANSPORTS);
+}
+
+// -- event payloads
+//
+// A backend may emit any JSON. The views get every field in one type: a number or time that is
+// missing or unreadable is null, and such a string is empty.
+
+/** @param {any} trade */
+function parseTrade(trade) {
+  return {
+    tradeId: asString(trade?.tradeId),
+    orderId: asString(trade?.orderId),
+    symbol: asString(trade?.symbol),
+    side: asString(trade?.side).toLowerCase(),
+    quantity: asNumber(trade?.quantity),
+    price: asNumber(trade?.price),
+    reason: asString(trade?.reason),
+    time: asTime(trade?.time),
+  };
+}
+
+/** @param {any} portfolio */
+function parsePortfolio(portfolio) {
+  const positions = Array.isArray(portfolio?.positions) ? portfolio.positions : [];
+  return {
+    cash: asNumber(portfolio?.cash),
+    total: asNumber(portfolio?.total),
+    dayChange: asNumber(portfolio?.dayChange),
+    positions: positions.map(parsePosition).filter(({ symbol }) => symbol),
+  };
+}
+
+/** @param {any} position */
+function parsePosition(position) {
+  return {
+    symbol: asString(position?.symbol),
+    quantity: asNumber(position?.quantity),
+    value: asNumber(position?.value),
+    change: asNumber(position?.change),
+  };
+}
+
+/** @param {any} quote */
+function parseQuote(quote) {
+  return {
+    symbol: asString(quote?.symbol),
+    price: asNumber(quote?.price),
+    change: asNumber(quote?.change),
+    changePercent: asNumber(quote?.changePercent),
+    volume: asNumber(quote?.volume),
+    time: asTime(quote?.time),
+  };
+}
+
+/** @param {any} error */
+function parseError(error) {
+  return {
+    code: asString(error?.code),
+    message: asString(error?.message),
+    retryAfter: asNumber(error?.retryAfter),
+  };
+}
+
+/** @type {(value: unknown) => string} */
+function asString(value) {
+  return typeof value === 'string' || typeof value === 'number' ? String(value) : '';
+}
+
+/**
+ * Also reads a decimal string, as brokers often send prices.
+ * @type {(value: unknown) => number | null}
+ */
+function asNumber(value) {
+  const number = typeof value === 'string' && value.trim() ? Number(value) : value;
+  return Number.isFinite(number) ? number : null;
+}
+
+/**
+ * Converts a date string or milliseconds since 1970 to RFC 3339.
+ * @type {(value: unknown) => string | null}
+ */
+function asTime(value) {
+  // `toJSON` returns null for an invalid date.
+  return typeof value === 'string' || typeof value === 'number' ? new Date(value).toJSON() : null;
 }

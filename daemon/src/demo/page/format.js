@@ -8,12 +8,15 @@ const WHOLE = new Intl.NumberFormat('en', { maximumFractionDigits: 0 });
 const COMPACT = new Intl.NumberFormat('en', { notation: 'compact', maximumFractionDigits: 1 });
 const CLOCK = new Intl.DateTimeFormat(undefined, { timeStyle: 'medium' });
 
+// Null is a number that is not known.
+const known = (value, format) => (value === null ? '–' : format.format(value));
+
 // Small prices, currency pairs mostly, are quoted to four places.
-export const price = (value) => (Math.abs(value) < 10 ? FOUR : TWO).format(value);
-export const amount = (value) => (value === null ? '–' : TWO.format(value));
-export const quantity = (value) => WHOLE.format(value);
-export const volume = (value) => COMPACT.format(value);
-export const percent = (value) => `${TWO.format(Math.abs(value))} %`;
+export const price = (value) => known(value, Math.abs(value) < 10 ? FOUR : TWO);
+export const amount = (value) => known(value, TWO);
+export const quantity = (value) => known(value, WHOLE);
+export const volume = (value) => known(value, COMPACT);
+export const percent = (value) => (value === null ? '–' : `${TWO.format(Math.abs(value))} %`);
 export const clock = (time) => CLOCK.format(new Date(time));
 
 // Of what is not known there is no sign, and no size.

@@ -20,7 +20,7 @@ export class Portfolio {
     const opened = total - dayChange;
     const percent = format.percent(opened ? (dayChange * 100) / opened : 0);
     const amount = format.amount(format.size(dayChange));
-    const text = dayChange === null ? amount : `${amount} (${percent})`;
+    const text = dayChange === null || total === null ? amount : `${amount} (${percent})`;
     format.showChange(document.getElementById('day-change'), dayChange, text);
     this.#showPositions(positions);
   }

@@ -5,6 +5,8 @@ import * as format from './format.js';
 const KEPT = 50;
 const TOASTS = 3;
 const TOAST_MS = 6_000;
+const VERBS = new Map(Object.entries({ buy: 'Bought', sell: 'Sold' }));
+const NOUNS = new Map(Object.entries({ buy: 'Purchase', sell: 'Sale' }));
 
 export class Trades {
   #list = document.getElementById('trades');
@@ -20,20 +22,17 @@ export class Trades {
 
   executed(trade, isOwn) {
     const { side, quantity, symbol, price } = trade;
-    const verb = side === 'sell' ? 'Sold' : 'Bought';
-    this.#add(
-      'executed',
-      trade,
-      `${verb} ${format.quantity(quantity)} ${symbol} at ${format.price(price)}`,
-      isOwn,
-    );
+    const verb = VERBS.get(side) ?? 'Traded';
+    const at = price === null ? '' : `at ${format.price(price)}`;
+    this.#add('executed', trade, join(verb, shares(quantity, symbol), at), isOwn);
   }
 
   failed(trade, isOwn) {
     const { side, quantity, symbol, reason } = trade;
-    const order = side === 'sell' ? 'Sale' : 'Purchase';
-    const text = `${order} of ${format.quantity(quantity)} ${symbol}: ${reason}`;
-    this.#add('failed', trade, text, isOwn);
+    const kind = NOUNS.get(side) ?? 'Order';
+    const what = shares(quantity, symbol);
+    const order = what ? `${kind} of ${what}` : kind;
+    this.#add('failed', trade, reason ? `${order}: ${reason}` : order, isOwn);
   }
 
   // The server could not prove that nothing was missed, so we say so.
@@ -49,14 +48,23 @@ export class Trades {
     item.dataset.trade = tradeId;
     item.querySelector('.badge').textContent = title;
     item.querySelector('.what').textContent = text;
-    item.querySelector('time').textContent = format.clock(time);
-    item.querySelector('time').dateTime = time;
+    if (time) {
+      item.querySelector('time').textContent = format.clock(time);
+      item.querySelector('time').dateTime = time;
+    }
     this.#list.prepend(item);
     while (this.#list.children.length > KEPT) this.#list.lastElementChild.remove();
     this.#empty.hidden = true;
     if (isOwn) toast(outcome, `Trade ${title.toLowerCase()}`, text);
   }
 }
+
+/** @type {(...parts: string[]) => string} */
+const join = (...parts) => parts.filter(Boolean).join(' ');
+
+/** @type {(quantity: number | null, symbol: string) => string} */
+const shares = (quantity, symbol) =>
+  join(quantity === null ? '' : format.quantity(quantity), symbol);
 
 export function toast(outcome, title, text) {
   const toasts = document.getElementById('toasts');

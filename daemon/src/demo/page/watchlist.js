@@ -53,7 +53,7 @@ export class Watchlist {
     const change = row.querySelector('.change');
     format.showChange(change, quote.change, format.percent(quote.changePercent));
     row.querySelector('.volume').textContent = format.volume(quote.volume);
-    row.dataset.time = quote.time;
+    row.dataset.time = quote.time ?? '';
   }
 
   // A word in a row that gets no quotes, in place of its price.
