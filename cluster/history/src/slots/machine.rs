@@ -119,7 +119,7 @@ impl Machine {
     pub(super) fn owner(&self, context: &Context) -> Option<(Eid, NodeId)> {
         let own = match &self.role {
             Role::Open(owned) => {
-                let (kept, eid) = (owned.kept, owned.eid);
+                let (kept, eid) = (owned.is_claimed_kept, owned.eid);
                 Some((Claim { kept, eid }, context.id))
             }
             _ => None,

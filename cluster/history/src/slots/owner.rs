@@ -63,6 +63,8 @@ pub(super) struct Ownership {
     pub(super) eid: Eid,
     pub(super) copies: Vec<NodeId>,
     pub(super) kept: bool,
+    /// Whether it was opened as kept. Its claim says so also after a demotion.
+    pub(super) is_claimed_kept: bool,
     /// For how large a cluster it was opened.
     pub(super) size: u64,
     /// Up to here the log can be read.
@@ -102,6 +104,7 @@ impl Ownership {
             eid,
             copies,
             kept,
+            is_claimed_kept: kept,
             size,
             commit: end,
             flushed: end,
