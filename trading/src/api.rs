@@ -100,9 +100,9 @@ fn refused(desk: &Desk, refusal: OrderRefusal) -> ApiFailure {
     (StatusCode::CONFLICT, code, refusal.to_string())
 }
 
-/// Nothing may be planned for a disconnected account: it would happen whenever that gets a key again.
+/// Nothing may be planned for a disconnected account: it would happen whenever that is connected again.
 fn ensure_connected(desk: &Desk) -> Result<(), ApiFailure> {
-    match desk.account.is_disconnected {
+    match desk.standing() == AccountStanding::Disconnected {
         true => Err(refused(desk, OrderRefusal::Disconnected)),
         false => Ok(()),
     }

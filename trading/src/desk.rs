@@ -41,7 +41,7 @@ use crate::{
     files,
     journal::{Journal, Lost},
     locks::lock,
-    log,
+    log, logins,
     order::{Capabilities, Event, Listed, News, Order, State, Terms, Wish},
     settings::Account,
     times::now_ms,
@@ -61,7 +61,7 @@ pub(crate) enum OrderRefusal {
     Wrong(String),
     #[error("{0}")]
     Fixed(String),
-    #[error("the account is disconnected: give it a new key")]
+    #[error("the account is disconnected: give it a new key, or log in again")]
     Disconnected,
     #[error(transparent)]
     Lost(#[from] Lost),
@@ -73,7 +73,7 @@ pub(crate) enum AccountStanding {
     /// It has not answered yet.
     Asked,
     Good,
-    /// Its key was deleted.
+    /// Its key or login was deleted on request.
     Disconnected,
     /// It is not the account that was meant.
     Wrong(String),
@@ -133,7 +133,8 @@ impl Desk {
         figures: Arc<Figures>,
     ) -> io::Result<Self> {
         let fill_paths = external::Paths::new(folder, name);
-        let standing = match account.is_disconnected {
+        let is_logged_out = account.has_login() && logins::is_disconnected(folder, name);
+        let standing = match account.is_disconnected || is_logged_out {
             true => AccountStanding::Disconnected,
             false => AccountStanding::Asked,
         };
@@ -398,6 +399,7 @@ impl Desk {
         let mut was_shut_out = false;
         loop {
             tokio::time::sleep(PAUSE).await;
+            self.apply_halt();
             let shut_out = self.shut_out();
             let is_known = was_shut_out || lock(&self.trouble).is_some();
             if let Some(why) = shut_out.as_ref().filter(|_| !is_known) {

@@ -10,7 +10,7 @@ use crate::{instrument::Instrument, order_types::Side};
 pub(crate) struct Fill {
     /// The broker's id of the execution.
     pub(crate) id: String,
-    /// The broker's id of the order.
+    /// The broker's id of the order. Empty if the broker omits it, but never in the log.
     pub(crate) order: String,
     /// The client's id of the order, where the broker repeats it.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -108,12 +108,10 @@ impl Api {
             }
             "order:flatten" => {
                 let named = taken(&mut wanted, "account");
-                let mut exits = Vec::new();
-                for desk in self.desks_of(event, named) {
-                    exits.push(
-                        desk.flattening_shown(&self.leave(desk, from_object(wanted.clone())?)?),
-                    );
-                }
+                let desks: Vec<&Desk> = self.desks_of(event, named).collect();
+                let begun = self.leave_all(&desks, &from_object(wanted)?)?;
+                let exits = begun.iter().map(|(desk, it)| desk.flattening_shown(it));
+                let exits: Vec<Value> = exits.collect();
                 match exits.is_empty() {
                     true => Err(missing("such account of yours")),
                     false => Ok(json!({"ok": true, "accounts": exits})),

@@ -27,7 +27,7 @@ mod profit;
 mod replay;
 mod show;
 
-pub(crate) use basis::Holdings;
+pub(crate) use basis::{Holdings, POSITION_LAG_MS};
 pub(crate) use dates::OwnFills;
 pub(crate) use profit::entries;
 pub(crate) use replay::Replay;
@@ -82,6 +82,8 @@ pub(crate) enum NoProfit {
     HeldBefore,
     #[error("cost basis unknown: the position changed without a trade (a split or a transfer)")]
     PositionChanged,
+    #[error("not known yet: the broker's position does not match the latest trades")]
+    Unconfirmed,
     #[error("profits are computed only for US stocks")]
     Instrument,
 }

@@ -37,6 +37,16 @@ pub(crate) fn delete(folder: &Path, name: &str) -> io::Result<()> {
     files::remove(&path(folder, name))
 }
 
+/// Replaces the stored login with an empty file, which marks the account as disconnected until the
+/// next login.
+pub(crate) fn disconnect(folder: &Path, name: &str) -> io::Result<()> {
+    files::write(&path(folder, name), b"")
+}
+
+pub(crate) fn is_disconnected(folder: &Path, name: &str) -> bool {
+    fs::metadata(path(folder, name)).is_ok_and(|file| file.len() == 0)
+}
+
 fn path(folder: &Path, name: &str) -> PathBuf {
     folder.join(format!("login-{name}"))
 }
@@ -52,6 +62,8 @@ pub(crate) struct Login {
     held: Mutex<Option<StoredLogin>>,
     /// Since when the broker takes it no more, in ms since 1970.
     over: Mutex<Option<u64>>,
+    /// Locked during each write.
+    is_closed: Mutex<bool>,
 }
 
 impl Login {
@@ -64,6 +76,7 @@ impl Login {
             lifetime_ms: Some(LASTS),
             held: Mutex::default(),
             over: Mutex::default(),
+            is_closed: Mutex::default(),
         };
         let held = login.read();
         *login.held() = held;
@@ -84,6 +97,7 @@ impl Login {
             lifetime_ms: None,
             held: Mutex::new(Some(held)),
             over: Mutex::default(),
+            is_closed: Mutex::default(),
         }
     }
 
@@ -169,7 +183,18 @@ impl Login {
         known.or_else(|| self.held().as_ref()?.account.clone())
     }
 
+    /// Once this returns, no login or renewal that is still in flight writes the file.
+    pub(crate) fn close(&self) {
+        *lock(&self.is_closed) = true;
+    }
+
     fn keep(&self, held: StoredLogin) -> io::Result<()> {
+        let is_closed = lock(&self.is_closed);
+        if *is_closed {
+            return Err(io::Error::other(
+                "the account was changed or removed meanwhile",
+            ));
+        }
         // The old one may have ended already.
         *self.held() = Some(held.clone());
         let key = self.key.as_ref();
@@ -219,5 +244,11 @@ mod tests {
         assert!(why(&open("ann", None)).contains("token_key"));
         fs::copy(&file, folder.path().join("login-bob")).unwrap();
         assert!(open("bob", Some("key")).token().is_err());
+
+        again.close();
+        disconnect(folder.path(), "ann").unwrap();
+        again.renewed("new", "renewed late");
+        assert!(again.begin("redeemed late", 8).is_err());
+        assert!(is_disconnected(folder.path(), "ann"));
     }
 }

@@ -146,6 +146,7 @@ async fn a_removed_account_sends_nothing_even_if_it_returns() {
     request(&trader, "POST accounts/ann/orders", buy("unsent"), 201).await;
     let removed = request(&trader, "DELETE accounts/ann", Value::Null, 200).await;
     assert_eq!(removed["openOrders"], json!([]));
+    assert_eq!(removed["canceledOrders"], json!(["unsent"]));
     trader.does("resume");
     request(&trader, "POST accounts", new, 201).await;
     trader.order("later", "buy 1 AAPL --wait 10");
@@ -261,6 +262,10 @@ async fn a_reload_applies_new_keys_and_removals() {
     trader.edit_settings(|text| text[..text.find("[accounts.ann]").expect("ann")].to_owned());
     assert_eq!(trader.does("reload"), "taken over: accounts.ann\n");
     request(&trader, "POST accounts/ann/orders", buy("never"), 404).await;
+    assert_eq!(
+        fs::read(trader.data_dir().join("user-ann")).ok(),
+        Some(b"ann".to_vec())
+    );
 }
 
 /// The parameters, the token request and the stream's message are those of
@@ -306,8 +311,40 @@ async fn a_user_logs_in_at_alpaca_and_revokes_it() {
     executed(&mut ann, "second", 1.0).await;
 
     request(&trader, "POST accounts/ann/disconnect", Value::Null, 200).await;
-    shows(&trader, "ann", "nobody has logged in").await;
-    assert!(!trader.data_dir().join("login-ann").exists());
+    trader.dies_and_returns().await;
+    shows(&trader, "ann", "disconnected").await;
+    assert_eq!(
+        fs::read(trader.data_dir().join("login-ann")).ok(),
+        Some(vec![])
+    );
+    assert_eq!(status_of(&trader, "/health").await, 200);
+    // It would be carried out at the next login, whenever that is.
+    request(&trader, "POST accounts/ann/flatten", Value::Null, 409).await;
+    assert_eq!(trader.log_in(&exchange, "allow").await.0, 200);
+    trader.order("third", "buy 3 AAPL");
+    executed(&mut ann, "third", 3.0).await;
+}
+
+#[tokio::test]
+async fn the_key_of_another_account_cancels_nothing_there() {
+    let (_node, exchange, trader) = empty().await;
+    let other = account(&exchange, "bob", json!({"key": "bob"}));
+    request(&trader, "POST accounts", other, 201).await;
+    shows(&trader, "bob", "ok").await;
+    let stop = json!({"symbol": "AAPL", "qty": "1", "side": "buy", "type": "limit", "limit_price": "90", "time_in_force": "gtc"});
+    exchange.ask("POST", "/v2/orders", stop).await;
+    let key_of_ann = json!({"key": "ann", "secret": "secret"});
+    request(&trader, "PATCH accounts/bob", key_of_ann, 200).await;
+    shows(&trader, "bob", "wrong").await;
+    let refused = request(&trader, "POST accounts/bob/flatten", Value::Null, 409).await;
+    assert_eq!(refused["error"]["code"], "wrong_account");
+    request(&trader, "POST halt", json!({"cancel": true}), 200).await;
+    request(&trader, "GET accounts/bob/flatten", Value::Null, 404).await;
+    assert_eq!(exchange.get("/v2/orders").await[0]["status"], "new");
+
+    let numbered = account(&exchange, "ann", json!({"number": "PA999"}));
+    request(&trader, "POST accounts", numbered, 201).await;
+    shows(&trader, "ann", "wrong: its number is PA999").await;
 }
 
 #[tokio::test]

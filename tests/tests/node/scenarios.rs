@@ -1,7 +1,7 @@
 //! Seeded scenarios at each broker: own orders among foreign listings, options, coins, deposits, splits
 //! and old external orders, then a `flatten`. The exchange's own books are the oracle.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 
 use fastrand::Rng;
 use serde_json::{Value, json};
@@ -319,12 +319,14 @@ impl Scenario {
             trades.iter().for_each(|trade| totals.add_trade(trade));
             totals
         };
-        eprintln!(
-            "at the exchange: {expected:?}\nbooked so far: {:?}",
-            booked().await
-        );
+        let shown = RefCell::new(Totals::default());
         eventually_within(TIMEOUT, "all fills are booked once", async || {
-            booked().await == expected
+            let booked = booked().await;
+            if booked != *shown.borrow() {
+                eprintln!("at the exchange: {expected:?}\nbooked: {booked:?}");
+            }
+            shown.replace(booked);
+            *shown.borrow() == expected
         })
         .await;
         let mut notified = Totals::default();

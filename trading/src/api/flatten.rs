@@ -5,14 +5,16 @@ use hyper::StatusCode;
 use serde::{Deserialize, Deserializer};
 use serde_json::json;
 
-use super::{Api, ApiFailure, Outcome, body, ensure_connected, lost, missing, unwritten, wrong};
+use super::{
+    Api, ApiFailure, Outcome, body, ensure_connected, lost, missing, refused, unwritten, wrong,
+};
 use crate::{
-    desk::{self, Desk, Flattening, HaltScope},
+    desk::{self, AccountStanding, Desk, Flattening, HaltScope, OrderRefusal},
     http::HttpRequest,
 };
 
 /// How an account is to be left.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct Flatten {
     id: Option<String>,
@@ -57,8 +59,33 @@ impl Api {
     /// Wants all orders of an account canceled and, unless they are to stay, its positions closed.
     pub(crate) fn leave(&self, desk: &Desk, wanted: Flatten) -> Result<Flattening, ApiFailure> {
         ensure_connected(desk)?;
+        if let AccountStanding::Wrong(why) = desk.standing() {
+            return Err(refused(desk, OrderRefusal::Wrong(why)));
+        }
         let flattening = desk.flatten(wanted.id, wanted.cancel_only);
         flattening.map_err(|_| unwritten(desk))
+    }
+
+    /// Flattens several accounts, whatever fails for one of them. Skips those that are disconnected
+    /// or wrong, unless there is no other.
+    pub(crate) fn leave_all<'a>(
+        &self,
+        desks: &[&'a Desk],
+        wanted: &Flatten,
+    ) -> Result<Vec<(&'a Desk, Flattening)>, ApiFailure> {
+        let (mut begun, mut skipped, mut failed) = (Vec::new(), None, None);
+        for desk in desks {
+            match self.leave(desk, wanted.clone()) {
+                Ok(flattening) => begun.push((*desk, flattening)),
+                Err(error) if error.0 == StatusCode::CONFLICT => skipped = Some(error),
+                Err((status, code, message)) => {
+                    failed = Some((status, code, format!("account {}: {message}", desk.name)));
+                }
+            }
+        }
+        failed
+            .or(skipped.filter(|_| begun.is_empty()))
+            .map_or(Ok(begun), Err)
     }
 
     /// Halts one account or all, or resumes; with `cancel`, their orders are canceled, too.
@@ -79,13 +106,17 @@ impl Api {
         // It also holds for accounts that are added later.
         desk::set_halt(&self.data_dir, account.as_deref(), is_halted).map_err(lost)?;
         desks.iter().for_each(|desk| desk.decide());
-        let connected = desks.iter().filter(|desk| !desk.account.is_disconnected);
-        for desk in connected.filter(|_| cancel) {
+        if cancel {
             let wanted = Flatten {
                 cancel_only: true,
                 ..Flatten::default()
             };
-            self.leave(desk, wanted)?;
+            let desks: Vec<&Desk> = desks.iter().map(|desk| &***desk).collect();
+            match self.leave_all(&desks, &wanted) {
+                // The halt holds also where no order can be canceled.
+                Ok(_) | Err((StatusCode::CONFLICT, ..)) => {}
+                Err(error) => return Err(error),
+            }
         }
         let halted = self
             .desks

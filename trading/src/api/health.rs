@@ -121,7 +121,7 @@ impl Api {
         let mut connected = self
             .desks
             .iter()
-            .filter(|desk| !desk.account.is_disconnected);
+            .filter(|desk| desk.standing() != AccountStanding::Disconnected);
         match connected.all(is_well) {
             true => (StatusCode::OK, json!({"status": "ok"})),
             false => (

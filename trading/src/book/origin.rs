@@ -7,6 +7,7 @@ use crate::{
     fill::Fill,
     instrument::Instrument,
     order::{Listed, Order, State},
+    order_types::Side,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,9 +37,19 @@ impl Book {
             own.extend(linked);
         }
         let unidentified = self.unidentified_symbols();
+        let may_be_own = |order: &Listed| {
+            let may_have_replaced =
+                order
+                    .known_side()
+                    .zip(order.view.filled_at)
+                    .is_some_and(|(side, at)| {
+                        self.may_be_replaced(&order.symbol, &order.instrument, side, at)
+                    });
+            may_have_replaced || is_among(&unidentified, &order.symbol, &order.instrument)
+        };
         let origin = |order: &Listed| match own.contains(&*order.view.id) {
             true => Origin::Own,
-            false if is_among(&unidentified, &order.symbol, &order.instrument) => Origin::Undecided,
+            false if may_be_own(order) => Origin::Undecided,
             false => Origin::External,
         };
         let origins = listed.iter().map(|order| (&*order.view.id, origin(order)));
@@ -59,19 +70,24 @@ impl Book {
             if let Some(origin) = listed.get(&*fill.order) {
                 return *origin;
             }
-            // Until it is polled, an own order may have been replaced by this one.
-            let may_be_replaced = |order: &Order| {
-                let is_alike = order.wish.symbol == fill.symbol && order.wish.side == fill.side;
-                is_alike && order.state == State::Working && !order.is_known_since(fill.at)
-            };
             let may_be_own = is_among(&unidentified, &fill.symbol, &fill.instrument)
-                || fill.instrument.is_tradable() && self.unfinished().any(may_be_replaced);
+                || self.may_be_replaced(&fill.symbol, &fill.instrument, fill.side, fill.at);
             match may_be_own {
                 true => Origin::Undecided,
                 false => Origin::External,
             }
         };
         fills.iter().map(origin).collect()
+    }
+
+    /// Whether an order that filled at this time may be the replacement of an own one, which has not
+    /// been polled since.
+    fn may_be_replaced(&self, symbol: &str, instrument: &Instrument, side: Side, at: u64) -> bool {
+        let may_be_replaced = |order: &Order| {
+            let is_alike = order.wish.symbol == symbol && order.wish.side == side;
+            is_alike && order.state == State::Working && !order.is_known_since(at)
+        };
+        instrument.is_tradable() && self.unfinished().any(may_be_replaced)
     }
 
     fn is_own(&self, broker_id: &str, client_id: Option<&str>) -> bool {
@@ -105,7 +121,7 @@ mod tests {
     use crate::{
         book::Record,
         order::{Event, View, Wish},
-        order_types::{Kind, Side},
+        order_types::Kind,
     };
 
     #[test]
@@ -141,6 +157,17 @@ mod tests {
         assert_eq!(origin(&book, "1", "MSFT"), Origin::External);
         apply(&mut book, Event::Seen(view("1")));
         assert_eq!(origin(&book, "2", "AAPL"), Origin::Undecided);
+        // Schwab does not say which order a listed one has replaced.
+        let listed = [Listed {
+            symbol: "AAPL".into(),
+            side: "BUY".into(),
+            view: View {
+                filled_at: Some(100),
+                ..view("2")
+            },
+            ..Listed::default()
+        }];
+        assert_eq!(book.origins(&listed)["2"], Origin::Undecided);
         // The user has replaced it in the broker's app.
         let replaced = book.looked("own", Some(view("2")), 101).unwrap();
         apply(&mut book, replaced);

@@ -58,6 +58,9 @@ pub(super) struct Key {
     /// Interactive Brokers: the address that requests come from
     #[arg(long, value_name = "ADDRESS")]
     ip: Option<String>,
+    /// The broker's number for the account, if a login has several
+    #[arg(long)]
+    number: Option<String>,
 }
 
 #[derive(Args)]
@@ -84,9 +87,6 @@ pub(super) struct Add {
     /// Where the broker sends the user after a login
     #[arg(long, value_name = "URL")]
     redirect: Option<String>,
-    /// The broker's number for the account, if a login has several
-    #[arg(long)]
-    number: Option<String>,
     /// Limits, such as '{"orderValue": 20000}'
     #[arg(long, value_name = "JSON", value_parser = |text: &str| text.parse::<Value>())]
     limits: Option<Value>,
@@ -137,7 +137,6 @@ async fn add(options: Add) -> Result<(), Failed> {
         ("url", json!(options.url)),
         ("oauth", json!(options.oauth)),
         ("redirect", json!(options.redirect)),
-        ("number", json!(options.number)),
         ("limits", json!(options.limits)),
     ] {
         fields[field] = value;
@@ -178,7 +177,7 @@ impl Key {
             "secret": secret,
             "keyId": self.key_id,
             "login": self.login,
-            "ip": self.ip,
+            "number": self.number, "ip": self.ip,
         }))
     }
 }
@@ -202,6 +201,12 @@ fn print_account(account: &Value) {
 }
 
 fn print_open_orders(response: &Value) {
+    for id in response["canceledOrders"].as_array().into_iter().flatten() {
+        say!(
+            "canceled, as it was not sent: {}",
+            id.as_str().unwrap_or_default()
+        );
+    }
     for order in response["openOrders"].as_array().into_iter().flatten() {
         say!("stays at the broker: {}", line(order));
     }

@@ -18,16 +18,17 @@ impl Desk {
     }
 
     /// Closes it for an account that goes away. Orders that were not sent are canceled and a flatten
-    /// ends, so that neither goes on if the account returns.
-    pub(crate) fn retire(&self) -> io::Result<()> {
+    /// ends, so that neither goes on if the account returns. Returns the ids of those orders.
+    pub(crate) fn retire(&self) -> io::Result<Vec<String>> {
         let mut book = self.book();
         let unsent = book.unfinished().filter(|it| it.state == State::Queued);
-        for id in unsent.map(|order| order.id.clone()).collect::<Vec<_>>() {
+        let unsent: Vec<String> = unsent.map(|order| order.id.clone()).collect();
+        for id in &unsent {
             // The caller waits for the journal.
-            drop(self.record(&mut book, &id, Event::CancelWanted));
+            drop(self.record(&mut book, id, Event::CancelWanted));
         }
         self.is_closed.store(true, SeqCst);
         drop(book);
-        self.abandon_flattening()
+        self.abandon_flattening().map(|()| unsent)
     }
 }

@@ -25,7 +25,7 @@ use crate::{
     files,
     fill::Fill,
     instrument::Instrument,
-    ledger::Trade,
+    ledger::{Trade, day},
     order::{Fills, Listed},
     order_types::Side,
     times,
@@ -38,6 +38,8 @@ const ORDER_LIFETIME_MS: u64 = 181 * 24 * 3_600_000;
 const UPGRADE_WINDOW_MS: u64 = 7 * 24 * 3_600_000;
 /// The longest that any broker's fills are read again.
 const MAX_OVERLAP_MS: u64 = 7 * 24 * 3_600_000;
+/// See [`FillLog::add_orders`].
+const MAX_DEFERRALS: u32 = 5;
 
 /// A trade of an order that this program has not placed.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
@@ -95,9 +97,13 @@ pub(super) struct FillLog {
     cursor: Option<Cursor>,
     /// By the broker's id of the order.
     totals: HashMap<String, Totals>,
+    baseline_orders: HashSet<String>,
     /// The times of the fills that the broker may list again, by their ids.
     recent: HashMap<String, u64>,
     unnotified: VecDeque<ExternalTrade>,
+    /// When orders were last added in this run, and how often that was put off since.
+    orders_added_ms: u64,
+    deferrals: u32,
 }
 
 /// The files of a [`FillLog`]. Those that only grow can be read while it is in use.
@@ -153,8 +159,11 @@ impl FillLog {
             paths,
             cursor: None,
             totals: HashMap::new(),
+            baseline_orders: HashSet::new(),
             recent: HashMap::new(),
             unnotified: VecDeque::new(),
+            orders_added_ms: 0,
+            deferrals: 0,
         };
         let Some(baseline) = files::read(&log.paths.baseline)? else {
             return Ok(log);
@@ -167,6 +176,7 @@ impl FillLog {
                 cost,
             };
             let in_fills = filled;
+            log.baseline_orders.insert(order.clone());
             log.totals.insert(order, Totals { reported, in_fills });
         }
         let stored = files::read(&log.paths.cursor)?;
@@ -248,11 +258,18 @@ impl FillLog {
         let cursor = self.cursor?;
         let overlap_ms = overlap_ms.min(MAX_OVERLAP_MS);
         let from_ms = cursor.read_until_ms.saturating_sub(overlap_ms);
-        Some(from_ms.max(cursor.since_ms))
+        // Some brokers round times down to the second.
+        Some(from_ms.max(cursor.since_ms / 1_000 * 1_000))
     }
 
-    pub(super) fn contains(&self, fill: &Fill) -> bool {
-        self.recent.contains_key(&fill.id)
+    /// False also for a fill that is too old to be recognized if it was read before.
+    pub(super) fn is_new(&self, fill: &Fill) -> bool {
+        let is_recent = self
+            .read_from(MAX_OVERLAP_MS)
+            .is_some_and(|ms| fill.at >= ms);
+        let is_earlier = self.cursor.is_some_and(|cursor| fill.at < cursor.since_ms);
+        let is_in_baseline = is_earlier && self.baseline_orders.contains(&fill.order);
+        is_recent && !is_in_baseline && !self.recent.contains_key(&fill.id)
     }
 
     /// Appends new fills, oldest first, each with whether its order is external.
@@ -291,10 +308,24 @@ impl FillLog {
 
     /// Appends what external orders have filled beyond their trades: a broker may show a fill in its
     /// order long before it lists it.
-    pub(super) fn add_orders(&mut self, orders: &[Listed], now_ms: u64) -> io::Result<()> {
-        if self.cursor.is_none() {
+    ///
+    /// An order shows only its total. So if the fills could not be read and that total may be of
+    /// several days, this waits for a few more attempts.
+    pub(super) fn add_orders(
+        &mut self,
+        orders: &[Listed],
+        now_ms: u64,
+        were_fills_read: bool,
+    ) -> io::Result<()> {
+        let Some(cursor) = self.cursor else {
+            return Ok(());
+        };
+        let is_of_today = day(self.orders_added_ms.max(cursor.read_until_ms)) == day(now_ms);
+        if !were_fills_read && !is_of_today && self.deferrals < MAX_DEFERRALS {
+            self.deferrals += 1;
             return Ok(());
         }
+        (self.orders_added_ms, self.deferrals) = (now_ms, 0);
         let mut seen = HashSet::new();
         // An order that has just ended is in both lists, and the later one knows more.
         let orders = orders.iter().rev().filter(|it| seen.insert(&it.view.id));

@@ -1,6 +1,9 @@
 //! Reading an account's fills from the broker, from the stored cursor on and oldest first.
 
-use std::{collections::HashMap, io};
+use std::{
+    collections::{HashMap, HashSet},
+    io,
+};
 
 use super::{Desk, ExternalTrade, lock, now_ms};
 use crate::{book::Origin, broker::Failure, fill::Fill, order::Listed};
@@ -9,6 +12,8 @@ use crate::{book::Origin, broker::Failure, fill::Fill, order::Listed};
 const IDLE_LAG_MS: u64 = 24 * 3_600_000;
 /// The step in which it does so, as each step is a write.
 const IDLE_STEP_MS: u64 = 3_600_000;
+/// A fill that names no order is not matched with one whose last fill is further away: a trading day.
+const SAME_ORDER_MS: u64 = 7 * 3_600_000;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FillError {
@@ -31,9 +36,12 @@ impl Desk {
         let external: Vec<Listed> = listed.iter().filter(is_external).cloned().collect();
         lock(&self.fills).begin(&external, listed_at)?;
         let is_complete = self.read_fills(listed, &origins).await;
-        lock(&self.fills).add_orders(&external, now_ms())?;
+        lock(&self.fills).add_orders(&external, now_ms(), is_complete.is_ok())?;
         self.has_external_trade.notify_one();
-        is_complete
+        let is_undecided = |order: &Listed| {
+            origins[&*order.view.id] == Origin::Undecided && !order.view.filled.is_zero()
+        };
+        Ok(is_complete? && !listed.iter().any(is_undecided))
     }
 
     async fn read_fills(
@@ -51,9 +59,10 @@ impl Desk {
             let page = self.broker.fills(from_ms, token.as_deref()).await?;
             let mut fills = page.fills;
             fills.sort_by(|one, other| (one.at, &one.id).cmp(&(other.at, &other.id)));
-            fills.dedup_by(|one, other| one.id == other.id);
+            let mut ids = HashSet::new();
+            fills.retain(|fill| ids.insert(fill.id.clone()));
             newest_ms = newest_ms.max(fills.last().map_or(0, |fill| fill.at));
-            let undecided = self.store_fills(fills, from_ms, listed, origins)?;
+            let undecided = self.store_fills(fills, listed, origins)?;
             undecided_ms = undecided_ms.or(undecided);
             self.has_external_trade.notify_one();
             token = page.next;
@@ -69,12 +78,14 @@ impl Desk {
     fn store_fills(
         &self,
         mut fills: Vec<Fill>,
-        from_ms: u64,
         listed: &[Listed],
         listed_origins: &HashMap<&str, Origin>,
     ) -> io::Result<Option<u64>> {
         let mut log = lock(&self.fills);
-        fills.retain(|fill| fill.at >= from_ms && !fill.quantity.is_zero() && !log.contains(fill));
+        fills.retain(|fill| !fill.quantity.is_zero() && log.is_new(fill));
+        for fill in fills.iter_mut().filter(|fill| fill.order.is_empty()) {
+            fill.order = likely_order(fill, listed).unwrap_or(&fill.id).to_owned();
+        }
         let origins = self.book().fill_origins(&fills, listed_origins);
         let (mut decided, mut undecided_ms) = (Vec::new(), None);
         for (mut fill, origin) in fills.into_iter().zip(origins) {
@@ -112,5 +123,56 @@ impl Desk {
                 "failed to store a notification, so it may be sent again: {error}"
             ));
         }
+    }
+}
+
+/// The listed order of a fill that names none: of those that can explain it, the closest in time.
+fn likely_order<'a>(fill: &Fill, listed: &'a [Listed]) -> Option<&'a str> {
+    let fits = |order: &&Listed| {
+        let is_alike = order.symbol == fill.symbol && order.known_side() == Some(fill.side);
+        let has_name = fill.client_id.as_ref().is_none_or(|id| *id == order.name);
+        is_alike && has_name && order.view.filled >= fill.quantity
+    };
+    let distance = |order: &&Listed| order.view.filled_at.map_or(0, |at| at.abs_diff(fill.at));
+    let order = listed.iter().filter(fits).min_by_key(distance)?;
+    (distance(&order) < SAME_ORDER_MS).then_some(&order.view.id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{order::View, order_types::Side};
+
+    /// A recording of Interactive Brokers' `/iserver/account/trades` has a row without `order_id`.
+    #[test]
+    fn a_fill_without_an_order_belongs_to_the_listed_order_that_explains_it() {
+        let order = |id: &str, side: &str, at| Listed {
+            symbol: "AAPL".into(),
+            side: side.into(),
+            view: View {
+                id: id.into(),
+                filled: 5.into(),
+                filled_at: Some(at),
+                ..View::default()
+            },
+            ..Listed::default()
+        };
+        let fill = Fill {
+            symbol: "AAPL".into(),
+            side: Side::Sell,
+            quantity: 5.into(),
+            at: 100,
+            ..Fill::default()
+        };
+        let listed = [
+            order("buy", "BUY", 100),
+            order("later", "SELL", 900),
+            order("it", "SELL", 101),
+        ];
+        assert_eq!(likely_order(&fill, &listed), Some("it"));
+        assert_eq!(
+            likely_order(&fill, &[order("tomorrow", "SELL", 2 * SAME_ORDER_MS)]),
+            None
+        );
     }
 }

@@ -122,9 +122,6 @@ impl Flattenings {
 impl Desk {
     /// Wants all orders canceled, and all positions closed, or one of these that is under way already.
     pub(crate) fn flatten(&self, id: Option<String>, cancel_only: bool) -> io::Result<Flattening> {
-        if self.is_closed() {
-            return Err(io::Error::other(Lost));
-        }
         let last = lock(&self.flattenings.last).clone();
         let stops = last
             .as_ref()
@@ -152,7 +149,15 @@ impl Desk {
                 }
             }
         };
-        self.flattenings.keep(&flattening)?;
+        {
+            // Under the lock, so that a removal of the account either sees it or prevents it.
+            let mut stored = lock(&self.flattenings.last);
+            if self.is_closed() {
+                return Err(io::Error::other(Lost));
+            }
+            self.flattenings.write(&flattening)?;
+            *stored = Some(flattening.clone());
+        }
         self.says(match cancel_only {
             true => "all orders are being canceled",
             false => "all orders are being canceled, and all positions closed",
@@ -253,6 +258,10 @@ impl Desk {
 
     /// Works on each flattening that is wanted, for good.
     pub(super) async fn leave(&self) -> Infallible {
+        // The orders of an account that was not meant must not be canceled.
+        if self.standing() != AccountStanding::Good {
+            return std::future::pending().await;
+        }
         let (mut progress, mut prefix) = (Progress::default(), String::new());
         loop {
             let last = self.last_flattening();

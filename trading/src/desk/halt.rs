@@ -60,6 +60,14 @@ impl Desk {
         self.halt.is_active()
     }
 
+    /// Catches up with a halt or a resume whose request did not know this desk yet.
+    pub(super) fn apply_halt(&self) {
+        let may_send = self.book().may_send;
+        if may_send == self.is_halted() {
+            self.decide();
+        }
+    }
+
     pub(crate) fn has_halt(&self, scope: HaltScope) -> bool {
         self.halt.file(scope).exists()
     }

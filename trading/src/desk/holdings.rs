@@ -9,13 +9,21 @@ use std::{
 
 use rust_decimal::Decimal;
 
-use crate::{broker::Position, files, ledger::Holdings};
+use crate::{
+    broker::Position,
+    files,
+    ledger::{Holdings, POSITION_LAG_MS},
+};
 
 #[derive(Debug)]
 pub(super) struct HoldingsLog {
     path: PathBuf,
     /// The latest that the broker has reported in this run.
     latest: Option<Holdings>,
+    /// When a position last changed.
+    changed_ms: u64,
+    /// When all positions were last written.
+    complete_ms: u64,
 }
 
 impl HoldingsLog {
@@ -23,10 +31,13 @@ impl HoldingsLog {
         Self {
             path: folder.join(format!("positions-{account}.all")),
             latest: None,
+            changed_ms: 0,
+            complete_ms: 0,
         }
     }
 
-    /// Appends all positions if they are the first of this run, and else those that have changed.
+    /// Appends the positions that have changed. Appends all at the start of a run, and once more when
+    /// they can no longer lag behind a trade: until then, a split can pass for that lag.
     pub(super) fn record(&mut self, positions: &[Position], at: u64) -> io::Result<()> {
         let mut shares: BTreeMap<String, Decimal> = BTreeMap::new();
         for position in positions.iter().filter(|it| it.instrument.is_tradable()) {
@@ -37,8 +48,17 @@ impl HoldingsLog {
             is_complete: true,
             shares,
         };
-        match self.latest.as_ref().map(|before| now.changes_since(before)) {
-            None => files::append_lines(&self.path, [&now])?,
+        let changes = self.latest.as_ref().map(|before| now.changes_since(before));
+        if changes.as_ref().is_none_or(|it| !it.shares.is_empty()) {
+            self.changed_ms = at;
+        }
+        let is_settled = self.complete_ms > self.changed_ms + POSITION_LAG_MS;
+        let is_due = !is_settled && at > self.complete_ms + POSITION_LAG_MS;
+        match changes.filter(|_| !is_due) {
+            None => {
+                files::append_lines(&self.path, [&now])?;
+                self.complete_ms = at;
+            }
             Some(changes) if changes.shares.is_empty() => {}
             Some(changes) => files::append_lines(&self.path, [&changes])?,
         }
@@ -55,5 +75,22 @@ impl HoldingsLog {
             all.sort_by_key(|holdings| holdings.at);
             Ok(all)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unchanged_positions_are_stored_once_more_after_the_lag() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut log = HoldingsLog::new(folder.path(), "ann");
+        for minute in 1..60 {
+            log.record(&[], minute * 60_000).unwrap();
+        }
+        let stored = HoldingsLog::new(folder.path(), "ann").reader()().unwrap();
+        let minutes: Vec<u64> = stored.iter().map(|it| it.at / 60_000).collect();
+        assert_eq!(minutes, [1, 4]);
     }
 }

@@ -25,6 +25,11 @@ impl Desk {
     /// Somebody has logged in at the broker: what was wrong may be over.
     pub(crate) fn has_login(&self) {
         lock(&self.trouble).take_if(|trouble| trouble.is_login());
+        let mut standing = lock(&self.standing);
+        if *standing == AccountStanding::Disconnected {
+            *standing = AccountStanding::Asked;
+        }
+        drop(standing);
         self.login.notify_waiters();
         self.is_strange.notify_one();
         self.changed.notify_waiters();

@@ -30,7 +30,9 @@ impl Desk {
         let _ = self.known.set(funds.number.clone());
         let is_live = self.account.environment == Environment::Live;
         // A key of the wrong environment must not bind the name to its account.
-        let is_meant = funds.is_live == is_live;
+        let chosen = self.account.number.as_ref();
+        let unmet_number = chosen.filter(|number| **number != funds.number);
+        let is_meant = funds.is_live == is_live && unmet_number.is_none();
         let other = is_meant
             .then(|| self.other_account(&funds.number))
             .flatten();
@@ -40,6 +42,11 @@ impl Desk {
                  name of its own",
                 self.name,
                 other.unwrap_or_default(),
+                funds.number
+            )),
+            _ if unmet_number.is_some() => AccountStanding::Wrong(format!(
+                "its number is {}, and its key is for account {}",
+                chosen.map_or("", String::as_str),
                 funds.number
             )),
             (true, false) => AccountStanding::Wrong(format!(

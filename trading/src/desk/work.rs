@@ -27,6 +27,7 @@ impl Desk {
                 self.broker.ready().await;
                 if step == Step::Send {
                     self.look_again(&id).await?;
+                    self.apply_halt();
                 }
                 self.act(&id).await?;
             }

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
 
-use super::Trade;
+use super::{NoProfit, Trade};
 
 /// How long a position may lag behind a trade.
-const POSITION_LAG_MS: u64 = 120_000;
+pub(crate) const POSITION_LAG_MS: u64 = 120_000;
 /// How far a broker's clock may be ahead.
 const CLOCK_SKEW_MS: u64 = 60_000;
 
@@ -53,8 +53,7 @@ pub(super) struct Discrepancy {
     /// The first trade after the position was reported.
     pub(super) next: usize,
     pub(super) held: Decimal,
-    /// Whether it is the first position that was reported.
-    pub(super) is_opening: bool,
+    pub(super) reason: NoProfit,
 }
 
 /// Compares the trades of one symbol, oldest first, with its positions.
@@ -73,20 +72,33 @@ pub(super) fn discrepancies(trades: &[&Trade], holdings: &[Holdings]) -> Vec<Dis
     let positions = holdings
         .iter()
         .filter_map(|it| Some((it.at, it.of(symbol)?)));
-    for (index, (at, held)) in positions.enumerate() {
+    let mut positions = positions.enumerate().peekable();
+    while let Some((index, (at, held))) = positions.next() {
         let earliest = count_until(at.saturating_sub(POSITION_LAG_MS));
-        let (next, latest) = (count_until(at), count_until(at + CLOCK_SKEW_MS));
-        let candidates = (earliest..=next).rev().chain(next + 1..=latest);
-        let mut matches = candidates.filter(|count| sums[*count] + offset == held);
-        if let Some(count) = matches.next() {
-            verified = verified.max(count);
+        let (next, skewed) = (count_until(at), count_until(at + CLOCK_SKEW_MS));
+        // Whatever the clocks say, a position does not include an order that was sent later.
+        let was_sent = |trade: &&&Trade| trade.local_bounds.is_none_or(|(sent, _)| sent <= at);
+        let latest = next + trades[next..skewed].iter().take_while(was_sent).count();
+        let mut candidates = (next..=latest).chain((earliest..next).rev());
+        let matched = candidates.find(|count| sums[*count] + offset == held);
+        // A trade may be several fills, and the position may be from between them.
+        let is_within = |pair: &[Decimal]| (pair[0] + offset < held) != (pair[1] + offset < held);
+        let may_lag = matched.is_some() || sums[earliest..=latest].windows(2).any(is_within);
+        // A lag looks like a split, until a later position has caught up.
+        let is_last = positions.peek().is_none();
+        if matched.is_some_and(|count| count >= next) || may_lag && !is_last {
+            verified = verified.max(matched.unwrap_or(0).min(next));
             continue;
         }
         found.push(Discrepancy {
             verified: verified.min(next),
             next,
             held,
-            is_opening: index == 0,
+            reason: match index {
+                _ if may_lag => NoProfit::Unconfirmed,
+                0 => NoProfit::HeldBefore,
+                _ => NoProfit::PositionChanged,
+            },
         });
         (offset, verified) = (held - sums[next], next);
     }

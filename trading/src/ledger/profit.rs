@@ -47,9 +47,9 @@ fn match_lots(entries: &mut [&mut Entry], discrepancies: &[Discrepancy]) {
     let mut oversold_orders = HashMap::new();
     for (index, entry) in entries.iter_mut().enumerate() {
         while let Some(discrepancy) = pending.next_if(|it| it.next <= index) {
-            let unknown = (!discrepancy.held.is_zero()).then(|| Lot {
+            let unknown = (!discrepancy.held.is_zero()).then_some(Lot {
                 shares: discrepancy.held,
-                price: Err(discrepancy.reason()),
+                price: Err(discrepancy.reason),
                 fee: None,
             });
             lots = unknown.into_iter().collect();
@@ -59,7 +59,7 @@ fn match_lots(entries: &mut [&mut Entry], discrepancies: &[Discrepancy]) {
         let ahead = pending.peek().filter(|it| it.verified <= index);
         if trade.only_closes && !left.is_zero() {
             // It closed shares that no trade has opened.
-            let reason = ahead.map_or(NoProfit::PositionChanged, |it| it.reason());
+            let reason = ahead.map_or(NoProfit::PositionChanged, |it| it.reason);
             oversold_orders.insert(trade.order.clone(), reason);
         } else if !left.is_zero() {
             lots.push_back(Lot {
@@ -72,7 +72,7 @@ fn match_lots(entries: &mut [&mut Entry], discrepancies: &[Discrepancy]) {
         if let Some(discrepancy) = ahead
             && (entry.won.is_some() || trade.side == Side::Sell)
         {
-            entry.void_profit(discrepancy.reason());
+            entry.void_profit(discrepancy.reason);
         }
     }
     for entry in entries {
@@ -123,15 +123,6 @@ fn close_lots(entry: &mut Entry, lots: &mut VecDeque<Lot>) -> Decimal {
 
 fn fee_per_share(trade: &Trade) -> Option<Decimal> {
     trade.fee.own()?.checked_div(trade.quantity)
-}
-
-impl Discrepancy {
-    fn reason(&self) -> NoProfit {
-        match self.is_opening {
-            true => NoProfit::HeldBefore,
-            false => NoProfit::PositionChanged,
-        }
-    }
 }
 
 #[cfg(test)]

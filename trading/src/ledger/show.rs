@@ -9,6 +9,7 @@ use super::{Entry, Statement, Trade, day};
 use crate::{
     fees::{Charge, Fee, Reason},
     form::shown,
+    instrument::AssetClass,
     show::moment,
 };
 
@@ -61,7 +62,7 @@ fn show(entry: &Entry) -> Value {
         "side": trade.side.name(),
         "quantity": shown(trade.quantity),
         "price": shown(price(trade)),
-        "amount": shown(amount(trade)),
+        "amount": amount(trade).map(shown),
         "profit": entry.won.map(shown),
         "elsewhere": trade.elsewhere,
         "fee": entry.fee().map(shown),
@@ -147,7 +148,7 @@ impl Statement {
             trade.side.name().to_owned(),
             number(trade.quantity),
             number(price(trade)),
-            number(amount(trade)),
+            perhaps(amount(trade)),
             perhaps(entry.won),
             if trade.elsewhere { "yes" } else { "no" }.to_owned(),
             text(&trade.order),
@@ -196,9 +197,16 @@ fn price(trade: &Trade) -> Decimal {
     trade.price().round_dp(6).normalize()
 }
 
-fn amount(trade: &Trade) -> Decimal {
-    let multiplier = trade.instrument.multiplier.unwrap_or(Decimal::ONE);
-    trade.cost.saturating_mul(multiplier).round_dp(6)
+fn amount(trade: &Trade) -> Option<Decimal> {
+    let has_none = matches!(
+        trade.instrument.class,
+        AssetClass::Stock | AssetClass::Crypto
+    );
+    let multiplier = trade
+        .instrument
+        .multiplier
+        .or(has_none.then_some(Decimal::ONE))?;
+    Some(trade.cost.saturating_mul(multiplier).round_dp(6))
 }
 
 fn number(number: Decimal) -> String {

@@ -1,9 +1,9 @@
 //! Changes of accounts through the API. Each is on the disk before it takes effect.
 
-use std::{fmt::Display, io, path::PathBuf};
+use std::{fmt::Display, io};
 
 use hyper::StatusCode;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::House;
 use crate::{
@@ -12,6 +12,23 @@ use crate::{
     files, log, logins,
     settings::{Account, SettingsError},
 };
+
+/// What became of the unfinished orders of an account that was disconnected or removed.
+#[derive(Default)]
+pub(super) struct LeftOrders {
+    /// They stay at the broker.
+    open: Vec<Value>,
+    /// The ids of those that were not sent.
+    canceled: Vec<String>,
+}
+
+impl LeftOrders {
+    fn added_to(self, mut response: Value) -> Value {
+        response["openOrders"] = self.open.into();
+        response["canceledOrders"] = self.canceled.into();
+        response
+    }
+}
 
 impl House {
     pub(super) async fn change_account(&mut self, name: &str, change: AccountChange) -> Outcome {
@@ -41,14 +58,18 @@ impl House {
                 false => Err(conflict("exists", format!("account {name:?} exists"))),
             };
         }
-        let former_user = files::read(&self.former_user_file(name)).map_err(storage)?;
+        let former_user = files::read(&self.user_file(name)).map_err(storage)?;
         if former_user.is_some_and(|user| user != account.user.as_bytes()) {
             let message = format!("the orders of another user are kept under the name {name:?}");
             return Err(conflict("name_taken", message));
         }
         logins::delete(&self.settings.data_dir, name).map_err(storage)?;
         self.store().save(name, &stored).map_err(storage)?;
-        self.restart_account(name, account).await?;
+        if let Err(error) = self.restart_account(name, account).await {
+            // It would fail the next start of the program too.
+            self.store().remove(name).map_err(storage)?;
+            return Err(error);
+        }
         self.respond(StatusCode::CREATED, name)
     }
 
@@ -82,48 +103,46 @@ impl House {
             account = stored.resolve(name).map_err(invalid)?;
             self.store().save(name, &stored).map_err(storage)?;
         }
-        let open_orders = self.retire(name).await.map_err(storage)?;
+        let left = self.retire(name).await.map_err(storage)?;
         // Only now can no renewal write it again.
-        let deleted = logins::delete(&self.settings.data_dir, name);
+        let deleted = match account.has_login() {
+            true => logins::disconnect(&self.settings.data_dir, name),
+            false => Ok(()),
+        };
         self.restart_account(name, account).await?;
         deleted.map_err(storage)?;
-        let (status, mut shown) = self.respond(StatusCode::OK, name)?;
-        shown["openOrders"] = open_orders;
-        Ok((status, shown))
+        let (status, shown) = self.respond(StatusCode::OK, name)?;
+        Ok((status, left.added_to(shown)))
     }
 
     async fn remove(&mut self, name: &str) -> Outcome {
         self.ensure_stored(name)?;
         self.ensure_not_flattening(name)?;
-        self.reserve_name(name).map_err(storage)?;
-        let open_orders = self.retire(name).await;
+        let left = self.retire(name).await;
         self.publish();
         self.store().remove(name).map_err(storage)?;
         logins::delete(&self.settings.data_dir, name).map_err(storage)?;
-        let shown = json!({"name": name, "openOrders": open_orders.map_err(storage)?});
+        let shown = left.map_err(storage)?.added_to(json!({"name": name}));
         Ok((StatusCode::OK, shown))
     }
 
-    /// Stops an account so that nothing it had planned happens if it returns. Returns the orders that
-    /// stay open at the broker.
-    pub(super) async fn retire(&mut self, name: &str) -> io::Result<serde_json::Value> {
+    /// Stops an account so that nothing it had planned happens if it returns.
+    pub(super) async fn retire(&mut self, name: &str) -> io::Result<LeftOrders> {
         self.pending_logins.cancel(name);
         let Some(desk) = self.running.get(name).map(|it| it.desk.clone()) else {
-            return Ok(json!([]));
+            return Ok(LeftOrders::default());
         };
-        let retired = desk.retire();
+        let canceled = desk.retire();
         self.stop_account(name).await;
         self.journal.flushed().await.map_err(io::Error::other)?;
-        retired.map(|()| list(&desk, true, usize::MAX).collect())
-    }
-
-    /// Keeps the name for its user, as the orders and trades stay on the disk.
-    pub(super) fn reserve_name(&self, name: &str) -> io::Result<()> {
-        let Some(running) = self.running.get(name) else {
-            return Ok(());
-        };
-        let user = running.desk.account.user.as_bytes();
-        files::write(&self.former_user_file(name), user)
+        let open: Vec<Value> = list(&desk, true, usize::MAX).collect();
+        if !open.is_empty() {
+            let count = open.len();
+            log::say(format_args!(
+                "account {name}: open orders that stay at the broker, unwatched: {count}"
+            ));
+        }
+        canceled.map(|canceled| LeftOrders { open, canceled })
     }
 
     /// A flatten that is cut off may leave positions without their stops.
@@ -180,10 +199,6 @@ impl House {
 
     fn store(&self) -> AccountStore {
         AccountStore::new(&self.settings)
-    }
-
-    fn former_user_file(&self, name: &str) -> PathBuf {
-        self.settings.data_dir.join(format!("user-{name}"))
     }
 }
 

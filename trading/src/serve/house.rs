@@ -21,6 +21,7 @@ use crate::{
     client::Client,
     desk::Desk,
     discord::Discord,
+    files,
     journal::{Journal, Lost},
     notifier::Notifier,
     oauth::{OAuth, OAuthAccount, PendingLogins},
@@ -131,6 +132,10 @@ impl House {
         records: &[Record],
     ) -> io::Result<()> {
         let (folder, key) = (&*self.settings.data_dir, self.settings.token_key.as_ref());
+        let (user_file, user) = (self.user_file(name), account.user.as_bytes());
+        if files::read(&user_file)?.as_deref() != Some(user) {
+            files::write(&user_file, user)?;
+        }
         let (broker, oauth) = broker(&self.client, name, &account, folder, key);
         let (journal, figures) = (self.journal.clone(), self.api.now().figures.clone());
         let desk = Desk::new(name, account, broker, journal, records, folder, figures)?;
@@ -156,12 +161,20 @@ impl House {
         Ok(())
     }
 
+    /// Names the user whose orders and trades are on the disk under this name. It outlives the account.
+    pub(super) fn user_file(&self, name: &str) -> PathBuf {
+        self.settings.data_dir.join(format!("user-{name}"))
+    }
+
     /// Once this returns, the account sends nothing and writes nothing.
     pub(super) async fn stop_account(&mut self, name: &str) {
         let Some(running) = self.running.remove(name) else {
             return;
         };
         running.desk.close();
+        if let Some(oauth) = &running.oauth {
+            oauth.login.close();
+        }
         running.task.abort();
         let _ = running.stopped.await;
         if running.desk.book().orders().next().is_some() {

@@ -110,8 +110,8 @@ impl House {
     async fn apply_account(&mut self, name: &str, new: Option<&Account>) -> io::Result<()> {
         let old = self.settings.accounts.remove(name);
         let Some(new) = new else {
-            let reserved = self.reserve_name(name);
-            return self.retire(name).await.and(reserved);
+            let retired = self.retire(name).await;
+            return retired.and(logins::delete(&self.settings.data_dir, name));
         };
         if old.is_some_and(|old| old.broker != new.broker) {
             // One broker's token must not go to another.

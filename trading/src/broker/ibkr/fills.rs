@@ -1,6 +1,6 @@
 //! The fills in Interactive Brokers' list of trades. It has seven days, and no pages.
 
-use std::collections::HashMap;
+use std::collections::HashSet;
 
 use serde_json::Value;
 
@@ -10,7 +10,11 @@ use crate::{
     fill::Fill,
     instrument::AssetClass,
     order_types::Side,
+    times::now_ms,
 };
+
+/// How long a fill waits for its symbol's contract before it counts as that of another listing.
+const LOOKUP_RETRY_MS: u64 = 24 * 3_600_000;
 
 impl Ibkr {
     pub(super) async fn recent_fills(&self) -> Result<Vec<Fill>, Failure> {
@@ -22,18 +26,25 @@ impl Ibkr {
         let is_own = |row: &&Value| row["account"].as_str().is_none_or(|of| of == account);
         let mut fills: Vec<Fill> = rows.iter().filter(is_own).filter_map(fill).collect();
         // A row has no currency, so only its contract tells a US stock from another with its symbol.
-        let mut us_listings: HashMap<String, Option<String>> = HashMap::new();
-        for fill in fills.iter_mut().filter(|it| it.instrument.is_tradable()) {
-            if !us_listings.contains_key(&fill.symbol) {
-                let contract = match self.contract(&fill.symbol).await {
-                    Err(Failure::Rejected(_)) => None,
-                    found => Some(found?.to_string()),
-                };
-                us_listings.insert(fill.symbol.clone(), contract);
-            }
-            match &us_listings[&fill.symbol] {
-                Some(contract) => fill.instrument.compare_listing(Some(contract)),
-                None => fill.instrument.is_other_listing = true,
+        let symbols = fills.iter().filter(|it| it.instrument.is_tradable());
+        let symbols: HashSet<String> = symbols.map(|fill| fill.symbol.clone()).collect();
+        for symbol in symbols {
+            let is_of_symbol = |fill: &Fill| fill.symbol == symbol && fill.instrument.is_tradable();
+            let contract = match self.contract(&symbol).await {
+                Err(Failure::Rejected(_)) => None,
+                // The broker omits delisted symbols for good, and others for a moment.
+                Err(Failure::Unclear(_)) => {
+                    fills
+                        .retain(|fill| !is_of_symbol(fill) || fill.at + LOOKUP_RETRY_MS < now_ms());
+                    None
+                }
+                found => Some(found?.to_string()),
+            };
+            for fill in fills.iter_mut().filter(|fill| is_of_symbol(fill)) {
+                match &contract {
+                    Some(contract) => fill.instrument.compare_listing(Some(contract)),
+                    None => fill.instrument.is_other_listing = true,
+                }
             }
         }
         Ok(fills)
@@ -46,7 +57,7 @@ fn fill(row: &Value) -> Option<Fill> {
     let instrument = instrument(row);
     Some(Fill {
         id: id.to_owned(),
-        order: id_text(&row["order_id"]).unwrap_or_else(|| id.to_owned()),
+        order: id_text(&row["order_id"]).unwrap_or_default(),
         client_id: text("order_ref").map(str::to_owned),
         at: row["trade_time_r"].as_u64()?,
         symbol: match (instrument.class, text("contract_description_2")) {

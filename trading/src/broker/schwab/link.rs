@@ -158,7 +158,7 @@ pub(crate) async fn tokens(
         (200, Some(access)) => Ok(Tokens {
             access,
             renewal: text("refresh_token"),
-            lasts: Duration::from_secs(said["expires_in"].as_u64().unwrap_or(1_800)),
+            lasts: Duration::from_secs(said["expires_in"].as_u64().unwrap_or(1_800).min(86_400)),
         }),
         // Nobody's login is wrong: the program's own key is.
         (401, _) => Err(NoTokens::Other(Failure::Login(why()))),

@@ -16,6 +16,8 @@ use crate::{
 
 /// How long the broker is left alone if it does not say it.
 const BUSY: Duration = Duration::from_secs(60);
+/// The longest `Retry-After` that is honored.
+const MAX_PAUSE: Duration = Duration::from_secs(3_600);
 
 /// Our name for a share of the broker's.
 pub(super) fn ours(symbol: &str) -> String {
@@ -37,7 +39,7 @@ pub(super) fn failure(answer: &ClientResponse) -> Failure {
         StatusCode::TOO_MANY_REQUESTS => {
             let pause = answer.headers.get(RETRY_AFTER);
             let pause = pause.and_then(|value| value.to_str().ok()?.parse().ok());
-            Failure::Busy(pause.map_or(BUSY, Duration::from_secs))
+            Failure::Busy(pause.map_or(BUSY, Duration::from_secs).min(MAX_PAUSE))
         }
         StatusCode::UNAUTHORIZED => Failure::Login(text),
         // Without its own words, something in between may have answered.

@@ -57,7 +57,7 @@ fn each_share_is_reported_once_whichever_source_has_it_first() {
         log.begin(&[listed("a", 2, None)], START_MS).unwrap();
         let (mut fills, mut notified) = (Vec::new(), Vec::new());
         let read = |log: &mut FillLog, fills: &[Fill]| {
-            let new = fills.iter().filter(|fill| !log.contains(fill));
+            let new = fills.iter().filter(|fill| log.is_new(fill));
             let new: Vec<_> = new.map(|fill| (fill.clone(), true)).collect();
             log.add_fills(&new).unwrap();
         };
@@ -71,7 +71,7 @@ fn each_share_is_reported_once_whichever_source_has_it_first() {
                 }
                 2 => {
                     let orders = [listed(order, totals[order], None)];
-                    log.add_orders(&orders, START_MS).unwrap();
+                    log.add_orders(&orders, START_MS, true).unwrap();
                 }
                 3 => read(&mut log, &fills[..random.usize(0..=fills.len())]),
                 4 => {
@@ -110,7 +110,7 @@ fn orders_report_trades_by_the_brokers_time_and_spreads_report_none() {
         spread,
     ];
     log.begin(&orders, START_MS).unwrap();
-    log.add_orders(&orders, START_MS + 1_000).unwrap();
+    log.add_orders(&orders, START_MS + 1_000, true).unwrap();
     let times: Vec<u64> = notify_all(&mut log).iter().map(|it| it.at).collect();
     assert_eq!(times, [START_MS + 1, START_MS + 2]);
 }
@@ -128,10 +128,37 @@ fn trades_that_an_earlier_release_reported_are_not_reported_again() {
     fs::write(&paths.baseline, baseline).unwrap();
     fs::write(&paths.trades, format!("\n{trade}\n{trade}")).unwrap();
     let mut log = FillLog::open(paths.clone(), now_ms).unwrap();
-    log.add_orders(&[listed("a", 4, None)], now_ms).unwrap();
+    log.add_orders(&[listed("a", 4, None)], now_ms, true)
+        .unwrap();
     log.add_fills(&[(fill(1, "a", 6), true)]).unwrap();
     let mut log = FillLog::open(paths.clone(), now_ms).unwrap();
     let ids: Vec<String> = (notify_all(&mut log).iter().map(ExternalTrade::trade_id)).collect();
     assert_eq!(ids, ["elsewhere:a:10"]);
     assert_eq!(paths.external_trades().unwrap().len(), 2);
+}
+
+#[test]
+fn a_total_that_may_be_of_several_days_waits_for_the_fills() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut log = FillLog::open(Paths::new(folder.path(), "ann"), START_MS).unwrap();
+    log.begin(&[], START_MS).unwrap();
+    log.add_orders(&[listed("a", 1, None)], START_MS, false)
+        .unwrap();
+    assert_eq!(notify_all(&mut log).len(), 1);
+    let (orders, next_day_ms) = ([listed("a", 3, None)], START_MS + 24 * 3_600_000);
+    for attempt in 0..=MAX_DEFERRALS {
+        log.add_orders(&orders, next_day_ms, false).unwrap();
+        assert_eq!(log.next_unnotified().is_some(), attempt == MAX_DEFERRALS);
+    }
+}
+
+/// Schwab's times have whole seconds.
+#[test]
+fn a_fill_in_the_second_of_the_baseline_is_new_unless_the_baseline_has_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut log = FillLog::open(Paths::new(folder.path(), "ann"), START_MS).unwrap();
+    log.begin(&[listed("before", 1, Some(START_MS))], START_MS + 500)
+        .unwrap();
+    assert!(!log.is_new(&fill(0, "before", 1)));
+    assert!(log.is_new(&fill(0, "after", 1)));
 }

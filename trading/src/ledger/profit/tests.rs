@@ -71,9 +71,43 @@ fn positions_that_lag_behind_trades_change_nothing() {
     assert_eq!(profits(steps, 1_000), "- - 15");
     // A position that is ahead of the broker's clock.
     assert_eq!(profits("=0 =10 +10@100 -10@101 =0", 1_000), "- 10");
+    // A position from between the fills of a trade.
+    assert_eq!(
+        profits("=0 +20@100 =50 +80@100 =100 -100@101 =0", 1_000),
+        "- - 100"
+    );
     // Only the order reveals this split, as the position may be the one from before the purchase.
-    let split = profits("=0 +10@1000 !100@110 =0", 1_000);
-    assert_eq!(split, "- PositionChanged");
+    let split = profits("=0 +10@1000 !100@110 =0 +1@100 =-89", 1_000);
+    assert_eq!(split, "- PositionChanged -");
+}
+
+#[test]
+fn no_profit_is_shown_while_a_split_can_pass_for_a_lag() {
+    for steps in ["=0 +10@100 -20@52 =0", "=0 +10@100 =10 -10@55 =10"] {
+        assert_eq!(profits(steps, 1_000), "- Unconfirmed");
+        assert_eq!(profits(steps, HOUR_MS), "- PositionChanged");
+    }
+}
+
+/// After a reverse split of 1 for 2, the position equals the sum after the next sale.
+#[test]
+fn a_position_does_not_verify_a_later_trade() {
+    let position = |at, shares: i64| Holdings {
+        at,
+        is_complete: true,
+        shares: [("AAPL".to_owned(), shares.into())].into(),
+    };
+    let sold_at = 2 * HOUR_MS + 1_000;
+    for local_bounds in [None, Some((sold_at, sold_at))] {
+        let sale = Trade {
+            local_bounds,
+            ..trade(sold_at, Side::Sell, 10, 20)
+        };
+        let trades = vec![trade(1, Side::Buy, 20, 10), sale];
+        let holdings = [(HOUR_MS, 20), (2 * HOUR_MS, 10), (sold_at + 1_000, 0)];
+        let entries = entries(trades, &holdings.map(|(at, shares)| position(at, shares)));
+        assert_eq!(entries[1].no_profit, Some(NoProfit::PositionChanged));
+    }
 }
 
 #[test]
