@@ -208,7 +208,7 @@ fn load(file: Option<&Path>) -> Result<Config, CliError> {
 fn print(text: &str) -> Result<ExitCode, CliError> {
     let mut stdout = io::stdout().lock();
     let written = stdout
-        .write_all(text.as_bytes())
+        .write_all(output::escape_lines(text).as_bytes())
         .and_then(|()| stdout.flush());
     written.map_err(CliError::Output)?;
     Ok(ExitCode::SUCCESS)
@@ -216,7 +216,11 @@ fn print(text: &str) -> Result<ExitCode, CliError> {
 
 fn complain(error: &CliError) {
     // With standard error gone, the exit code must do.
-    let _ = writeln!(io::stderr(), "tidings: {error}");
+    let _ = writeln!(
+        io::stderr(),
+        "tidings: {}",
+        output::escape_lines(&error.to_string())
+    );
 }
 
 /// Help and the version were asked for; all else is wrong usage.

@@ -11,7 +11,8 @@
 //! | `histogram`, `scrape` | base | how long something takes, counted; what Prometheus reads |
 //! | `recurring`, `refusals` | base | what the log is told once a minute; who is refused, and why |
 //! | `live`, `locks` | base | what a reload replaces while others read it; locks that outlive a panic |
-//! | `object` | base | PURE: a JSON object taken apart by name |
+//! | `object`, `id` | base | PURE: a JSON object taken apart by name; ids as strings or integers |
+//! | `text_file`, `secret`, `pem`, `shell_syntax` | base | settings, secrets and keys as people save them |
 //! | `cookies` | base | PURE: `Cookie` taken apart, `Set-Cookie` put together |
 //! | `passwords` | base | argon2id, off the async threads and bounded |
 //! | `tls` | base | the certificate that clients are shown |

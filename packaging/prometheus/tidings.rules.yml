@@ -22,7 +22,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} has started {{ $value }} times within 15 minutes"
-          action: "Its log says why it ended. If storage fails at each start: docs/operations.md, A damaged store."
+          action: "Its log says why it ended. If storage fails at each start: docs/trouble.md, A damaged store."
       - alert: TidingsDiskNearlyFull
         expr: tidings_storage_free_bytes < 512 * 1024 * 1024
         for: 5m

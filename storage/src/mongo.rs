@@ -7,6 +7,7 @@
 //! | `health` | PURE: what works and what does not, since when |
 //! | `figures` | counts for metrics |
 //! | `changes`, `lease` | changes of a collection; who reads them, and how far it has come |
+//! | `filter` | PURE: a filter's values, and whether a document matches them |
 //! | `find` | an application's documents, for snapshots |
 //! | `indexes` | indexes, and what was seen to |
 //! | `rights` | what the server is, and what may be done there |
@@ -14,10 +15,12 @@
 //! | [`session`] | PURE: a session's document, taken apart |
 //! | `session_reader` | reads an application's sessions: one, many, what changes |
 //! | `uri` | PURE: whether a connection string can be one |
+//! | `uri_options` | PURE: which of its options are used, ignored or refused |
 //!
 //! `absent` takes the place of this file where the program is built without the driver.
 //!
-//! **Invariant:** opening waits for nothing, and every operation has a deadline: a MongoDB that is
+//! **Invariant:** opening waits for nothing, and every operation has a deadline, except a change
+//! stream while the server is searching for it: a MongoDB that is
 //! away, slow or refusing costs its callers that long and nobody else anything.
 
 mod asked;
@@ -25,6 +28,7 @@ mod changes;
 mod driver_error;
 mod error;
 mod figures;
+mod filter;
 mod find;
 mod health;
 mod indexes;
@@ -34,6 +38,7 @@ mod rights;
 pub mod session;
 mod session_reader;
 mod uri;
+mod uri_options;
 
 use crate::BoxFuture;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -57,7 +62,7 @@ pub use health::MongoHealth;
 pub use lease::Token;
 pub use rights::Rights;
 pub use session_reader::{MongoSessions, SessionStream};
-pub use uri::{UriError, read_uri};
+pub use uri::{UriError, read_uri, tls_files, uri_warnings};
 
 use health::Ledger;
 
@@ -72,7 +77,7 @@ type Reply<'a, T, E = MongoError> = BoxFuture<'a, Result<T, E>>;
 const SHARE: (usize, usize) = (4, 5);
 
 /// Taken for the number of connections where the connection string sets no bound.
-const UNBOUNDED: usize = 512;
+const UNBOUNDED: u32 = 512;
 
 /// Operations that may wait; further ones are refused.
 const WAITING: usize = 16_384;
@@ -120,8 +125,9 @@ struct Inner {
 
 impl Mongo {
     /// A handle to the MongoDB of a connection string, which need not be there yet.
-    pub fn open(config: MongoConfig) -> Result<Mongo, UriError> {
+    pub fn open(mut config: MongoConfig) -> Result<Mongo, UriError> {
         let named = read_uri(&config.uri)?;
+        config.uri = uri_options::sanitize(&config.uri)?.uri;
         let database = config.database.clone().or(named);
         let database = database.ok_or(UriError::NoDatabase)?;
         Ok(Mongo(Arc::new(Inner {
@@ -393,13 +399,15 @@ async fn connect(config: &MongoConfig) -> Result<(Client, usize), MongoError> {
     options.server_selection_timeout.get_or_insert(patience);
     options.connect_timeout.get_or_insert(patience);
     options.heartbeat_freq.get_or_insert(HEARTBEAT);
-    let pool = match *options.max_pool_size.get_or_insert(POOL) {
-        // There is no bound.
+    let pool = match options.max_pool_size.unwrap_or(POOL) {
+        // It stands for no bound, which the driver refuses.
         0 => UNBOUNDED,
-        pool => pool as usize,
+        pool => pool,
     };
+    options.max_pool_size = Some(pool);
+    options.min_pool_size = options.min_pool_size.map(|min| min.min(pool));
     options.app_name.get_or_insert_with(|| APP_NAME.to_owned());
-    Ok((Client::with_options(options)?, pool))
+    Ok((Client::with_options(options)?, pool as usize))
 }
 
 /// What comes of some work within this time.

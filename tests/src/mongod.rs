@@ -26,7 +26,7 @@ use mongodb::{Client, Database};
 use tempfile::TempDir;
 
 use crate::process::Process;
-use crate::{Certificate, PATIENCE, eventually, folder_in_memory, port};
+use crate::{Certificate, PATIENCE, eventually, eventually_within, folder_in_memory, port};
 
 pub use fail::Fail;
 pub use shared::SharedMongo;
@@ -102,6 +102,33 @@ impl Mongod {
         initiate(&one.direct().await, members).await;
         one.become_primary().await;
         [one, two, three]
+    }
+
+    /// A replica set of three members that can each be elected; the first is the primary.
+    pub async fn three_members() -> [Mongod; 3] {
+        let launch = || {
+            Mongod::launch(Kind {
+                replica_set: true,
+                ..ALONE
+            })
+        };
+        let members: [Mongod; 3] = tokio::join!(launch(), launch(), launch()).into();
+        let hosts = members.iter().zip(0..);
+        let hosts = hosts.map(|(member, id)| doc! { "_id": id, "host": member.address() });
+        initiate(&members[0].direct().await, hosts.collect()).await;
+        members[0].become_primary().await;
+        members
+    }
+
+    /// Has this member elected.
+    pub async fn step_up(&self) {
+        let admin = self.direct().await;
+        eventually_within(START_DEADLINE, "it is elected", async || {
+            // It fails while the member lags behind.
+            let _ = admin.run_command(doc! { "replSetStepUp": 1 }).await;
+            is_primary(&admin).await
+        })
+        .await;
     }
 
     /// A server that is no replica set, and so has no change streams.

@@ -30,7 +30,9 @@ pub(crate) struct StoredAccount {
 impl StoredAccount {
     pub(crate) fn resolve(&self, name: &str) -> Result<Account, SettingsError> {
         let request = AccountRequest::deserialize(&self.fields);
-        let request = request.map_err(|error| SettingsError::Request(error.to_string()))?;
+        let request = request.map_err(|error| {
+            SettingsError::Request(tidings_base::secret::redact_serde_error(&error.to_string()))
+        })?;
         request.resolve(name, self.is_disconnected)
     }
 }

@@ -38,7 +38,7 @@ mod trades;
 pub(crate) use accounts::{AccountChange, AccountCommand};
 use requests::{Back, Settled};
 pub(crate) use requests::{Change, Wanted};
-pub(crate) use strict::from_object;
+pub(crate) use strict::{Id, from_object};
 use strict::{body, reject_ignored_input};
 
 /// Orders that a list has, unless it is asked for more; and at most.
@@ -136,7 +136,10 @@ impl Api {
         api: Live<Self>,
         request: Request<Incoming>,
     ) -> Result<HttpResponse, Disconnected> {
-        let asked = HttpRequest::read(request).await?;
+        let asked = match HttpRequest::read(request).await? {
+            Ok(asked) => asked,
+            Err(too_large) => return Ok(too_large),
+        };
         // The accounts and keys of now, however long the body took.
         api.keep().respond(asked).await
     }
@@ -238,7 +241,7 @@ impl Api {
                 let desk = self.desk(name)?;
                 let mut wanted: Wanted = body(asked)?;
                 let new = || Uuid::from_u128(fastrand::u128(..)).to_string();
-                wanted.id.get_or_insert_with(new);
+                wanted.id.get_or_insert_with(|| Id(new()));
                 self.place(desk, wanted).await
             }
             ("GET", ["accounts", name, "orders"]) => {
@@ -309,7 +312,7 @@ impl Api {
     /// Takes an order. By its id a repeat is told from another one.
     pub(crate) async fn place(&self, desk: &Desk, wanted: Wanted) -> Outcome {
         let wish = wanted.wish().map_err(wrong)?;
-        let Some(id) = wanted.id.as_deref() else {
+        let Some(id) = wanted.id.as_ref().map(|id| &*id.0) else {
             let message = "give the order an id, and say it again if you repeat it";
             return Err(wrong(message.into()));
         };

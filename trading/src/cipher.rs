@@ -10,14 +10,23 @@ use tidings_base::random;
 
 use crate::settings::Secret;
 
-pub(crate) struct Cipher(LessSafeKey);
+pub(crate) struct Cipher {
+    key: LessSafeKey,
+    /// Earlier releases took the byte-order mark of a file for a part of the key.
+    key_with_bom: LessSafeKey,
+}
 
 impl Cipher {
     pub(crate) fn new(token_key: &Secret) -> Self {
-        let key = UnboundKey::new(&AES_256_GCM, &Sha256::digest(token_key.expose()));
-        Self(LessSafeKey::new(
-            key.expect("a digest has the size of a key"),
-        ))
+        let derive = |prefix: &str| {
+            let digest = Sha256::digest([prefix, token_key.expose()].concat());
+            let key = UnboundKey::new(&AES_256_GCM, &digest);
+            LessSafeKey::new(key.expect("a digest has the size of a key"))
+        };
+        Self {
+            key: derive(""),
+            key_with_bom: derive("\u{feff}"),
+        }
     }
 
     /// Encrypts a value. Only the same `purpose` decrypts it, so no file can stand in for another.
@@ -25,7 +34,7 @@ impl Cipher {
         let mut bytes = serde_json::to_vec(value)?;
         let nonce = random::bytes::<NONCE_LEN>();
         let unique = Nonce::assume_unique_for_key(nonce);
-        (self.0)
+        (self.key)
             .seal_in_place_append_tag(unique, Aad::from(purpose), &mut bytes)
             .map_err(|_| io::Error::other("encryption failed"))?;
         Ok(STANDARD.encode([&nonce[..], &bytes].concat()).into_bytes())
@@ -33,10 +42,26 @@ impl Cipher {
 
     /// None if the key or the purpose is another, or the text is damaged.
     pub(crate) fn decrypt<T: DeserializeOwned>(&self, purpose: &str, text: &[u8]) -> Option<T> {
-        let mut bytes = STANDARD.decode(text).ok()?;
-        let (nonce, sealed) = bytes.split_at_mut_checked(NONCE_LEN)?;
-        let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
-        let opened = self.0.open_in_place(nonce, Aad::from(purpose), sealed);
-        serde_json::from_slice(opened.ok()?).ok()
+        let bytes = STANDARD.decode(text).ok()?;
+        let (nonce, sealed) = bytes.split_at_checked(NONCE_LEN)?;
+        [&self.key, &self.key_with_bom].into_iter().find_map(|key| {
+            let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
+            let mut sealed = sealed.to_vec();
+            let opened = key.open_in_place(nonce, Aad::from(purpose), &mut sealed);
+            serde_json::from_slice(opened.ok()?).ok()
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_was_encrypted_with_a_byte_order_mark_stays_readable() {
+        let cipher = |key| Cipher::new(&Secret::new(key));
+        let text = cipher("\u{feff}key").encrypt("ann", &7).unwrap();
+        assert_eq!(cipher("key").decrypt("ann", &text), Some(7));
+        assert_eq!(cipher("other").decrypt::<u8>("ann", &text), None);
     }
 }

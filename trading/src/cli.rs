@@ -17,7 +17,10 @@ use crate::{
 macro_rules! say {
     ($($text:tt)*) => {{
         use std::io::Write as _;
-        let _ = writeln!(std::io::stdout(), $($text)*);
+        // Names and reasons come from outside, and must not move the cursor or turn the text.
+        for line in format!($($text)*).split('\n') {
+            let _ = writeln!(std::io::stdout(), "{}", tidings_line::one_line(line));
+        }
     }};
 }
 

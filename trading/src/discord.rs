@@ -96,6 +96,7 @@ impl Discord {
             state.waiting.pop_front();
             state.dropped += 1;
         }
+        let text = escape_markdown(text);
         state
             .waiting
             .push_back(text.chars().take(LONGEST).collect());
@@ -206,12 +207,33 @@ fn mark(url: &Secret) -> String {
     digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
+/// Order ids and brokers' messages come from outside. They must not format a notice, hide a part of it
+/// or become a link. Discord takes any punctuation after a backslash literally.
+fn escape_markdown(text: &str) -> String {
+    let line = tidings_line::one_line(text).replace("://", ":\u{200b}//");
+    let mut escaped = String::with_capacity(line.len());
+    for (index, letter) in line.chars().enumerate() {
+        if "\\*_~`|[]<>#@".contains(letter) || index == 0 && letter == '-' {
+            escaped.push('\\');
+        }
+        escaped.push(letter);
+    }
+    escaped
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn discord(folder: &Path, url: &str) -> Discord {
         Discord::new(Client::new(), Some(Secret::new(url)), folder)
+    }
+
+    #[test]
+    fn an_order_id_formats_nothing() {
+        let escaped = escape_markdown("||a|| [b](https://c) *d*\n# e");
+        let expected = "\\|\\|a\\|\\| \\[b\\](https:\u{200b}//c) \\*d\\*\\\\n\\# e";
+        assert_eq!(escaped, expected);
     }
 
     #[test]

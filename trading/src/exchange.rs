@@ -125,7 +125,10 @@ async fn answer(
         "/ws" => return Ok(schwab::stream(floor, &mut request)),
         _ => {}
     }
-    let asked = HttpRequest::read(request).await?;
+    let asked = match HttpRequest::read(request).await? {
+        Ok(asked) => asked,
+        Err(too_large) => return Ok(too_large),
+    };
     // What was asked for is done even if the caller leaves meanwhile.
     let work = tokio::spawn(async move {
         let mut path = asked.path.trim_start_matches('/').splitn(3, '/');

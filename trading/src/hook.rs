@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use sha2::Sha256;
 
 use crate::{
-    api::{Api, ApiFailure, Outcome, from_object, list, missing, wrong},
+    api::{Api, ApiFailure, Id, Outcome, from_object, list, missing, wrong},
     desk::Desk,
     http::HttpRequest,
     order::Order,
@@ -35,7 +35,7 @@ struct Event {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Cancel {
-    id: String,
+    id: Id,
     account: Option<String>,
 }
 
@@ -85,7 +85,10 @@ impl Api {
                 Ok(json!({"ok": true, "order": order}))
             }
             "order:cancel" => {
-                let Cancel { id, account } = from_object(wanted)?;
+                let Cancel {
+                    id: Id(id),
+                    account,
+                } = from_object(wanted)?;
                 let (desk, _) = self.theirs(event, &id)?;
                 if account.is_some_and(|account| account != desk.name) {
                     return Err(missing("such order in that account"));
@@ -95,9 +98,10 @@ impl Api {
             }
             "order:replace" => {
                 let id = taken(&mut wanted, "id");
-                let id = id.as_ref().and_then(Value::as_str).unwrap_or_default();
+                let id = id.and_then(|id| serde_json::from_value(id).ok());
+                let id = id.map_or_else(String::new, |Id(id)| id);
                 let change = from_object(wanted)?;
-                let (desk, order) = self.theirs(event, id)?;
+                let (desk, order) = self.theirs(event, &id)?;
                 let (_, order) = self.replace(desk, &order, &change).await?;
                 Ok(json!({"ok": true, "order": order}))
             }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, convert::Infallible, io, str::FromStr, time::Duration};
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited, combinators::UnsyncBoxBody};
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited, combinators::UnsyncBoxBody};
 use hyper::{
     HeaderMap, Method, Request, Response, StatusCode,
     body::Incoming,
@@ -41,16 +41,30 @@ pub(crate) type HttpResponse = Response<UnsyncBoxBody<Bytes, io::Error>>;
 pub(crate) struct Disconnected;
 
 impl HttpRequest {
-    pub(crate) async fn read(request: Request<Incoming>) -> Result<Self, Disconnected> {
-        let (head, body) = request.into_parts();
-        let body = Limited::new(body, BODY).collect().await;
-        Ok(Self {
+    /// The inner error is the response to a body that is too large.
+    pub(crate) async fn read(
+        request: Request<Incoming>,
+    ) -> Result<Result<Self, HttpResponse>, Disconnected> {
+        let (head, mut body) = request.into_parts();
+        let body = match Limited::new(&mut body, BODY).collect().await {
+            Ok(body) => body.to_bytes(),
+            Err(error) if error.is::<LengthLimitError>() => {
+                // A client that is still writing when the connection closes sees only a reset.
+                let discard = async { while let Some(Ok(_)) = body.frame().await {} };
+                let _ = tokio::time::timeout(Duration::from_secs(1), discard).await;
+                let message = format!("the body has more than {BODY} bytes");
+                let error = serde_json::json!({"error": {"code": "too_large", "message": message}});
+                return Ok(Err(json(StatusCode::PAYLOAD_TOO_LARGE, &error)));
+            }
+            Err(_) => return Err(Disconnected),
+        };
+        Ok(Ok(Self {
             method: head.method,
             path: head.uri.path().to_owned(),
             query: head.uri.query().unwrap_or_default().to_owned(),
             headers: head.headers,
-            body: body.map_err(|_| Disconnected)?.to_bytes(),
-        })
+            body,
+        }))
     }
 
     pub(crate) fn header(&self, name: &str) -> Option<&str> {

@@ -31,7 +31,7 @@ fn notice(name: &str, ends: u64, open: usize, now: u64) -> Option<String> {
         }
     };
     Some(format!(
-        "{name}: the login at the broker {when}. Log in again: `tidings-trader login {name}`.{orders}"
+        "{name}: the login at the broker {when}. Log in again: \"tidings-trader login {name}\".{orders}"
     ))
 }
 

@@ -2,12 +2,13 @@
 
 use std::{
     collections::BTreeMap,
-    fs, io,
+    io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
 };
 
 use serde::Deserialize;
+use tidings_base::{shell_syntax, text_file};
 
 mod account;
 mod keys;
@@ -20,7 +21,7 @@ pub(crate) use account::{Account, AccountRequest, Environment, Name};
 pub(crate) use keys::{Admission, Keys, Scope};
 use keys::{KeyFile, SHORTEST};
 pub(crate) use secret::Secret;
-use secret::{SecretSource, one, perhaps};
+use secret::{SecretSource, check_shell_syntax, one, perhaps};
 
 /// Where a node listens for backends.
 const GATEWAY: &str = "http://127.0.0.1:8081";
@@ -43,6 +44,8 @@ pub(crate) enum SettingsError {
     Variable { name: String, variable: String },
     #[error("{name} is missing: set it, or {name}_file")]
     Missing { name: String },
+    #[error("{name}: {why}")]
+    Invalid { name: String, why: String },
     #[error("both {name} and {name}_file are set")]
     Both { name: String },
     #[error(
@@ -147,9 +150,24 @@ impl Settings {
 
     fn parse(path: &Path, text: &str) -> Result<Self, SettingsError> {
         let file = File::parse(path, text)?;
+        check_shell_syntax(
+            "data_dir",
+            shell_syntax::in_path(&file.data_dir.to_string_lossy()),
+        )?;
         let api_key = one("api_key", file.api_key, file.api_key_file)?;
         let hook_secret = perhaps("hook_secret", file.hook_secret, file.hook_secret_file)?;
         let discord_url = perhaps("discord_url", file.discord_url, file.discord_url_file)?;
+        let is_url = |url: &Secret| {
+            let uri = url.expose().parse::<hyper::Uri>();
+            uri.is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")))
+        };
+        if !discord_url.as_ref().is_none_or(is_url) {
+            let (name, why) = (
+                "discord_url".into(),
+                "it is no URL that begins with https://".into(),
+            );
+            return Err(SettingsError::Invalid { name, why });
+        }
         let token_key = perhaps("token_key", file.token_key, file.token_key_file)?;
         let url = file.gateway.url.unwrap_or_else(|| GATEWAY.to_owned());
         has_scheme(&url, || "gateway".to_owned())?;
@@ -202,6 +220,8 @@ impl Settings {
 }
 
 fn has_scheme(url: &str, of: impl Fn() -> String) -> Result<(), SettingsError> {
+    let unexpanded = shell_syntax::in_text(url, "write the value itself");
+    check_shell_syntax(&format!("{}.url", of()), unexpanded)?;
     let starts = ["http://", "https://"];
     match starts.iter().any(|start| url.starts_with(start)) {
         true => Ok(()),
@@ -210,7 +230,7 @@ fn has_scheme(url: &str, of: impl Fn() -> String) -> Result<(), SettingsError> {
 }
 
 fn read(path: &Path) -> Result<String, SettingsError> {
-    fs::read_to_string(path).map_err(|error| SettingsError::File {
+    text_file::read(path).map_err(|error| SettingsError::File {
         path: path.to_owned(),
         error,
     })
@@ -224,7 +244,7 @@ impl File {
                 .matches('\n')
                 .count(),
             // The error itself quotes the line, which may hold a secret.
-            message: error.message().to_owned(),
+            message: tidings_base::secret::redact_serde_error(error.message()),
         })
     }
 }

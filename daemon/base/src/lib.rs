@@ -4,15 +4,20 @@ pub mod clock;
 pub mod cookies;
 pub mod dial;
 pub mod histogram;
+pub mod id;
 pub mod live;
 pub mod locks;
 pub mod object;
 pub mod passwords;
+pub mod pem;
 pub mod protocol;
 pub mod random;
 pub mod recurring;
 pub mod refusals;
 pub mod scrape;
+pub mod secret;
+pub mod shell_syntax;
+pub mod text_file;
 pub mod tls;
 
 /// Declares an enum of which all values are known by name, and a method that gives the names.

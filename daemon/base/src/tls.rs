@@ -15,13 +15,19 @@ use std::{
 use rustls::{
     ClientConfig, ConfigBuilder, RootCertStore, ServerConfig,
     crypto::ring,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     server::{ResolvesServerCert, WantsServerCert},
 };
 use tokio_rustls::TlsAcceptor;
-use x509_parser::{certificate::X509Certificate, extensions::GeneralName, x509::X509Version};
+use x509_parser::{
+    certificate::X509Certificate, extensions::GeneralName, public_key::PublicKey, x509::X509Version,
+};
 
 pub use certificate::Certificate;
+
+use crate::{
+    pem::{self, PemError},
+    text_file::redact_path,
+};
 
 /// A certificate and its key, both in PEM files.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -36,7 +42,7 @@ pub struct Tls {
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file is no PEM, or not what it is to be.
-    #[error("{key} = {path:?} cannot be used: {reason}")]
+    #[error("{key} = {:?} cannot be used: {reason}", redact_path(path))]
     File {
         /// The configuration's key.
         key: &'static str,
@@ -48,7 +54,22 @@ pub enum TlsError {
     /// The certificate is of another version of X.509 than 3.
     #[error("tls.cert is an X.509 certificate of version {0}, and TLS takes version 3 alone")]
     Version(u32),
-    /// Certificate and key do not go together.
+    /// The key is of no supported type; the size is that of the certificate's RSA key.
+    #[error(
+        "tls.key is damaged or of an unsupported type{}: supported are RSA of 2048 to 4096 bits, P-256, \
+         P-384 and Ed25519. `openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256` makes one, \
+         which needs a new certificate",
+        .0.map(|bits| format!(" (the certificate is for RSA of {bits} bits)")).unwrap_or_default()
+    )]
+    KeyType(Option<usize>),
+    /// The key is not that of the first certificate.
+    #[error(
+        "tls.cert and tls.key cannot be used together: the key is not that of the first certificate, \
+         which must be the server's own. Compare `openssl x509 -noout -pubkey -in CERT` with `openssl \
+         pkey -pubout -in KEY`"
+    )]
+    Mismatch,
+    /// Certificate and key cannot be used for another reason.
     #[error("tls.cert and tls.key cannot be used together: {0}")]
     Pair(#[from] rustls::Error),
 }
@@ -190,20 +211,12 @@ impl Figures {
 
 /// The authorities that a PEM file names.
 pub fn authorities(file: &Path) -> Result<RootCertStore, String> {
-    // Whatever else it is may never come to an end.
-    if file.exists() && !file.is_file() {
-        return Err("it must be a PEM file".to_owned());
-    }
-    let found =
-        CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let found = found.map_err(|error| format!("it cannot be read as PEM: {error}"))?;
+    let found = pem::read(file).and_then(|text| pem::certificates(&text));
+    let found = found.map_err(|error| error.to_string())?;
     let mut roots = RootCertStore::empty();
     for root in found {
         let added = roots.add(root);
         added.map_err(|error| format!("a certificate in it is none: {error}"))?;
-    }
-    if roots.is_empty() {
-        return Err("there is no certificate in it; PEM is wanted".to_owned());
     }
     Ok(roots)
 }
@@ -213,22 +226,22 @@ pub fn acceptor(tls: Option<&Tls>) -> Result<Option<Shown>, TlsError> {
     let Some(tls) = tls else { return Ok(None) };
     // Before they are read: a change in between shall be seen as one.
     let files = Marks::of(tls);
-    let file = |key, path: &Path, reason: String| TlsError::File {
+    let file = |key, path: &Path, error: PemError| TlsError::File {
         key,
         path: path.to_owned(),
-        reason,
+        reason: error.to_string(),
     };
-    let chain = CertificateDer::pem_file_iter(&tls.cert)
-        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-        .map_err(|error| file("tls.cert", &tls.cert, error.to_string()))?;
-    if chain.is_empty() {
-        return Err(file(
-            "tls.cert",
-            &tls.cert,
-            "there is no certificate in it".to_owned(),
-        ));
-    }
+    let chain = pem::read(&tls.cert)
+        .and_then(|text| pem::certificates(&text))
+        .map_err(|error| file("tls.cert", &tls.cert, error))?;
     let leaf = x509_parser::parse_x509_certificate(&chain[0]);
+    let rsa_bits = leaf
+        .as_ref()
+        .ok()
+        .and_then(|(_, leaf)| match leaf.public_key().parsed() {
+            Ok(PublicKey::RSA(key)) => Some(key.key_size()),
+            _ => None,
+        });
     // One that this parser cannot read may still do.
     let leaf = leaf
         .ok()
@@ -239,9 +252,15 @@ pub fn acceptor(tls: Option<&Tls>) -> Result<Option<Shown>, TlsError> {
         return Err(TlsError::Version(version.0 + 1));
     }
     let (lifetime, name) = leaf.map(|(_, lifetime, name)| (lifetime, name)).unzip();
-    let key = PrivateKeyDer::from_pem_file(&tls.key)
-        .map_err(|error| file("tls.key", &tls.key, error.to_string()))?;
-    let mut config = builder()?.with_single_cert(chain, key)?;
+    let key = pem::read(&tls.key)
+        .and_then(|text| pem::private_key(&text))
+        .map_err(|error| file("tls.key", &tls.key, error))?;
+    let config = builder()?.with_single_cert(chain, key);
+    let mut config = config.map_err(|error| match error {
+        rustls::Error::General(_) => TlsError::KeyType(rsa_bits),
+        rustls::Error::InconsistentKeys(_) => TlsError::Mismatch,
+        error => TlsError::Pair(error),
+    })?;
     config.alpn_protocols = vec![HTTP.to_vec()];
     let acceptor = TlsAcceptor::from(Arc::new(config));
     Ok(Some(Shown {

@@ -5,9 +5,10 @@ mod channels;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use tidings_storage::mongo::{MISSING, read_uri};
+use tidings_base::{pem, text_file::redact_path};
+use tidings_storage::mongo::{MISSING, read_uri, tls_files, uri_warnings};
 
-use super::{Channel, Config, kind, problem::Problems, secret::redact_path, warnings::is_loopback};
+use super::{Channel, Config, kind, problem::Problems, warnings::is_loopback};
 use crate::tls;
 
 /// The longest path that a Unix socket can have on Linux.
@@ -228,6 +229,18 @@ fn check_mongodb(config: &Config, problems: &mut Problems) {
     };
     if let Some(missing) = MISSING {
         return problems.conflict("mongodb.uri", "***", &[], missing.to_string());
+    }
+    for warning in uri_warnings(uri.expose()) {
+        problems.remark(format!("mongodb.uri: {warning}"));
+    }
+    let files = ["tlsCAFile", "tlsCertificateKeyFile"]
+        .into_iter()
+        .zip(tls_files(uri.expose()));
+    for (option, path) in files.filter_map(|(option, path)| Some((option, path?))) {
+        // The driver reads them at its first use, so they may come after the start.
+        if let Err(error) = pem::check_strictly(&path, option != "tlsCAFile") {
+            problems.remark(format!("mongodb.uri: {option} cannot be used: {error}"));
+        }
     }
     let names_none = matches!(read_uri(uri.expose()), Ok(None));
     if names_none && mongodb.database.is_empty() {

@@ -3,10 +3,10 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use tidings_base::text_file::{self, redact_path};
 use tidings_cluster::ClusterKey;
 
 use super::Secret;
-use super::secret::redact_path;
 
 /// Where the cluster's key comes from. Prints nothing that may be a key.
 #[derive(Clone, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl KeySource {
     pub fn read(&self) -> Result<ClusterKey, String> {
         let key = match self {
             Self::Inline(text) => ClusterKey::parse(text.expose()),
-            Self::File(path) => ClusterKey::parse(&std::fs::read_to_string(path).map_err(|error| {
+            Self::File(path) => ClusterKey::parse(&text_file::read(path).map_err(|error| {
                 format!(
                     "cannot be read: {error}; it must be a key file's path, that file's text, or a \
                      random secret of 32 or more letters and digits"

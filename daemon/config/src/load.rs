@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use tidings_base::text_file;
+
 use super::channels::Draft;
 use super::keys::Key;
 use super::problem::{ConfigError, Problem, Problems, unknown};
@@ -15,6 +17,7 @@ mod file;
 mod handed;
 mod secrets;
 mod service_links;
+mod suspicious;
 #[cfg(test)]
 mod tests;
 
@@ -32,7 +35,7 @@ impl Config {
         let named = env.get(FILE_VARIABLE).filter(|path| !path.is_empty());
         let text = match file.map(Path::to_owned).or(named.map(PathBuf::from)) {
             Some(path) => {
-                let text = std::fs::read_to_string(&path);
+                let text = text_file::read(&path);
                 text.map_err(|error| ConfigError::Read { path, error })?
             }
             None => String::new(),
@@ -77,7 +80,7 @@ pub fn data_dir(
     let (None, Some(file)) = (&folder, file) else {
         return Some(folder.unwrap_or_else(|| usual_folder(&env)));
     };
-    let text = std::fs::read_to_string(file).ok()?;
+    let text = text_file::read(&file).ok()?;
     let is_said = |line: &&str| line.contains(KEY) && !line.trim_start().starts_with('#');
     let folder = match (text.parse::<toml::Table>(), text.lines().find(is_said)) {
         (Ok(table), _) => table.get("node").and_then(|node| node.get(KEY)).cloned(),
@@ -205,13 +208,16 @@ struct Place<'a> {
 }
 
 impl Place<'_> {
-    fn problem(self, value: Option<String>, what: String) -> Problem {
-        let key = match self.table {
+    fn key(&self) -> String {
+        match self.table {
             "" => self.name.to_owned(),
             table => format!("{table}.{}", self.name),
-        };
+        }
+    }
+
+    fn problem(self, value: Option<String>, what: String) -> Problem {
         Problem {
-            key,
+            key: self.key(),
             value,
             source: Some(self.source),
             what,
@@ -232,6 +238,9 @@ fn assign<T>(
         let what = unknown(place.name, known.chain(place.beside.iter().copied()));
         return problems.add(place.problem(None, what));
     };
+    if let Some(what) = suspicious::check(key, &place, raw, problems) {
+        return problems.add(place.problem(None, what));
+    }
     let Err(refusal) = (key.set)(target, raw) else {
         let months = raw.text().filter(|_| key.allowed.contains("duration"));
         if let Some(text) = months.filter(|text| text.contains('M')) {

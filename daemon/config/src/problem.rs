@@ -4,7 +4,8 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::secret::redact_path;
+use tidings_base::text_file::redact_path;
+
 use super::source::Source;
 
 /// Why there is no [`Config`](super::Config). Nothing was changed.

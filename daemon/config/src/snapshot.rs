@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use tidings_storage::mongo::FindValue;
+
 use super::channels::Draft;
 use super::keys::settings;
 use super::kind;
@@ -16,8 +18,8 @@ settings! {
     Snapshot {
         /// The collection in which the documents are.
         collection: String = String::new(), NAMED_COLLECTION;
-        /// What they must be like. {user} and the channel's other variables stand for values, which are texts
-        /// whatever is in them; `FIELD:objectId={user}` for ids.
+        /// What they must be like. {user} and the channel's other variables stand for values, never for
+        /// operators. A value matches a text, or the ObjectId or whole number that is written so.
         filter: Vec<Condition> = Vec::new(), CONDITIONS;
         /// The fields that clients get; all of them, _id too, if none is named.
         fields: Vec<String> = Vec::new(), FIELDS;
@@ -43,6 +45,8 @@ pub struct Condition {
 /// The value of a [`Condition`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Term {
+    /// A text with variables, which also matches the ObjectId or whole number that it spells.
+    Untyped(RoomTemplate),
     /// A text with variables; a text in any case.
     Text(RoomTemplate),
     /// A text with variables whose outcome is the digits of an id.
@@ -101,21 +105,25 @@ impl Condition {
     /// Reads `FIELD=VALUE` or `FIELD:KIND=VALUE`; the error says what is wrong with it.
     pub fn parse(source: &str) -> Result<Self, String> {
         let (left, right) = source.split_once('=').ok_or("has no =")?;
-        let (field, kind) = left.split_once(':').unwrap_or((left, "string"));
+        let (field, kind) = match left.split_once(':') {
+            Some((field, kind)) => (field, Some(kind)),
+            None => (left, None),
+        };
         if !is_field(field) {
             return Err("has no field before =, or one with $".to_owned());
         }
         let template = || RoomTemplate::parse(right).map_err(|error| format!("value {error}"));
         let value = match kind {
-            "string" => Term::Text(template()?),
-            "objectId" => Term::ObjectId(template()?),
-            "int" => Term::Int(right.parse().map_err(|_| "value is no whole number")?),
-            "bool" => Term::Bool(
+            None => Term::Untyped(template()?),
+            Some("string") => Term::Text(template()?),
+            Some("objectId") => Term::ObjectId(template()?),
+            Some("int") => Term::Int(right.parse().map_err(|_| "value is no whole number")?),
+            Some("bool") => Term::Bool(
                 right
                     .parse()
                     .map_err(|_| "value is neither true nor false")?,
             ),
-            other => return Err(format!("{other:?} is not string, objectId, int or bool")),
+            Some(other) => return Err(format!("{other:?} is not string, objectId, int or bool")),
         };
         Ok(Self {
             source: source.to_owned(),
@@ -124,10 +132,35 @@ impl Condition {
         })
     }
 
+    /// The field and its value, given the values of the variables.
+    pub fn expand(&self, variable: impl Fn(&str) -> String) -> (String, FindValue) {
+        let value = match &self.value {
+            Term::Untyped(template) => FindValue::Untyped(template.expand(variable)),
+            Term::Text(template) => FindValue::Text(template.expand(variable)),
+            Term::ObjectId(template) => FindValue::ObjectId(template.expand(variable)),
+            Term::Int(number) => FindValue::Int(*number),
+            Term::Bool(truth) => FindValue::Bool(*truth),
+        };
+        (self.field.clone(), value)
+    }
+
+    /// The types that the field can match with, as MongoDB's `$type` names them.
+    pub fn types(&self) -> &'static [&'static str] {
+        match self.value {
+            Term::Untyped(_) => &["string", "objectId", "number"],
+            Term::Text(_) => &["string"],
+            Term::ObjectId(_) => &["objectId"],
+            Term::Int(_) => &["number"],
+            Term::Bool(_) => &["bool"],
+        }
+    }
+
     /// The variables in the value.
     pub fn variables(&self) -> impl Iterator<Item = &str> {
         let template = match &self.value {
-            Term::Text(template) | Term::ObjectId(template) => Some(template),
+            Term::Untyped(template) | Term::Text(template) | Term::ObjectId(template) => {
+                Some(template)
+            }
             Term::Int(_) | Term::Bool(_) => None,
         };
         template.into_iter().flat_map(RoomTemplate::variables)
@@ -179,8 +212,8 @@ mod tests {
         let value = |source: &str| Condition::parse(source).map(|read| (read.field, read.value));
         let template = |text: &str| RoomTemplate::parse(text).unwrap();
         for (source, field, expected) in [
-            ("userId={user}", "userId", Term::Text(template("{user}"))),
-            ("a.b=x={c}", "a.b", Term::Text(template("x={c}"))),
+            ("userId={user}", "userId", Term::Untyped(template("{user}"))),
+            ("a.b:string=x={c}", "a.b", Term::Text(template("x={c}"))),
             (
                 "owner:objectId={user}",
                 "owner",

@@ -24,7 +24,7 @@ settings! {
         /// The room's namespace.
         namespace: String = MAIN_NAMESPACE.into(), NAMESPACE;
         /// The fields of the document that are sent; all of them if none is named.
-        fields: Vec<String> = Vec::new(), FIELDS;
+        fields: Vec<String> = Vec::new(), TOP_LEVEL_FIELDS;
     }
 }
 

@@ -2,11 +2,7 @@
 
 use std::{io, sync::Arc};
 
-use rustls::{
-    crypto::ring,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
-    sign::CertifiedKey,
-};
+use rustls::{crypto::ring, pki_types::CertificateDer, sign::CertifiedKey};
 use sha2::{Digest, Sha256};
 use x509_parser::extensions::GeneralName;
 
@@ -27,7 +23,7 @@ pub(super) enum Unusable {
     #[error("it cannot be read: {0}")]
     Read(#[from] io::Error),
     #[error("it is not PEM: {0}")]
-    Pem(#[from] rustls::pki_types::pem::Error),
+    Pem(#[from] tidings_base::pem::PemError),
     #[error("chain and key do not go together: {0}")]
     Pair(#[from] rustls::Error),
     #[error("it is no certificate")]
@@ -37,9 +33,8 @@ pub(super) enum Unusable {
 impl Certificate {
     /// Reads chain and key.
     pub(super) fn parse(directory: &str, pem: &str) -> Result<Self, Unusable> {
-        let chain =
-            CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>()?;
-        let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())?;
+        let chain = tidings_base::pem::certificates(pem)?;
+        let key = tidings_base::pem::private_key(pem)?;
         let leaf = chain.first().ok_or(Unusable::Certificate)?;
         let (lifetime, domains) = about(leaf).ok_or(Unusable::Certificate)?;
         let pair = CertifiedKey::from_der(chain, key, &ring::default_provider())?;

@@ -278,9 +278,9 @@ impl Credentials {
 fn string(name: &str, value: Option<&RawValue>) -> Result<Option<String>, AuthRefusal> {
     let text = value
         .filter(|value| value.get() != "null")
-        .map(|value| serde_json::from_str(value.get()))
+        .map(|value| tidings_base::id::text(value).ok_or(()))
         .transpose();
-    text.map_err(|_| not_strings(&format!("{name} is not a string: auth needs")))
+    text.map_err(|()| not_strings(&format!("{name} is not a string: auth needs")))
 }
 
 fn judge(session: Option<Session>, user: Option<&str>, now_ms: u64) -> Result<Login, AuthRefusal> {

@@ -1,9 +1,21 @@
-//! Plain text in columns.
+//! Plain text in columns. Control characters and those that turn the text are escaped.
 
 use std::fmt::Write;
 
+use tidings_line::one_line;
+
+/// Escapes each line of a text, which may quote names, servers and certificates.
+pub(super) fn escape_lines(text: &str) -> String {
+    text.split('\n')
+        .map(one_line)
+        .collect::<Vec<_>>()
+        .join("\n")
+}
+
 /// A heading and rows; each column is as wide as its widest cell.
 pub(super) fn table<const N: usize>(heading: [&str; N], rows: &[[String; N]]) -> String {
+    let escaped = |row: &[String; N]| row.each_ref().map(|cell| one_line(cell).into_owned());
+    let rows: Vec<[String; N]> = rows.iter().map(escaped).collect();
     let width = |column: usize| {
         let cells = rows.iter().map(|row| row[column].chars().count());
         cells
@@ -13,7 +25,7 @@ pub(super) fn table<const N: usize>(heading: [&str; N], rows: &[[String; N]]) ->
     };
     let widths: [usize; N] = std::array::from_fn(width);
     let mut text = String::new();
-    for row in [heading.map(str::to_owned)].iter().chain(rows) {
+    for row in [heading.map(str::to_owned)].iter().chain(&rows) {
         let mut line = String::new();
         for (cell, width) in row.iter().zip(widths) {
             write!(line, "{cell:width$}  ").expect("text can always be written to");
@@ -33,7 +45,7 @@ pub(super) fn pairs(pairs: &[(&str, &str)]) -> String {
         .unwrap_or_default();
     pairs
         .iter()
-        .map(|(name, value)| format!("{name:width$}  {value}\n"))
+        .map(|(name, value)| format!("{name:width$}  {}\n", one_line(value)))
         .collect()
 }
 
@@ -52,6 +64,9 @@ mod tests {
             "NAME   SINCE\nalice  now\nö\n"
         );
         assert_eq!(table(["NAME"], &[]), "NAME\n");
+        let turned = "a\u{202e}b";
+        assert_eq!(table(["N"], &[[turned.to_owned()]]), "N\na\\u202eb\n");
+        assert_eq!(pairs(&[("n", turned)]), "n  a\\u202eb\n");
         assert_eq!(pairs(&[("id", "1"), ("key", "2")]), "id   1\nkey  2\n");
     }
 }

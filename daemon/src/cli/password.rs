@@ -43,7 +43,11 @@ pub(super) enum PasswordError {
 /// Asks twice on the terminal, or reads the first line of standard input if `from_stdin`.
 pub(super) fn read(from_stdin: bool) -> Result<String, PasswordError> {
     if from_stdin {
-        return line(io::stdin().lock());
+        let password = line(io::stdin().lock())?;
+        if let Some(what) = tidings_base::secret::warning(&password) {
+            let _ = writeln!(io::stderr(), "tidings: warning: the password: {what}");
+        }
+        return Ok(password);
     }
     if !io::stdin().is_terminal() {
         return Err(PasswordError::NoTerminal);
@@ -80,13 +84,22 @@ fn line(input: impl BufRead) -> Result<String, PasswordError> {
         }
         bytes.push(byte[0]);
     }
-    if bytes.last() == Some(&b'\r') {
+    // In big-endian UTF-16, the line feed's first byte has been read.
+    if bytes.starts_with(&[0xfe, 0xff]) && bytes.len() % 2 == 1 {
         bytes.pop();
     }
-    match bytes.len() as u64 {
-        0 => Err(PasswordError::Missing),
-        length if length > LONGEST => Err(PasswordError::TooLong),
-        _ => String::from_utf8(bytes).map_err(|_| PasswordError::NotText),
+    // White space may be part of a password, so only the line's end is left out.
+    let text = tidings_base::text_file::decode(&bytes);
+    match text
+        .as_deref()
+        .map(|text| text.strip_suffix('\r').unwrap_or(text))
+    {
+        _ if bytes.strip_suffix(b"\r").unwrap_or(&bytes).len() as u64 > LONGEST => {
+            Err(PasswordError::TooLong)
+        }
+        Ok("") => Err(PasswordError::Missing),
+        Ok(password) => Ok(password.to_owned()),
+        Err(_) => Err(PasswordError::NotText),
     }
 }
 
@@ -148,5 +161,20 @@ mod tests {
         ));
         let long = "x".repeat(5000);
         assert!(matches!(line(long.as_bytes()), Err(PasswordError::TooLong)));
+    }
+
+    #[test]
+    fn a_byte_order_mark_is_no_part_of_a_password() {
+        for input in [
+            &b"\xef\xbb\xbfab\r\n"[..],
+            b"\xff\xfea\0b\0\r\0\n\0",
+            b"\xfe\xff\0a\0b\0\r\0\n",
+        ] {
+            assert_eq!(line(input).unwrap(), "ab");
+        }
+        assert!(matches!(
+            line(&b"\xef\xbb\xbf\n"[..]),
+            Err(PasswordError::Missing)
+        ));
     }
 }

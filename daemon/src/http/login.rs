@@ -46,8 +46,12 @@ struct Credentials {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 struct Named {
-    #[serde(rename = "sessionID")]
+    #[serde(
+        rename = "sessionID",
+        deserialize_with = "tidings_base::id::deserialize"
+    )]
     session_id: String,
+    #[serde(deserialize_with = "tidings_base::id::deserialize")]
     user_id: String,
 }
 

@@ -89,7 +89,7 @@ use crate::{
 pub(super) use answer::JsonAnswer;
 use answer::Response;
 use authorize::{By, Origin};
-use command::ID_HEADER;
+use command::{ID_HEADER, accept_id};
 use finish::Finish;
 use query::Query;
 use refusal::ApiRefusal;
@@ -109,6 +109,8 @@ pub(crate) struct Api {
     data_dir: PathBuf,
     /// Bytes in a body, or in a line of a stream.
     body_limit: usize,
+    /// Bytes in the head of a request.
+    header_limit: usize,
     /// Room for all of them.
     bodies: Bodies,
     /// Emits that carried an idempotency key.
@@ -141,6 +143,7 @@ impl Api {
             channels,
             data_dir: config.node.data_dir.clone(),
             body_limit: config.limits.api_body,
+            header_limit: config.limits.header,
             bodies: Bodies::new(config.limits.api_body),
             repeats: Repeats::default(),
             counts: Counts::default(),
@@ -190,6 +193,14 @@ struct ApiRequest {
 
 /// What a request asks for, if its key or its session allows it.
 async fn admit(api: &Api, head: &Parts, from: Origin) -> Result<ApiRequest, ApiRefusal> {
+    let headers = head
+        .headers
+        .iter()
+        .map(|(name, value)| name.as_str().len() + value.len() + 4);
+    let target = head.uri.path_and_query().map_or(0, |it| it.as_str().len());
+    if target + headers.sum::<usize>() > api.header_limit {
+        return Err(ApiRefusal::header_too_large(api.header_limit));
+    }
     let (route, params) = routes::find(head.method.as_str(), head.uri.path())?;
     if route.call.is_login() {
         authorize::own_origin(head)?;
@@ -221,9 +232,13 @@ async fn handle(
     if route.call == Call::Link {
         return link::answer(api, head, shutdown);
     }
+    let id = head.headers.get(ID_HEADER);
+    let id = id.map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
     if route.call == Call::EmitStream {
+        let id = id.map(|id| accept_id(ID_HEADER, id)).transpose()?;
+        let body = body::open(&head.headers, body).await?;
         let (out, lines) = mpsc::channel(stream::PIECES);
-        tokio::spawn(stream::run(api, head.headers, body, out, shutdown));
+        tokio::spawn(stream::run(api, head.headers, id, body, out, shutdown));
         return Ok(answer::stream(lines));
     }
     let limit = match route.call.is_login() {
@@ -231,8 +246,6 @@ async fn handle(
         false => api.body_limit,
     };
     let (body, taken) = body::read(&api.bodies, &head.headers, body, limit).await?;
-    let id = head.headers.get(ID_HEADER);
-    let id = id.map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
     if route.call.is_login() {
         return login::answer(&api, route.call, &head, from, &body).await;
     }
@@ -342,9 +355,10 @@ async fn emit_at(
     id: Option<String>,
     body: &[u8],
 ) -> emit::Outcome {
+    let id = id.map(|id| accept_id(ID_HEADER, id)).transpose()?;
     match call {
-        Call::Emit => emit::one(api, body).await,
-        Call::EmitBatch => emit::batch(api, body).await,
+        Call::Emit => emit::one(api, id, body).await,
+        Call::EmitBatch => emit::batch(api, id.as_deref(), body).await,
         _ => typed::answer(api, call, params, id, body).await,
     }
 }

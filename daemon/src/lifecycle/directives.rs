@@ -7,8 +7,8 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 const BELOW: [(&str, &str); 2] = [
     (
         "tidings_base",
-        "clock cookies dial histogram live locks object passwords protocol random recurring \
-         refusals scrape tls",
+        "clock cookies dial histogram id live locks object passwords pem protocol random recurring \
+         refusals scrape secret shell_syntax text_file tls",
     ),
     (
         "tidings_plane",

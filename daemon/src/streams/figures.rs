@@ -26,6 +26,8 @@ pub(crate) struct StreamFigures {
     pub(crate) lost: AtomicU64,
     /// When that was last, Unix milliseconds.
     lost_ms: AtomicU64,
+    /// The time of the place that this node has read up to, Unix seconds; 0 if it is not the reader.
+    position_s: AtomicU64,
     /// Whether it was said that MongoDB has no change streams.
     unsupported: AtomicBool,
 }
@@ -46,6 +48,19 @@ impl StreamFigures {
     pub(super) fn lose(&self) {
         self.lost.fetch_add(1, Relaxed);
         self.lost_ms.store(now_ms(), Relaxed);
+    }
+
+    pub(super) fn set_position(&self, unix_seconds: Option<u32>) {
+        self.position_s
+            .store(unix_seconds.unwrap_or(0).into(), Relaxed);
+    }
+
+    /// How far this node is behind MongoDB's writes; 0 if it is not the reader.
+    pub(crate) fn lag_seconds(&self) -> u64 {
+        match self.position_s.load(Relaxed) {
+            0 => 0,
+            position_s => (now_ms() / 1000).saturating_sub(position_s),
+        }
     }
 
     /// MongoDB has no change streams; true if that is to be said, which is once.

@@ -12,7 +12,7 @@ use futures_util::{StreamExt, stream::FuturesOrdered};
 use serde_json::value::RawValue;
 use sha2::{Digest, Sha256};
 use tidings_storage::mongo::{
-    Change, Changes, ChangesError, FindValue, Mongo, READING_CHANGES, Row, Step, Token, Watch,
+    Change, Changes, ChangesError, Mongo, READING_CHANGES, Row, Step, Token, Watch,
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{StreamFigures, reader::Input};
 use crate::{
-    config::{Stream, Term},
+    config::Stream,
     event::{CHANGE, EmitRequest, Event},
     handler::BoxFuture,
     hub::EmitError,
@@ -42,6 +42,9 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from
 /// How often it is tried whether a MongoDB without change streams has them by now, and how often
 /// health is told meanwhile: it would forget.
 const STREAMS_AGAIN: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(5));
+
+/// How long a node that stops waits for the emits in flight. The next reader repeats the others.
+const FINISH_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// What the reading of a stream stands on.
 pub(crate) struct StreamContext {
@@ -92,14 +95,7 @@ impl StreamContext {
         stream: Stream,
         figures: Arc<StreamFigures>,
     ) -> Self {
-        let constant = |term: &Term| match term {
-            Term::Text(text) => FindValue::Text(text.to_string()),
-            Term::ObjectId(text) => FindValue::ObjectId(text.to_string()),
-            Term::Int(number) => FindValue::Int(*number),
-            Term::Bool(truth) => FindValue::Bool(*truth),
-        };
-        let filter = stream.filter.iter();
-        let filter = filter.map(|it| (it.field.clone(), constant(&it.value)));
+        let filter = stream.filter.iter().map(|it| it.expand(|_| String::new()));
         let watch = Watch {
             collection: stream.collection.clone(),
             operations: stream.operations.clone(),
@@ -176,11 +172,11 @@ impl StreamContext {
 }
 
 impl Pump {
-    /// Reads from a place on.
+    /// Reads from a place on, at which it has begun so often before.
     pub(super) fn start(
         context: Arc<StreamContext>,
         opening: u64,
-        token: Option<Token>,
+        (token, retries): (Option<Token>, u32),
         until: watch::Receiver<Instant>,
         answers: mpsc::Sender<Input<Token>>,
     ) -> Self {
@@ -188,19 +184,26 @@ impl Pump {
         let mut task = JoinSet::new();
         let finishing = finish.clone();
         task.spawn(async move {
-            let end = match context.mongo.changes(&context.watch, token).await {
-                Ok(changes) => {
-                    let mut pulling = JoinSet::new();
-                    let (sender, steps) = mpsc::channel(STEPS);
-                    pulling.spawn(pull(changes, sender));
-                    let _reading = Reading::new(&context.figures);
-                    pump(&context, steps, &finishing, until, opening, &answers).await
+            let read = async {
+                match context.mongo.changes(&context.watch, token, retries).await {
+                    Ok(changes) => {
+                        let mut pulling = JoinSet::new();
+                        let (sender, steps) = mpsc::channel(STEPS);
+                        pulling.spawn(pull(changes, sender));
+                        let _reading = Reading::new(&context.figures);
+                        pump(&context, steps, &finishing, until, opening, &answers).await
+                    }
+                    Err(ChangesError::Unsupported) => wait_for_streams(&context).await,
+                    Err(error) => end_of(&context, &error),
                 }
-                Err(ChangesError::Unsupported) => tokio::select! {
-                    end = wait_for_streams(&context) => end,
-                    () = finishing.cancelled() => End::Finished,
-                },
-                Err(error) => end_of(&context, &error),
+            };
+            let overdue = async {
+                finishing.cancelled().await;
+                tokio::time::sleep(FINISH_TIMEOUT).await;
+            };
+            let end = tokio::select! {
+                end = read => end,
+                () = overdue => End::Finished,
             };
             let _ = answers
                 .send(match end {
@@ -216,7 +219,7 @@ impl Pump {
         }
     }
 
-    /// Reads no more; what was read is still emitted.
+    /// Reads no more; what was read is still emitted, within [`FINISH_TIMEOUT`].
     pub(super) fn finish(&self) {
         self.finish.cancel();
     }

@@ -44,6 +44,8 @@ enum State<T> {
     Claiming {
         asked: Ms,
         claim: String,
+        /// The node stops: if the claim succeeds, the stream is released at once.
+        is_leaving: bool,
     },
     Holding(Holding<T>),
     /// It has left.
@@ -83,6 +85,14 @@ impl<T: Clone> Reader<T> {
         }
     }
 
+    /// The place up to which all changes were accepted, if it reads the stream.
+    pub(crate) fn token(&self) -> Option<&T> {
+        match &self.state {
+            State::Holding(holding) => holding.token.as_ref(),
+            _ => None,
+        }
+    }
+
     /// Whether it has left.
     pub(crate) fn is_over(&self) -> bool {
         matches!(self.state, State::Over)
@@ -110,7 +120,7 @@ impl<T: Clone> Reader<T> {
         match input {
             Input::Tick => {}
             Input::Seen(lease) => self.seen(lease, now, &mut actions),
-            Input::Claimed(outcome) => self.claimed(outcome, now),
+            Input::Claimed(outcome) => self.claimed(outcome, now, &mut actions),
             Input::Kept(outcome) => self.kept(&outcome, now, &mut actions),
             Input::Leave => self.leave(&mut actions),
             Input::Accepted { .. }
@@ -178,6 +188,7 @@ impl<T: Clone> Reader<T> {
         };
         *look = Some(now + self.terms.look);
         let Some(lease) = lease else { return };
+        *look = Some(now + self.terms.poll);
         if let Some((claim, asked)) = self.unknown.take()
             && lease.holder == claim
         {
@@ -196,16 +207,22 @@ impl<T: Clone> Reader<T> {
             self.state = State::Claiming {
                 asked: now,
                 claim: claim.clone(),
+                is_leaving: false,
             };
             actions.push(Action::Claim { from, claim });
         }
     }
 
-    fn claimed(&mut self, outcome: Written<Lease<T>>, now: Ms) {
-        let State::Claiming { asked, claim } = &self.state else {
+    fn claimed(&mut self, outcome: Written<Lease<T>>, now: Ms, actions: &mut Vec<Action<T>>) {
+        let State::Claiming {
+            asked,
+            claim,
+            is_leaving,
+        } = &self.state
+        else {
             return;
         };
-        let asked = *asked;
+        let (asked, is_leaving) = (*asked, *is_leaving);
         match outcome {
             Written::Done(lease) => self.hold(lease, asked),
             Written::Refused => self.watch(now + self.terms.look),
@@ -213,6 +230,9 @@ impl<T: Clone> Reader<T> {
                 self.unknown = Some((claim.clone(), asked));
                 self.watch(now + self.terms.look);
             }
+        }
+        if is_leaving {
+            self.leave(actions);
         }
     }
 
@@ -232,6 +252,7 @@ impl<T: Clone> Reader<T> {
             pause: 0,
             stream: Stream::Closed(asked),
             leaving: false,
+            is_releasing: false,
         });
     }
 
@@ -243,7 +264,7 @@ impl<T: Clone> Reader<T> {
             return;
         };
         match outcome {
-            Written::Done(()) if holding.is_released() => self.state = State::Over,
+            Written::Done(()) if holding.is_releasing => self.state = State::Over,
             Written::Done(()) => {
                 holding.until = asked + self.terms.term - self.terms.margin;
                 holding.written = asked;
@@ -307,7 +328,57 @@ impl<T: Clone> Reader<T> {
                     Stream::Closed(_) | Stream::Finished => holding.stream = Stream::Finished,
                 }
             }
-            _ => self.state = State::Over,
+            State::Claiming { is_leaving, .. } => *is_leaving = true,
+            State::Watching { .. } | State::Over => self.state = State::Over,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A reader whose claim is in flight, and the lease that it gets.
+    fn claiming() -> (Reader<u64>, Input<u64>) {
+        let lease = Lease {
+            version: Version { fence: 0, beat: 0 },
+            holder: String::new(),
+            free: true,
+            token: None,
+            done: 0,
+        };
+        let mut reader = Reader::new("a".into(), Terms::default(), 0);
+        reader.handle(Input::Tick, 0);
+        reader.handle(Input::Seen(Some(lease.clone())), 0);
+        (reader, Input::Claimed(Written::Done(lease)))
+    }
+
+    fn releases(actions: &[Action<u64>]) -> bool {
+        matches!(actions, [Action::Keep(Keep { free: true, .. })])
+    }
+
+    #[test]
+    fn a_node_that_stops_during_its_claim_releases_the_lease() {
+        let (mut reader, claimed) = claiming();
+        reader.handle(Input::Leave, 0);
+        assert!(releases(&reader.handle(claimed, 0)));
+    }
+
+    #[test]
+    fn a_node_that_stops_during_a_renewal_releases_the_lease() {
+        let (mut reader, claimed) = claiming();
+        reader.handle(claimed, 0);
+        let now = Terms::default().beat;
+        assert!(matches!(
+            reader.handle(Input::Tick, now)[..],
+            [Action::Keep(_)]
+        ));
+        reader.handle(Input::Leave, now);
+        reader.handle(Input::Finished { opening: 1 }, now);
+        assert!(releases(
+            &reader.handle(Input::Kept(Written::Done(())), now)
+        ));
+        reader.handle(Input::Kept(Written::Done(())), now);
+        assert!(reader.is_over());
     }
 }

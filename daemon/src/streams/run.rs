@@ -18,7 +18,7 @@ use crate::{hub::Local, ids, shard::plane::Phase};
 const ANSWERS: usize = 64;
 
 /// How often it is looked whether the node leaves.
-const LOOK: Duration = Duration::from_millis(200);
+const LOOK: Duration = Duration::from_millis(100);
 
 /// What is done for one stream.
 struct Runner {
@@ -28,6 +28,8 @@ struct Runner {
     /// Until when this node may emit.
     until: watch::Sender<Instant>,
     pump: Option<Pump>,
+    /// The place of the last opening, and how often the stream was opened there before.
+    opened_at: Option<(Option<Token>, u32)>,
 }
 
 /// Reads a stream, as far as it is this node's, until the node leaves.
@@ -45,34 +47,39 @@ pub(crate) async fn run(context: StreamContext) {
         answers,
         until: watch::Sender::new(begun),
         pump: None,
+        opened_at: None,
     };
     // Tells this start of this node from all others.
     let name = format!("{}/{}", local.name(), ids::emit());
     let mut reader = Reader::new(name, Terms::default(), runner.now());
     let mut input = Input::Tick;
-    let mut leaves = false;
+    let (mut leaves, mut position) = (false, None);
     while !reader.is_over() {
         let read_before = reader.fence();
-        let actions = reader.handle(input, runner.now());
+        let mut actions = reader.handle(input, runner.now());
+        if !leaves && local.is_draining() {
+            leaves = true;
+            actions.extend(reader.handle(Input::Leave, runner.now()));
+        }
         let until = reader.until().unwrap_or(0);
         runner.until.send_replace(runner.at(until));
         for action in actions {
             runner.act(action);
         }
         tell(&context, read_before, reader.fence());
+        if position.as_ref() != reader.token() {
+            position = reader.token().cloned();
+            context
+                .figures
+                .set_position(position.as_ref().and_then(Token::unix_seconds));
+        }
         let due = reader.next().map(|at| runner.at(at));
         let look = Instant::now() + LOOK;
         let due = due.map_or(look, |due| due.min(look));
         // Both are cancel-safe.
         input = tokio::select! {
             answer = told.recv() => answer.unwrap_or(Input::Tick),
-            () = tokio::time::sleep_until(due) => match local.is_draining() && !leaves {
-                true => {
-                    leaves = true;
-                    Input::Leave
-                }
-                false => Input::Tick,
-            },
+            () = tokio::time::sleep_until(due) => Input::Tick,
         };
     }
 }
@@ -144,10 +151,16 @@ impl Runner {
                 })
             }),
             Action::Open { opening, token } => {
+                let same_place = self.opened_at.take().filter(|(last, _)| *last == token);
+                let start = (
+                    token,
+                    same_place.map_or(0, |(_, retries)| retries.saturating_add(1)),
+                );
+                self.opened_at = Some(start.clone());
                 self.pump = Some(Pump::start(
                     self.context.clone(),
                     opening,
-                    token,
+                    start,
                     self.until.subscribe(),
                     self.answers.clone(),
                 ));

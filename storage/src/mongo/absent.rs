@@ -56,6 +56,14 @@ pub fn read_uri(_: &str) -> Result<Option<String>, UriError> {
     Ok(None)
 }
 
+pub fn tls_files(_: &str) -> [Option<std::path::PathBuf>; 2] {
+    [None, None]
+}
+
+pub fn uri_warnings(_: &str) -> Vec<String> {
+    Vec::new()
+}
+
 /// There is no value of it.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 enum Never {}
@@ -79,13 +87,13 @@ macro_rules! never {
 never! {
     impl Mongo {
         fn about(&self) -> Reply<About>;
-        fn changes(&self, _: &Watch, _: Option<Token>) -> Reply<Changes, ChangesError>;
+        fn changes(&self, _: &Watch, _: Option<Token>, _: u32) -> Reply<Changes, ChangesError>;
         fn claim_lease(&self, _: &str, _: (i64, i64), _: &str) -> Reply<Option<LeaseRow>>;
         fn close(self) -> BoxFuture<'static, ()>;
         fn database_name(&self) -> &str;
         fn figures(&self) -> MongoFigures;
         fn find(&self, _: &str, _: &Find) -> Reply<Vec<String>, FindError>;
-        fn has_field(&self, _: &str, _: &str) -> Reply<bool>;
+        fn has_field(&self, _: &str, _: &str, _: &[&str]) -> Reply<bool>;
         fn health(&self) -> MongoHealth;
         fn indexes(&self, _: &str) -> Reply<Vec<Index>>;
         fn is_lagging(&self) -> bool;
@@ -118,6 +126,7 @@ never! {
 
     impl Token {
         fn text(&self) -> String;
+        fn unix_seconds(&self) -> Option<u32>;
     }
 
     impl MongoSessions {

@@ -47,6 +47,8 @@ pub struct Find {
 pub enum FindValue {
     /// A text.
     Text(String),
+    /// A text, or the ObjectId or whole number that is written so.
+    Untyped(String),
     /// The id of these 24 hexadecimal digits; no document has one of any other text.
     ObjectId(String),
     /// A whole number, int or long.
@@ -82,7 +84,7 @@ pub struct Watch {
 pub enum Step {
     /// A change.
     Change(Change),
-    /// None until now; a stream may go on from here.
+    /// None that passes the filter until here, from where a stream may go on.
     Passed(Token),
     /// None until now.
     Nothing,

@@ -1,15 +1,17 @@
 //! Changes of a collection, in order, from a place on.
 
+use std::pin::pin;
 use std::time::Duration;
 
-use mongodb::bson::{Document, RawDocumentBuf, doc};
+use futures_util::future::{Either, select};
+use mongodb::bson::{Bson, Document, RawBsonRef, RawDocumentBuf, Timestamp, doc};
 use mongodb::change_stream::ChangeStream;
 use mongodb::change_stream::event::{ChangeStreamEvent, OperationType};
 use mongodb::options::FullDocumentType;
 
 use super::{
-    Change, ChangesError, Mongo, MongoError, READING_CHANGES, Reply, Step, Token, Watch, plain,
-    primary, within,
+    Change, ChangesError, Mongo, MongoError, READING_CHANGES, Reply, Step, Token, Watch, filter,
+    plain, primary, within,
 };
 
 /// How long the server waits for a change before it says that there is none.
@@ -22,10 +24,37 @@ const GONE: [i32; 5] = [136, 260, 280, 286, 10334];
 /// The server cannot tell of changes: it is no replica set.
 const NO_REPLICA_SET: i32 = 40573;
 
+/// The stream does not have the token's own change.
+const TOKEN_NOT_FOUND: i32 = 280;
+
+/// Changes in one response. While a backlog is read, the position advances after each.
+const BATCH_SIZE: u32 = 1000;
+
+/// With the default timeout, a retry waits for about three minutes at most.
+const MAX_DOUBLINGS: u32 = 6;
+
+type Cursor = ChangeStream<ChangeStreamEvent<RawDocumentBuf>>;
+
 /// An open stream of changes.
 pub struct Changes {
-    stream: ChangeStream<ChangeStreamEvent<RawDocumentBuf>>,
+    cursor: Cursor,
+    source: Source,
+    /// The time of the token that it was opened with, until it has passed that.
+    resumed_at: Option<Timestamp>,
+}
+
+/// What a stream is opened with.
+struct Source {
     mongo: Mongo,
+    watch: Watch,
+    /// How often it was opened at this place before; 0 once it has advanced.
+    retries: u32,
+}
+
+enum Start {
+    Now,
+    After(Token),
+    At(Timestamp),
 }
 
 /// A document.
@@ -33,54 +62,138 @@ pub struct Changes {
 pub struct Row(RawDocumentBuf);
 
 impl Watch {
-    fn pipeline(&self) -> Option<[Document; 2]> {
-        let mut wanted = doc! { "operationType": { "$in": &self.operations } };
-        for (field, value) in &self.filter {
-            wanted.insert(format!("fullDocument.{field}"), value.bson()?);
-        }
+    /// The filter is not in it: MongoDB cannot resume after a change whose document has ceased to
+    /// match (SERVER-67677).
+    fn pipeline(&self) -> [Document; 2] {
         // The end of a stream must be seen in any case.
-        let wanted = doc! { "$match": { "$or": [{ "operationType": "invalidate" }, wanted] } };
+        let operations = [&self.operations[..], &["invalidate".to_owned()]].concat();
+        let wanted = doc! { "$match": { "operationType": { "$in": operations } } };
         // What an update changed is in the document already: twice, a large one would be too large.
         let fields = doc! { "$project": { "updateDescription": 0 } };
-        Some([wanted, fields])
+        [wanted, fields]
+    }
+
+    /// A document that was deleted passes only where there is no filter.
+    fn passes(&self, document: Option<&RawDocumentBuf>) -> bool {
+        self.filter.iter().all(|(path, value)| {
+            let has = |wanted: &Bson| {
+                document
+                    .is_some_and(|it| filter::matches(RawBsonRef::Document(it), Some(path), wanted))
+            };
+            value.alternatives().iter().any(has)
+        })
     }
 }
 
 impl Mongo {
-    /// Opens a stream after a place, or from now on.
+    /// Opens a stream after a place, or from now on. With each retry at the same place it waits twice
+    /// as long, so that a response which is slow to arrive cannot stop it for good.
     pub fn changes<'a>(
         &'a self,
         watch: &'a Watch,
         after: Option<Token>,
+        retries: u32,
     ) -> Reply<'a, Changes, ChangesError> {
         Box::pin(async move {
-            let opened = within(self.timeout(), self.watch_changes(watch, after)).await;
+            let source = Source {
+                mongo: self.clone(),
+                watch: watch.clone(),
+                retries,
+            };
+            let mut resumed_at = after.as_ref().and_then(Token::cluster_time);
+            let mut opened = source.open(after.map_or(Start::Now, Start::After)).await;
+            if let Some(time) = resumed_at.take_if(|_| is_token_not_found(&opened)) {
+                opened = source.open(Start::At(time)).await;
+            }
             self.note(READING_CHANGES, opened.as_ref().map(|_| ()));
-            let stream = opened.map_err(changes_error)?;
-            let mongo = self.clone();
-            Ok(Changes { stream, mongo })
+            Ok(Changes {
+                cursor: opened.map_err(changes_error)?,
+                source,
+                resumed_at,
+            })
         })
     }
+}
 
-    async fn watch_changes(
+/// That happens if `operations` have changed since. The stream then resumes at the token's time, and
+/// repeats at most the changes of one transaction, with their ids.
+fn is_token_not_found<T>(outcome: &Result<T, MongoError>) -> bool {
+    outcome
+        .as_ref()
+        .is_err_and(|error| error.code() == Some(TOKEN_NOT_FOUND))
+}
+
+impl Source {
+    async fn open(&self, start: Start) -> Result<Cursor, MongoError> {
+        self.while_searching(async {
+            let database = self.mongo.database().await?;
+            let collection = database.collection::<RawDocumentBuf>(&self.watch.collection);
+            let watching = collection
+                .watch()
+                .pipeline(self.watch.pipeline())
+                .full_document(FullDocumentType::UpdateLookup)
+                .max_await_time(AWAIT)
+                .batch_size(BATCH_SIZE)
+                .selection_criteria(primary());
+            let watching = match start {
+                Start::Now => watching,
+                Start::After(Token(token)) => watching.start_after(token),
+                Start::At(time) => watching.start_at_operation_time(time),
+            };
+            Ok(watching.await?)
+        })
+        .await
+    }
+
+    /// Waits for a request as long as the primary works on it. MongoDB responds only once it has
+    /// found a change or the end of the oplog, however many other writes come first.
+    async fn while_searching<T>(
         &self,
-        watch: &Watch,
-        after: Option<Token>,
-    ) -> Result<ChangeStream<ChangeStreamEvent<RawDocumentBuf>>, MongoError> {
-        let collection = self
-            .database()
-            .await?
-            .collection::<RawDocumentBuf>(&watch.collection);
-        let mut watching = collection
-            .watch()
-            .pipeline(watch.pipeline().into_iter().flatten())
-            .full_document(FullDocumentType::UpdateLookup)
-            .max_await_time(AWAIT)
-            .selection_criteria(primary());
-        if let Some(Token(token)) = after {
-            watching = watching.start_after(token);
+        request: impl Future<Output = Result<T, MongoError>>,
+    ) -> Result<T, MongoError> {
+        let timeout = self.mongo.timeout();
+        let abandoned = async {
+            let mut misses = 0;
+            loop {
+                tokio::time::sleep(AWAIT + timeout / 2).await;
+                let error = match within(timeout, self.is_running()).await {
+                    // With these errors the server is there, but does not list operations.
+                    Ok(true) | Err(MongoError::Refused(_) | MongoError::Failed(_)) => {
+                        misses = 0;
+                        continue;
+                    }
+                    Ok(false) => MongoError::Deadline(timeout),
+                    Err(error) => error,
+                };
+                // After one miss, the response may be on its way.
+                misses += 1;
+                if misses >= 2 << self.retries.min(MAX_DOUBLINGS) {
+                    return error;
+                }
+            }
+        };
+        match select(pin!(request), pin!(abandoned)).await {
+            Either::Left((outcome, _)) => outcome,
+            Either::Right((error, _)) => Err(error),
         }
-        Ok(watching.await?)
+    }
+
+    /// Whether a read of the collection has run for longer than an idle stream waits. Every user may
+    /// list its own operations. The driver cannot mark them: it puts `comment` into the stage.
+    async fn is_running(&self) -> Result<bool, MongoError> {
+        let admin = self.mongo.database().await?.client().database("admin");
+        let name = &self.watch.collection;
+        let own = doc! { "$match": {
+            "$or": [{ "command.aggregate": name }, { "command.collection": name }],
+            // The field is missing while the operation waits to begin.
+            "microsecs_running": { "$not": { "$lte": AWAIT.as_micros() as i64 * 3 / 2 } },
+        } };
+        let listing = admin.aggregate([doc! { "$currentOp": {} }, own]);
+        Ok(listing
+            .selection_criteria(primary())
+            .await?
+            .advance()
+            .await?)
     }
 }
 
@@ -88,22 +201,40 @@ impl Changes {
     /// The next step. If it is dropped before it is done, so must the stream be.
     pub fn next<'a>(&'a mut self) -> Reply<'a, Step, ChangesError> {
         Box::pin(async move {
-            let deadline = AWAIT + self.mongo.timeout();
-            let next = within(deadline, async { Ok(self.stream.next_if_any().await?) }).await;
-            self.mongo.note(READING_CHANGES, next.as_ref().map(|_| ()));
+            let next = self.next_event().await;
+            self.source
+                .mongo
+                .note(READING_CHANGES, next.as_ref().map(|_| ()));
             let Some(event) = next.map_err(changes_error)? else {
-                let token = self.stream.resume_token();
+                let token = self.cursor.resume_token();
                 return Ok(token.map_or(Step::Nothing, |token| Step::Passed(Token(token))));
             };
             let token = Token(event.id);
             Ok(match event.operation_type {
                 OperationType::Invalidate => Step::Ended(token),
+                _ if !self.source.watch.passes(event.full_document.as_ref()) => Step::Passed(token),
                 _ => Step::Change(Change {
                     token,
                     document: event.full_document.map(Row),
                 }),
             })
         })
+    }
+
+    async fn next_event(
+        &mut self,
+    ) -> Result<Option<ChangeStreamEvent<RawDocumentBuf>>, MongoError> {
+        let next = async { Ok(self.cursor.next_if_any().await?) };
+        let next = self.source.while_searching(next).await;
+        if let Some(time) = self.resumed_at.take_if(|_| is_token_not_found(&next)) {
+            self.cursor = self.source.open(Start::At(time)).await?;
+            return Ok(None);
+        }
+        if let Ok(event) = &next {
+            self.source.retries = 0;
+            self.resumed_at.take_if(|_| event.is_some());
+        }
+        next
     }
 }
 
@@ -115,6 +246,23 @@ impl Token {
             Ok(data) => data.to_owned(),
             Err(_) => token.to_string(),
         }
+    }
+
+    /// When its place was written, by MongoDB's clock.
+    pub fn unix_seconds(&self) -> Option<u32> {
+        self.cluster_time().map(|it| it.time)
+    }
+
+    /// A token begins with the type byte of a timestamp and its value, in hexadecimal: see
+    /// `resume_token.cpp` of the server, and mongosh's `decodeResumeToken`.
+    fn cluster_time(&self) -> Option<Timestamp> {
+        let text = self.text();
+        let digits = text.strip_prefix("82")?;
+        let word = |at: usize| u32::from_str_radix(digits.get(at..at + 8)?, 16).ok();
+        Some(Timestamp {
+            time: word(0)?,
+            increment: word(8)?,
+        })
     }
 }
 
@@ -163,7 +311,6 @@ fn changes_error(error: MongoError) -> ChangesError {
 
 #[cfg(test)]
 mod tests {
-    use super::super::FindValue;
     use super::*;
 
     fn row(document: Document) -> Row {
@@ -182,19 +329,5 @@ mod tests {
         for none in ["x", "y", "at", "userId.z", "price"] {
             assert_eq!(trade.text(none), None, "{none}");
         }
-    }
-
-    #[test]
-    fn the_end_of_a_stream_passes_every_filter() {
-        let watch = Watch {
-            collection: "trades".into(),
-            operations: vec!["insert".into()],
-            filter: vec![("status".into(), FindValue::Text("failed".into()))],
-        };
-        let wanted =
-            doc! { "operationType": { "$in": ["insert"] }, "fullDocument.status": "failed" };
-        let expected = doc! { "$match": { "$or": [{ "operationType": "invalidate" }, wanted] } };
-        let fields = doc! { "$project": { "updateDescription": 0 } };
-        assert_eq!(watch.pipeline().unwrap(), [expected, fields]);
     }
 }

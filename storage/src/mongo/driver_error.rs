@@ -45,6 +45,11 @@ impl From<Error> for MongoError {
 /// What the driver says, without the servers' whole answers that it may quote at length.
 fn short(error: &Error) -> String {
     const LONGEST: usize = 200;
+    if matches!(*error.kind, ErrorKind::InvalidTlsConfig { .. }) {
+        // The parser's message may quote a private key.
+        return "tlsCAFile or tlsCertificateKeyFile cannot be used; `tidings check` says more"
+            .into();
+    }
     let text = error.kind.to_string();
     match text.char_indices().nth(LONGEST) {
         Some((end, _)) => format!("{}…", &text[..end]),

@@ -3,33 +3,24 @@
 use std::collections::HashSet;
 
 use futures_util::TryStreamExt;
-use mongodb::bson::oid::ObjectId;
 use mongodb::bson::{Bson, Document, RawBsonRef, RawDocumentBuf, doc};
 use mongodb::options::ReadConcern;
 
-use super::{Find, FindError, FindValue, Mongo, MongoError, Reply, plain, primary};
+use super::{Find, FindError, Mongo, MongoError, Reply, plain, primary};
 
 /// The newest documents, which are looked at for a field. Older ones may be of another form.
 const SAMPLE: i64 = 100;
-
-impl FindValue {
-    /// The value itself; none if there is no such id.
-    pub(super) fn bson(&self) -> Option<Bson> {
-        Some(match self {
-            FindValue::Text(text) => Bson::String(text.clone()),
-            FindValue::ObjectId(text) => Bson::ObjectId(ObjectId::parse_str(text).ok()?),
-            FindValue::Int(number) => Bson::Int64(*number),
-            FindValue::Bool(truth) => Bson::Boolean(*truth),
-        })
-    }
-}
 
 impl Find {
     /// The filter as MongoDB takes it; none if no document can match.
     fn query(&self) -> Option<Document> {
         let mut query = Document::new();
         for (field, value) in &self.filter {
-            query.insert(field, value.bson()?);
+            match &value.alternatives()[..] {
+                [] => return None,
+                [only] => query.insert(field, only),
+                several => query.insert(field, doc! { "$in": several }),
+            };
         }
         Some(query)
     }
@@ -102,13 +93,23 @@ impl Mongo {
         })
     }
 
-    /// Whether any of the newest documents of a collection has the field, by its path.
-    pub fn has_field<'a>(&'a self, collection: &'a str, field: &'a str) -> Reply<'a, bool> {
+    /// Whether any of the newest documents of a collection has the field, by its path, with one of
+    /// these aliases of `$type`; with any type if there is none.
+    pub fn has_field<'a>(
+        &'a self,
+        collection: &'a str,
+        field: &'a str,
+        types: &[&str],
+    ) -> Reply<'a, bool> {
+        let wanted = match types {
+            [] => doc! { "$exists": true },
+            types => doc! { "$type": types },
+        };
         let doing = self.run("look at a few documents", move |database| async move {
             let steps = [
                 doc! { "$sort": { "_id": -1 } },
                 doc! { "$limit": SAMPLE },
-                doc! { "$match": { field: { "$exists": true } } },
+                doc! { "$match": { field: wanted } },
                 doc! { "$limit": 1 },
             ];
             let documents = database.collection::<Document>(collection);
@@ -156,6 +157,7 @@ impl Mongo {
 
 #[cfg(test)]
 mod tests {
+    use super::super::FindValue;
     use super::*;
 
     #[test]

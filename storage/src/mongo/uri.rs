@@ -1,12 +1,16 @@
 //! Whether a connection string can be one. Pure: neither name servers nor MongoDB are asked.
 
+use std::path::PathBuf;
+
 use mongodb::error::ErrorKind;
-use mongodb::options::ConnectionString;
+use mongodb::options::{ConnectionString, Tls};
+
+use super::uri_options::{Sanitized, sanitize};
 
 /// Why a connection string is none. Does not quote it: it may hold a password.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UriError {
-    /// It is malformed, or has an option that is unknown or makes no sense.
+    /// It is malformed, or has an option that is refused or makes no sense.
     #[error("{0}")]
     Malformed(String),
     /// Neither it nor the configuration names a database.
@@ -19,7 +23,7 @@ pub enum UriError {
 
 /// Reads a connection string; gives the database that it names, if it names one.
 pub fn read_uri(uri: &str) -> Result<Option<String>, UriError> {
-    let read = ConnectionString::parse(uri).map_err(|error| {
+    let read = ConnectionString::parse(sanitize(uri)?.uri.as_str()).map_err(|error| {
         let detail = match *error.kind {
             ErrorKind::InvalidArgument { message, .. } => message,
             other => other.to_string(),
@@ -27,6 +31,20 @@ pub fn read_uri(uri: &str) -> Result<Option<String>, UriError> {
         UriError::Malformed(without_secrets(uri, detail))
     })?;
     Ok(read.default_database)
+}
+
+/// The files that `tlsCAFile` and `tlsCertificateKeyFile` name.
+pub fn tls_files(uri: &str) -> [Option<PathBuf>; 2] {
+    let parse = |sanitized: Sanitized| ConnectionString::parse(sanitized.uri.as_str()).ok();
+    match sanitize(uri).ok().and_then(parse).and_then(|it| it.tls) {
+        Some(Tls::Enabled(options)) => [options.ca_file_path, options.cert_key_file_path],
+        _ => [None, None],
+    }
+}
+
+/// Describes the options of a connection string that are ignored or changed.
+pub fn uri_warnings(uri: &str) -> Vec<String> {
+    sanitize(uri).map(|it| it.warnings).unwrap_or_default()
 }
 
 /// The driver's text, unless it quotes what stands before the hosts.
@@ -68,6 +86,8 @@ mod tests {
             "postgres://user:hunter2@localhost/app",
             "mongodb://user:hunter2@localhost:notaport/app",
             "mongodb://user:hunter2@local/host@db/app",
+            "mongodb://user:1?hunter2=1@localhost/app",
+            "mongodb://user:a@b?hunter2=1@localhost/app",
             "mongodb://user:hun%ter2@localhost/app",
             "mongodb://user:hunter2:hunter2@localhost/app",
             "mongodb+srv://user:hunter2@localhost:27017/app",

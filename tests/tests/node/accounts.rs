@@ -361,3 +361,17 @@ async fn the_limit_of_open_files_is_raised() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn an_integer_is_an_id_and_a_large_body_gets_413() {
+    let (_node, _exchange, trader, _ann) = market_with("100000").await;
+    let mut order = buy("");
+    order["id"] = json!(42);
+    assert_eq!(
+        request(&trader, "POST accounts/ann/orders", order, 201).await["id"],
+        "42"
+    );
+    let body = json!({"name": "a".repeat(2 << 20)});
+    let refused = request(&trader, "POST accounts", body, 413).await;
+    assert_eq!(refused["error"]["code"], "too_large");
+}

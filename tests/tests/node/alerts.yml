@@ -129,7 +129,7 @@ tests:
           - exp_labels: { instance: a, severity: critical }
             exp_annotations:
               summary: "a has started 3 times within 15 minutes"
-              action: "Its log says why it ended. If storage fails at each start: docs/operations.md, A damaged store."
+              action: "Its log says why it ended. If storage fails at each start: docs/trouble.md, A damaged store."
   - name: a disk with little room
     interval: 1m
     input_series:

@@ -2,6 +2,7 @@
 
 mod admin_socket;
 mod edges;
+mod headers;
 mod keys;
 mod login;
 mod looking;

@@ -543,3 +543,37 @@ pub(super) fn root() -> PathBuf {
         .expect("the tests lie in the workspace")
         .to_owned()
 }
+
+#[test]
+fn advice_cites_sections_that_exist() {
+    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let doctor = std::fs::read_dir(root.join("daemon/src/cli/doctor")).expect("a folder");
+    let files = doctor.map(|entry| entry.expect("an entry").path());
+    let others = [
+        "daemon/src/cli/doctor.rs",
+        "packaging/prometheus/tidings.rules.yml",
+    ];
+    for file in files.chain(others.map(|path| root.join(path))) {
+        let text = std::fs::read_to_string(&file).unwrap_or_default();
+        let text = text
+            .replace("\\\n", "")
+            .split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" ");
+        let cited = text
+            .split("docs/")
+            .skip(1)
+            .filter_map(|it| it.split_once(".md, "));
+        for (page, section) in cited.filter(|(page, _)| !page.contains(' ')) {
+            let manual =
+                std::fs::read_to_string(root.join(format!("docs/{page}.md"))).expect("a page");
+            let headings = manual.lines().filter(|line| line.starts_with("##"));
+            let mut headings = headings.map(|line| line.trim_start_matches(['#', ' ']));
+            assert!(
+                headings.any(|it| section.starts_with(it)),
+                "{}: {page}.md, {section:.40}",
+                file.display()
+            );
+        }
+    }
+}

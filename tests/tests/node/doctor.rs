@@ -378,4 +378,13 @@ async fn finds_fields_that_no_document_has() {
     // There are no watchlists yet, and the trades are as they should be.
     let named = |line: &&String| line.contains("has the field");
     assert_eq!(found.iter().filter(named).count(), 1, "{found:#?}");
+
+    put("watchlists", doc! { "userId": true, "symbols": [] }).await;
+    let found = doctor(&node).1;
+    expect(
+        &found,
+        "warning mongodb the filter userId={user} matches no document of app.watchlists",
+    );
+    let named = |line: &&String| line.contains("matches no document");
+    assert_eq!(found.iter().filter(named).count(), 1, "{found:#?}");
 }

@@ -310,7 +310,7 @@ mod refusals {
             json!({"user": "a"}),
             json!({"user": "a", "event": ""}),
             json!({"user": "a", "event": 7}),
-            json!({"user": 7, "event": "e"}),
+            json!({"user": 7.5, "event": "e"}),
             json!({"user": "a", "room": "b", "broadcast": "yes", "event": "e"}),
             json!({"broadcast": false, "event": "e"}),
             json!({"rooms": [], "event": "e"}),

@@ -524,3 +524,34 @@ async fn who_is_put_off_while_changing_to_a_websocket_learns_of_it_there() {
     ws.send("5").await;
     ws.closed().await;
 }
+
+#[tokio::test]
+async fn integers_count_as_ids_and_an_invalid_request_reaches_no_hook() {
+    let server = Hooked::start(|_| Value::Null).await;
+    let tables =
+        server.tables(&["subscribe:project"]) + "[channels.project]\nrooms = ['project:{id}']";
+    let node = Node::new().tables(&tables).start().await;
+    let session = node.session_with(json!({"userId": 7})).await;
+    let mut client = node.connected(&session).await;
+    let answer = client.ask("subscribe:project", json!({"id": 4.2})).await;
+    assert_eq!(code(&answer), "invalid_params");
+    let answer = client
+        .subscribe("project", json!({"id": 42, "userId": 7}))
+        .await;
+    assert_eq!(answer["joined"], json!(["42"]));
+    let asked: Vec<Value> = server
+        .events()
+        .iter()
+        .map(|it| it["rooms"].clone())
+        .collect();
+    assert_eq!(asked, [json!(["project:42"])]);
+    for target in [
+        json!({"user": 7}),
+        json!({"users": [7, "bob"], "except": 8}),
+    ] {
+        let mut emit = target;
+        emit["event"] = json!("e");
+        node.emit(emit).await;
+        client.expect("e").await;
+    }
+}

@@ -64,6 +64,7 @@ mod reload;
 mod restart;
 mod rooms;
 mod scenarios;
+mod secrets;
 mod sessions;
 mod slow_reader;
 mod soak;

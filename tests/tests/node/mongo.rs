@@ -4,6 +4,7 @@ mod cost;
 mod kit;
 mod logout;
 mod migrate;
+mod resume;
 mod sessions;
 mod snapshots;
 mod stored;

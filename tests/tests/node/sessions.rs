@@ -61,7 +61,7 @@ async fn a_session_that_nobody_made_is_refused_for_good() {
         assert!(expected.contains(&code(&error)), "{id:?}: {error}");
     }
     for auth in [
-        json!({"sessionID": 1, "userId": "a"}),
+        json!({"sessionID": 1.5, "userId": "a"}),
         json!({"sessionID": {}, "userId": []}),
     ] {
         let error = node.client().auth(auth).connect_error().await;
@@ -170,7 +170,7 @@ mod api {
             json!([]),
             json!("alice"),
             json!({"userId": ""}),
-            json!({"userId": 7}),
+            json!({"userId": 7.5}),
             json!({"userId": "alice", "ttl": 0}),
             json!({"userId": "alice", "ttl": -5}),
             json!({"userId": "alice", "ttl": "soon"}),

@@ -17,7 +17,7 @@ use crate::{
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct Flatten {
-    id: Option<String>,
+    id: Option<super::Id>,
     /// Whether positions stay.
     #[serde(default)]
     cancel_only: bool,
@@ -62,7 +62,7 @@ impl Api {
         if let AccountStanding::Wrong(why) = desk.standing() {
             return Err(refused(desk, OrderRefusal::Wrong(why)));
         }
-        let flattening = desk.flatten(wanted.id, wanted.cancel_only);
+        let flattening = desk.flatten(wanted.id.map(|id| id.0), wanted.cancel_only);
         flattening.map_err(|_| unwritten(desk))
     }
 

@@ -17,7 +17,7 @@ const VALID: (u64, u64) = (60, 86_400);
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct Wanted {
-    pub(super) id: Option<String>,
+    pub(super) id: Option<super::Id>,
     symbol: String,
     side: String,
     #[serde(rename = "type")]

@@ -43,3 +43,9 @@ pub(super) fn reject_ignored_input(request: &HttpRequest) -> Result<(), ApiFailu
     }
     Ok(())
 }
+
+/// The id of an order or a flatten. An integer counts as its digits.
+#[derive(Clone, Debug, serde::Deserialize)]
+pub(crate) struct Id(
+    #[serde(deserialize_with = "tidings_base::id::deserialize")] pub(crate) String,
+);

@@ -1,13 +1,17 @@
 //! Commands that list, add, re-key, disconnect and remove the accounts of the running executor.
 
 use std::{
-    fs, io,
+    io::{self, Read},
     path::{Path, PathBuf},
 };
 
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
+use tidings_base::{
+    secret::{self, SecretFile},
+    text_file::redact_path,
+};
 
 use super::{
     Config, EX_USAGE, Failed,
@@ -165,11 +169,17 @@ impl Named {
 impl Key {
     fn fields(&self) -> Result<Value, Failed> {
         let read = |path: &Path| {
-            let text = match path == Path::new("-") {
-                true => io::read_to_string(io::stdin()),
-                false => fs::read_to_string(path),
+            let mut bytes = Vec::new();
+            let file = match path == Path::new("-") {
+                true => {
+                    (io::stdin().read_to_end(&mut bytes)).and_then(|_| SecretFile::decode(&bytes))
+                }
+                false => SecretFile::read(path),
             };
-            text.map_err(|error| format!("{}: {error}", path.display()))
+            let file =
+                file.map_err(|error| format!("--secret-file {}: {error}", redact_path(path)))?;
+            secret::warning(&file.text).inspect(|what| say!("warning: --secret-file: {what}"));
+            Ok::<_, String>(file.text)
         };
         let secret = self.secret_file.as_deref().map(read).transpose()?;
         Ok(json!({

@@ -119,7 +119,7 @@ async fn tried(
     symbol: &str,
     holds: &impl AsyncFn(Decimal) -> Result<(), String>,
 ) -> Result<(), Failed> {
-    let text = fs::read_to_string(config).map_err(|error| error.to_string())?;
+    let text = tidings_base::text_file::read(config).map_err(|error| error.to_string())?;
     let mut table: toml::Table = text
         .parse()
         .map_err(|_| "the settings cannot be read".to_owned())?;

@@ -1,6 +1,6 @@
 //! Brokers from the variables of an environment.
 
-use std::{collections::BTreeMap, fs, num::NonZeroU32, path::Path, sync::Arc};
+use std::{collections::BTreeMap, num::NonZeroU32, path::Path, sync::Arc};
 
 use super::{EX_USAGE, Failed};
 use crate::{
@@ -19,7 +19,7 @@ pub(super) type Staged = Result<Box<dyn Broker>, String>;
 
 /// Reads `NAME=value` lines, as shells and other tools write them.
 pub(super) fn read(path: &Path) -> Result<BTreeMap<String, String>, Failed> {
-    let text = fs::read_to_string(path);
+    let text = tidings_base::text_file::read(path);
     let text = text.map_err(|error| Failed(EX_USAGE, format!("{}: {error}", path.display())))?;
     parse(&text).map_err(|line| {
         let path = path.display();

@@ -149,7 +149,7 @@ async fn run(broker: &Arc<dyn Broker>, count: u32, over: Duration, is_limited: b
     }
     let answers = work.join_all().await;
     if std::io::stdout().is_terminal() {
-        say!();
+        say!("");
     }
     Report { answers }
 }

@@ -3,6 +3,7 @@
 use std::{num::NonZeroU32, path::PathBuf, time::Duration};
 
 use serde::Deserialize;
+use tidings_base::shell_syntax;
 
 use super::{
     SettingsError, has_scheme,
@@ -213,6 +214,18 @@ impl AccountFile {
         let field = |field| format!("accounts.{name}.{field}");
         if self.user.as_ref().is_some_and(String::is_empty) {
             return Err(SettingsError::Empty(field("user")));
+        }
+        for (key, text) in [
+            ("user", &self.user),
+            ("redirect", &self.redirect),
+            ("key_id", &self.key_id),
+            ("login", &self.login),
+            ("ip", &self.ip),
+        ] {
+            let unexpanded = text
+                .as_deref()
+                .and_then(|it| shell_syntax::in_text(it, "write the value itself"));
+            super::check_shell_syntax(&field(key), unexpanded)?;
         }
         if self.oauth && self.broker == Name::Ibkr {
             return Err(SettingsError::NoOAuth(field("oauth")));

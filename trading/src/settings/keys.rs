@@ -56,7 +56,7 @@ impl Scope {
 
 /// A further key, as it is written.
 #[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "a table with key and scopes")]
 pub(super) struct KeyFile {
     key: Option<SecretSource>,
     key_file: Option<PathBuf>,

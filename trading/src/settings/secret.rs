@@ -1,13 +1,19 @@
 //! Secrets in the settings: as they are written, in files of their own, or in the environment.
 
 use std::{
-    env, fmt, fs,
+    env, fmt,
     path::{Path, PathBuf},
 };
 
 use serde::Deserialize;
+use tidings_base::{
+    secret::{self, SecretFile},
+    shell_syntax::{self, Finding},
+    text_file::redact_path,
+};
 
 use super::SettingsError;
+use crate::log;
 
 /// A text that is shown nowhere.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -74,31 +80,73 @@ fn read(
     text: Option<SecretSource>,
     file: Option<PathBuf>,
 ) -> Result<Secret, SettingsError> {
-    match (text, file) {
-        (Some(_), Some(_)) => Err(SettingsError::Both { name }),
-        (None, None) => Err(SettingsError::Missing { name }),
-        (Some(SecretSource::Text(text)), None) => Ok(Secret(text)),
+    let secret = match (text, file) {
+        (Some(_), Some(_)) => return Err(SettingsError::Both { name }),
+        (None, None) => return Err(SettingsError::Missing { name }),
+        (Some(SecretSource::Text(text)), None) => text,
         (Some(SecretSource::Variable { env: variable }), None) => match env::var(&variable) {
-            Ok(text) if !text.is_empty() => Ok(Secret(text)),
-            _ => Err(SettingsError::Variable { name, variable }),
+            Ok(text) if !text.is_empty() => text,
+            _ => {
+                let variable = redact_variable(variable);
+                return Err(SettingsError::Variable { name, variable });
+            }
         },
         (None, Some(path)) => {
-            let path = credential(path);
-            match fs::read_to_string(&path) {
-                Ok(text) => Ok(Secret(text.trim().to_owned())),
-                Err(error) => Err(SettingsError::File { path, error }),
-            }
+            let key = format!("{name}_file");
+            check_shell_syntax(&key, shell_syntax::in_path(&path.to_string_lossy()))?;
+            let file = SecretFile::read(&credential(&path)).map_err(|error| {
+                let path = redact_path(&path);
+                SettingsError::Invalid {
+                    name: key,
+                    why: format!("{path} cannot be read: {error}"),
+                }
+            })?;
+            file.bom_warning().inspect(|what| warn(&name, what));
+            file.text
         }
+    };
+    let advice = format!("write the value itself, {{ env = \"VARIABLE\" }}, or set {name}_file");
+    check_shell_syntax(&name, shell_syntax::in_secret(&secret, &advice))?;
+    secret::warning(&secret).inspect(|what| warn(&name, what));
+    Ok(Secret(secret))
+}
+
+/// Refuses a setting, or warns of it.
+pub(super) fn check_shell_syntax(
+    name: &str,
+    finding: Option<Finding>,
+) -> Result<(), SettingsError> {
+    match finding {
+        Some(Finding::Refuse(why)) => {
+            return Err(SettingsError::Invalid {
+                name: name.to_owned(),
+                why,
+            });
+        }
+        Some(Finding::Warn(what)) => warn(name, &what),
+        None => {}
     }
+    Ok(())
+}
+
+fn warn(name: &str, what: &str) {
+    log::say(format_args!("warning: {name}: {what}"));
+}
+
+/// The name of a variable, unless it may be the secret itself.
+fn redact_variable(variable: String) -> String {
+    let is_name =
+        variable.len() < 16 || variable.contains('_') && variable == variable.to_uppercase();
+    if is_name { variable } else { "***".into() }
 }
 
 /// The file of a secret: systemd puts what LoadCredential= names into a folder of its own. For commands that
 /// somebody types there is none, so they take it from where systemd has it.
-fn credential(path: PathBuf) -> PathBuf {
+fn credential(path: &Path) -> PathBuf {
     if let Some(folder) = env::var_os("CREDENTIALS_DIRECTORY") {
         return Path::new(&folder).join(path);
     }
     let kept = format!("/etc/credstore/tidings-trader.{}", path.display());
     let kept = Some(PathBuf::from(kept)).filter(|kept| !path.exists() && kept.exists());
-    kept.unwrap_or(path)
+    kept.unwrap_or_else(|| path.to_owned())
 }

@@ -1,5 +1,7 @@
 //! Tests of the settings: what is taken, and what is refused and why.
 
+use std::fs;
+
 use super::*;
 
 const WHOLE: &str = "
@@ -133,5 +135,37 @@ fn no_secret_may_be_empty() {
     ] {
         let refusal = parse(&text).unwrap_err().to_string();
         assert!(refusal.starts_with(error), "{refusal}");
+    }
+}
+
+#[test]
+fn secrets_are_read_as_the_node_reads_them() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(file.path(), "\u{feff}from a file\r\n").unwrap();
+    let with = |line: &str| parse(&WHOLE.replace("secret = 'shown nowhere'", line));
+    let settings = with(&format!("secret_file = {:?}", file.path())).unwrap();
+    assert_eq!(settings.accounts["ann"].secret.expose(), "from a file");
+    for (line, said) in [
+        ("secret = '${ALPACA_SECRET}'", "{ env = "),
+        ("secret_file = '~/secret'", "absolute path"),
+        (
+            "secret_file = 'Zm9vYmFyZm9vYmFyZm9vYmFy'",
+            "*** cannot be read",
+        ),
+        (
+            "secret = { env = 'Zm9vYmFyZm9vYmFyZm9vYmFy' }",
+            "has no ***",
+        ),
+    ] {
+        let error = with(line).unwrap_err().to_string();
+        assert!(error.contains(said), "{error}");
+    }
+    for line in [
+        "data_dir = '~/Zq7Zq7'",
+        "api_keys.short = 'Zq7Zq7Zq7Zq7Zq7'",
+        "discord_url = 'htp://d/Zq7Zq7'",
+    ] {
+        let error = parse(&format!("{line}\n{WHOLE}")).unwrap_err().to_string();
+        assert!(!error.contains("Zq7"), "{error}");
     }
 }

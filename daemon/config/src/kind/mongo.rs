@@ -92,6 +92,11 @@ pub(crate) const CONDITIONS: Kind<Vec<Condition>> = list!(
 pub(crate) const FIELD: Kind<String> =
     such!("a field such as \"symbols\" or \"items.symbol\"", is_field);
 
+pub(crate) const TOP_LEVEL_FIELDS: Kind<Vec<String>> = Kind {
+    allowed: "a list of fields without dots, such as [\"symbol\", \"price\"]",
+    ..FIELDS
+};
+
 pub(crate) const FIELDS: Kind<Vec<String>> = list!(
     "a list of fields such as [\"symbol\", \"price.bid\"]",
     |text| match is_field(text) {

@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use tidings_base::secret::SecretFile;
 use toml::Value;
 
 use super::super::keys::SECTIONS;
@@ -46,11 +47,18 @@ impl Loader {
             }
             let value = match read_as {
                 As::Path => Ok(Value::from(path.to_string_lossy().into_owned())),
-                As::Text => std::fs::read_to_string(&path).map(|text| Value::from(text.trim())),
-                As::Lines => std::fs::read_to_string(&path).map(|text| {
-                    let lines = text.lines().map(str::trim);
-                    let lines = lines.filter(|line| !line.is_empty());
-                    Value::Array(lines.map(Value::from).collect())
+                As::Text | As::Lines => SecretFile::read(&path).map(|file| {
+                    let empty = file
+                        .text
+                        .is_empty()
+                        .then_some("the credential is empty, so the setting has no value");
+                    if let Some(what) = empty.or(file.bom_warning()) {
+                        self.problems.remark(format!("{name}: {what}"));
+                    }
+                    match read_as {
+                        As::Lines => lines(&file),
+                        _ => Value::from(file.text),
+                    }
                 }),
             };
             match value {
@@ -77,4 +85,16 @@ impl Loader {
         let raw = Raw::File(value);
         assign(&mut self.config, keys, place, raw, &mut self.problems);
     }
+}
+
+/// The secrets that sign cookies. What an earlier release signed with a byte-order mark stays valid.
+fn lines(file: &SecretFile) -> Value {
+    let lines = file.text.split(['\r', '\n']).map(str::trim);
+    let mut lines: Vec<String> = lines
+        .filter(|line| !line.is_empty())
+        .map(str::to_owned)
+        .collect();
+    let marked = lines.first().filter(|_| file.has_bom);
+    lines.extend(marked.map(|first| format!("\u{feff}{first}")));
+    lines.into()
 }

@@ -1,5 +1,7 @@
 //! The environment: `TIDINGS_SECTION__KEY`, and a few names that others already set.
 
+use tidings_base::shell_syntax::{self, Finding};
+
 use super::super::channels::{CHANNEL_KEYS, PARAM_KEYS};
 use super::super::keys::SECTIONS;
 use super::super::problem::{Problem, nearest};
@@ -188,6 +190,12 @@ impl Loader {
     }
 
     fn session_secret(&mut self, value: &str) {
+        if let Some(Finding::Refuse(what) | Finding::Warn(what)) =
+            shell_syntax::in_secret(value, "write the value itself")
+        {
+            // The application has the same, so its cookies would not count without it.
+            self.problems.remark(format!("SESSION_SECRET: {what}"));
+        }
         let mut read = Vec::new();
         // The application may have the same text from another reader of the same file.
         if let Ok(Some(secret)) = (kind::OPTIONAL_SECRET.read)(Raw::Env(handed::meant(value))) {

@@ -2,9 +2,12 @@
 
 use std::path::Path;
 
+use tidings_base::secret::{SecretFile, warning};
+use tidings_base::shell_syntax::{self, Finding};
+use tidings_base::text_file::redact_path;
+
 use super::super::kind::{self, Kind};
 use super::super::problem::{Problem, Problems};
-use super::super::secret::redact_path;
 use super::super::{Config, Secret};
 use super::Raw;
 
@@ -49,12 +52,27 @@ fn read(
     if secret.is_some() {
         return refuse(format!("{key} is set too, and only one of them can hold"));
     }
-    let text = match std::fs::read_to_string(path) {
-        Ok(text) => text,
+    let file = match SecretFile::read(path) {
+        Ok(file) => file,
         Err(error) => return refuse(format!("cannot be read: {error}")),
     };
-    match (kind.read)(Raw::Env(text.trim())) {
-        Ok(Some(found)) => *secret = Some(found),
+    let unexpanded = match shell_syntax::in_secret(&file.text, "write the value itself") {
+        Some(Finding::Refuse(why)) => return refuse(why),
+        Some(Finding::Warn(what)) => Some(what),
+        None => None,
+    };
+    match (kind.read)(Raw::Env(&file.text)) {
+        Ok(Some(found)) => {
+            *secret = Some(found);
+            let warnings = [
+                file.bom_warning(),
+                warning(&file.text),
+                unexpanded.as_deref(),
+            ];
+            for what in warnings.into_iter().flatten() {
+                problems.remark(format!("{key}_file: {what}"));
+            }
+        }
         Ok(None) => refuse("is empty".to_owned()),
         Err(refusal) => {
             let detail = refusal.0.map(|detail| format!(" ({detail})"));

@@ -716,7 +716,7 @@ fn a_certificate_from_a_ca_needs_names_consent_and_no_other_certificate() {
         ),
         (
             "[acme]\ndomains = ['a.example']\nterms_agreed = true\nca = '/no/such'",
-            "acme.ca = \"/no/such\": it cannot be read as PEM: I/O error: No such file or directory (os error 2)",
+            "acme.ca = \"/no/such\": it cannot be read: No such file or directory (os error 2)",
         ),
     ] {
         assert_eq!(problems(text, &[]), [expected], "{text}");
@@ -1027,4 +1027,64 @@ fn the_advertised_address_needs_no_port_but_the_family_of_the_listener() {
     }
     let found = problems("", &with("10.0.0.1:7946", "fd00::5"));
     assert!(found[0].contains("address family"), "{found:?}");
+}
+
+#[test]
+fn shell_syntax_is_refused_or_warned_of() {
+    for (text, advice) in [
+        (
+            "auth.api_key = '${GATEWAY_API_KEY}'",
+            "set TIDINGS_AUTH__API_KEY",
+        ),
+        (
+            "auth.secrets = ['$(cat /run/secrets/cookie)']",
+            "not expanded",
+        ),
+        ("node.data_dir = '~/tidings'", "absolute path"),
+        ("cluster.key = '~/cluster.key'", "absolute path"),
+        ("mongodb.uri_file = '$HOME/uri'", "absolute path"),
+    ] {
+        let found = problems(text, &[]);
+        assert!(found[0].contains(advice), "{found:?}");
+    }
+    let remarks = load("node.name = '${HOSTNAME}'", &[]).unwrap().remarks;
+    assert!(remarks[0].contains("set TIDINGS_NODE__NAME"), "{remarks:?}");
+}
+
+#[test]
+fn a_secret_file_gives_the_secret_that_its_owner_sees() {
+    const SECRET: &str = "what both sides know";
+    let folder = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
+    for name in ["auth.api_key", "auth.secrets", "hook"] {
+        write(name, &format!("\u{feff}{SECRET}\r\n"));
+    }
+    let directory = folder.path().to_str().unwrap();
+    let hook =
+        format!("[[hooks]]\nurl = 'http://app/'\nevents = ['e']\nsecret_file = '{directory}/hook'");
+    let config = load(&hook, &[("CREDENTIALS_DIRECTORY", directory)]).unwrap();
+    let secret = Some(Secret::new(SECRET));
+    assert_eq!(
+        (&config.auth.api_key, &config.hooks[0].secret),
+        (&secret, &secret)
+    );
+    // Cookies that an earlier release signed with the mark stay valid.
+    let signing = [
+        Secret::new(SECRET),
+        Secret::new(format!("\u{feff}{SECRET}")),
+    ];
+    assert_eq!(config.auth.secrets, signing);
+    let marks = config
+        .remarks
+        .iter()
+        .filter(|it| it.contains("byte-order mark"));
+    assert_eq!((marks.count(), config.remarks.len()), (3, 3));
+
+    write("hook", &format!("\"{SECRET}\"\n"));
+    assert!(load(&hook, &[]).unwrap().remarks[0].contains("quotes"));
+    write("auth.api_key", "\n");
+    let remarks = load("", &[("CREDENTIALS_DIRECTORY", directory)])
+        .unwrap()
+        .remarks;
+    assert!(remarks[0].contains("credential is empty"), "{remarks:?}");
 }

@@ -1,7 +1,7 @@
 //! PURE: which of this shard's sockets are in which rooms.
 //!
-//! A room lives as long as it has members. Joining and leaving are O(1) in the room's size; a
-//! socket's own list is short (the subscription limit bounds it) and searched linearly.
+//! A room lives as long as it has members. Joining and leaving are O(1) in the room's size and in
+//! the number of the socket's rooms.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -11,6 +11,13 @@ use crate::event::NamespaceId;
 
 /// A socket's place in the shard.
 pub type SocketIndex = u32;
+
+/// Rooms that one socket can be in.
+pub const MAX_ROOMS_PER_SOCKET: usize = 200_000;
+
+/// So many of a socket's memberships are searched linearly. Most sockets have no more, and need no
+/// memory for an index.
+const UNINDEXED: usize = 16;
 
 #[derive(Debug)]
 struct Room {
@@ -32,6 +39,8 @@ struct Membership {
 pub enum Joined {
     /// The socket was a member already.
     Already,
+    /// The socket is in [`MAX_ROOMS_PER_SOCKET`] other rooms, and has not joined.
+    TooMany,
     /// The socket is new; the room had other members.
     Member,
     /// The socket is the room's first member on this shard.
@@ -55,19 +64,28 @@ pub struct Rooms {
     rooms: Slab<Room>,
     by_name: HashMap<NamespaceId, HashMap<Arc<str>, u32>>,
     memberships: Vec<Vec<Membership>>,
+    /// Where a room stands in a socket's memberships, from [`UNINDEXED`] on.
+    places: HashMap<(SocketIndex, u32), usize>,
 }
 
 impl Rooms {
     /// Puts a socket into a room.
     pub fn join(&mut self, namespace: NamespaceId, name: &Arc<str>, socket: SocketIndex) -> Joined {
-        let index = self.room_index(namespace, name);
+        if self.contains(namespace, name, socket) {
+            return Joined::Already;
+        }
         if self.memberships.len() <= socket as usize {
             self.memberships.resize_with(socket as usize + 1, Vec::new);
         }
-        let mine = &mut self.memberships[socket as usize];
-        if mine.iter().any(|membership| membership.room == index) {
-            return Joined::Already;
+        let place = self.memberships[socket as usize].len();
+        if place >= MAX_ROOMS_PER_SOCKET {
+            return Joined::TooMany;
         }
+        let index = self.room_index(namespace, name);
+        if place >= UNINDEXED {
+            self.places.insert((socket, index), place);
+        }
+        let mine = &mut self.memberships[socket as usize];
         let members = &mut self.rooms[index as usize].members;
         mine.push(Membership {
             room: index,
@@ -86,13 +104,18 @@ impl Rooms {
         let Some(index) = self.find(namespace, name) else {
             return Left::Not;
         };
-        let Some(mine) = self.memberships.get_mut(socket as usize) else {
+        let Some(place) = self.place(socket, index) else {
             return Left::Not;
         };
-        let Some(at) = mine.iter().position(|membership| membership.room == index) else {
-            return Left::Not;
-        };
-        let membership = mine.swap_remove(at);
+        let mine = &mut self.memberships[socket as usize];
+        let membership = mine.swap_remove(place);
+        self.places.remove(&(socket, index));
+        if let Some(moved) = mine.get(place) {
+            match place < UNINDEXED {
+                true => self.places.remove(&(socket, moved.room)),
+                false => self.places.insert((socket, moved.room), place),
+            };
+        }
         if self.remove_member(membership) {
             Left::Last
         } else {
@@ -106,7 +129,10 @@ impl Rooms {
             return Vec::new();
         };
         let mut gone = Vec::new();
-        for membership in std::mem::take(mine) {
+        for (place, membership) in std::mem::take(mine).into_iter().enumerate() {
+            if place >= UNINDEXED {
+                self.places.remove(&(socket, membership.room));
+            }
             let room = &self.rooms[membership.room as usize];
             let key = (room.namespace, room.name.clone());
             if self.remove_member(membership) {
@@ -126,11 +152,8 @@ impl Rooms {
 
     /// Whether a socket is in a room.
     pub fn contains(&self, namespace: NamespaceId, name: &str, socket: SocketIndex) -> bool {
-        self.find(namespace, name).is_some_and(|index| {
-            self.memberships
-                .get(socket as usize)
-                .is_some_and(|mine| mine.iter().any(|membership| membership.room == index))
-        })
+        let room = self.find(namespace, name);
+        room.is_some_and(|room| self.place(socket, room).is_some())
     }
 
     /// The names of a socket's rooms, in the order of joining as far as leaves allow.
@@ -147,6 +170,14 @@ impl Rooms {
         self.rooms
             .iter()
             .map(|(_, room)| (room.namespace, &room.name, room.members.len()))
+    }
+
+    /// Where a room stands in a socket's memberships.
+    fn place(&self, socket: SocketIndex, room: u32) -> Option<usize> {
+        let mine = self.memberships.get(socket as usize)?;
+        let mut first = mine.iter().take(UNINDEXED);
+        let place = first.position(|membership| membership.room == room);
+        place.or_else(|| self.places.get(&(socket, room)).copied())
     }
 
     fn find(&self, namespace: NamespaceId, name: &str) -> Option<u32> {
@@ -173,13 +204,11 @@ impl Rooms {
         let room = &mut self.rooms[membership.room as usize];
         room.members.swap_remove(membership.position as usize);
         if let Some(moved) = room.members.get(membership.position as usize).copied() {
-            let theirs = &mut self.memberships[moved as usize];
-            let entry = theirs
-                .iter_mut()
-                .find(|entry| entry.room == membership.room);
-            entry.expect("a member of a room lists that room").position = membership.position;
+            let place = self.place(moved, membership.room);
+            let place = place.expect("a member of a room lists that room");
+            self.memberships[moved as usize][place].position = membership.position;
         }
-        if !room.members.is_empty() {
+        if !self.rooms[membership.room as usize].members.is_empty() {
             return false;
         }
         let room = self.rooms.remove(membership.room as usize);
@@ -232,6 +261,26 @@ mod tests {
         assert_eq!(rooms.leave_all(7), [(0, name("a")), (0, name("c"))]);
         assert_eq!(rooms.members(0, "b"), [8]);
         assert!(rooms.leave_all(99).is_empty());
+    }
+
+    /// A search through the socket's rooms at each step would take hours.
+    #[test]
+    fn a_socket_joins_and_leaves_rooms_up_to_its_limit() {
+        let mut rooms = Rooms::default();
+        let names: Vec<_> = (0..MAX_ROOMS_PER_SOCKET)
+            .map(|n| name(&n.to_string()))
+            .collect();
+        for room in &names {
+            rooms.join(0, room, 2);
+            assert_eq!(rooms.join(0, room, 1), Joined::Member);
+        }
+        assert_eq!(rooms.join(0, &name("more"), 1), Joined::TooMany);
+        assert_eq!(rooms.join(0, &names[99], 1), Joined::Already);
+        assert!(rooms.leave_all(2).is_empty());
+        for room in names.iter().step_by(2).chain(names.iter().rev().step_by(2)) {
+            assert_eq!(rooms.leave(0, room, 1), Left::Last);
+        }
+        assert!(rooms.places.is_empty() && rooms.all().next().is_none());
     }
 
     proptest! {

@@ -24,7 +24,7 @@ use super::{
     machine::{Action, Machine},
     plane::Plane,
     registering::Registering,
-    rooms::{Joined, Left, Rooms, SocketIndex},
+    rooms::{Joined, Left, MAX_ROOMS_PER_SOCKET, Rooms, SocketIndex},
     run::Run,
     settling::Settling,
     timers::{Due, Timers},
@@ -151,6 +151,8 @@ pub struct State {
     /// Sockets whose client has a record, by the record's name for the connection.
     pub(super) by_home: HashMap<u64, SocketIndex>,
     pub(super) rooms: Rooms,
+    /// Joins beyond a socket's limit; they are logged ever more rarely.
+    refused_joins: u64,
     pub(super) conflations: Conflations<Arc<Emit>>,
     pub(super) copies: Copies,
     pub(super) timers: Timers,
@@ -219,6 +221,7 @@ impl State {
             by_id: HashMap::new(),
             by_home: HashMap::new(),
             rooms: Rooms::default(),
+            refused_joins: 0,
             conflations: Conflations::new(Instant::now()),
             copies: Copies::default(),
             timers: Timers::default(),
@@ -491,7 +494,18 @@ impl State {
         let (namespace, name) = (socket.namespace, &socket.namespace_name);
         let plane = &self.plane;
         let joined = self.rooms.join(namespace, room, index);
-        if joined == Joined::Already {
+        if joined == Joined::TooMany {
+            self.refused_joins += 1;
+            if self.refused_joins.is_power_of_two() {
+                let (socket, limit) = (&*socket.id, MAX_ROOMS_PER_SOCKET);
+                tracing::warn!(
+                    socket,
+                    limit,
+                    "a join was refused: the socket is in too many rooms"
+                );
+            }
+        }
+        if matches!(joined, Joined::Already | Joined::TooMany) {
             return false;
         }
         let class = plane.handler.class(name, room);

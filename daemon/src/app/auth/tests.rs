@@ -75,7 +75,7 @@ async fn a_session_of_the_user_lets_in() {
         {"sessionID":"good","userId":null} => missing_credentials: userId is missing
         {"userId":"ann"} => missing_credentials: sessionID is missing
         {} => missing_credentials: sessionID and userId are missing
-        {"sessionID":7,"userId":"ann"} => missing_credentials: sessionID is not a string
+        {"sessionID":7.5,"userId":"ann"} => missing_credentials: sessionID is not a string
         {"sessionID":"good","userId":["ann"]} => missing_credentials: userId is not a
         7 => missing_credentials: auth must be an object
         "#,
@@ -158,7 +158,8 @@ async fn where_nobody_is_asked_everyone_is_who_they_say() {
     for (auth, user) in [
         (Some(r#"{"userId":"ann"}"#), "ann"),
         (Some(r#"{"userId":"a\nb"}"#), "anonymous"),
-        (Some(r#"{"userId":7}"#), "anonymous"),
+        (Some(r#"{"userId":7}"#), "7"),
+        (Some(r#"{"userId":true}"#), "anonymous"),
         (Some(long.as_str()), "anonymous"),
         (None, "anonymous"),
     ] {

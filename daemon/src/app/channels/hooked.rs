@@ -132,7 +132,10 @@ impl Channels {
         told: Told,
     ) -> Result<Outcome, Failure> {
         let event = format!("subscribe:{called}");
-        let Some(hook) = self.hooks.that_wants(context.socket.namespace, &event) else {
+        let hook = self.hooks.that_wants(context.socket.namespace, &event);
+        // A request without a valid value is refused here, and is no question for the hook.
+        let Some(hook) = hook.filter(|_| !chosen.wanted.is_empty() || chosen.rejected.is_empty())
+        else {
             return self.subscribe(context, called, channel, chosen, told.ack());
         };
         let rooms = chosen.wanted.iter().flat_map(|wanted| &wanted.rooms);

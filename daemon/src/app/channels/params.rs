@@ -4,6 +4,7 @@ use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use serde::Serialize;
 use serde_json::value::RawValue;
+use tidings_base::id;
 
 use super::answer::raw;
 use crate::{
@@ -72,7 +73,7 @@ pub(super) fn parameters(arg: Option<&RawValue>, user: &str) -> Result<Params, F
     let params = params.unwrap_or_default();
     let other = |name: &&&str| {
         let value = params.get(**name);
-        value.is_some_and(|value| text(value).as_deref() != Some(user))
+        value.is_some_and(|value| id::text(value).as_deref() != Some(user))
     };
     match [USER_VARIABLE, "userId"].iter().find(other) {
         Some(name) => {
@@ -105,7 +106,7 @@ pub(super) fn wanted(channel: &Channel, params: &Params, user: &str) -> Result<C
     for (name, rule) in &channel.params {
         let mut accepted: Vec<String> = Vec::new();
         for value in values(params, name)? {
-            match text(&value).and_then(|text| rule.accept(&text)) {
+            match id::text(&value).and_then(|text| rule.accept(&text)) {
                 Some(text) if accepted.contains(&text) => {}
                 Some(text) => accepted.push(text),
                 None => {

@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 use tidings_storage::mongo::{Find, FindError, FindValue, Mongo, MongoError};
 
 use super::params::{Failure, Wanted};
-use crate::config::{Channel, Condition, Snapshot, Stored, Term, USER_VARIABLE};
+use crate::config::{Channel, Condition, Snapshot, Stored, USER_VARIABLE};
 use crate::locks::lock;
 
 /// What health calls the reading of a snapshot.
@@ -192,16 +192,7 @@ fn filter(
         USER_VARIABLE => user.to_owned(),
         _ => choice.get(variable).cloned().unwrap_or_default(),
     };
-    let filled = conditions.iter().map(|condition| {
-        let wanted = match &condition.value {
-            Term::Text(template) => FindValue::Text(template.expand(value)),
-            Term::ObjectId(template) => FindValue::ObjectId(template.expand(value)),
-            Term::Int(number) => FindValue::Int(*number),
-            Term::Bool(truth) => FindValue::Bool(*truth),
-        };
-        (condition.field.clone(), wanted)
-    });
-    filled.collect()
+    conditions.iter().map(|it| it.expand(value)).collect()
 }
 
 /// Documents as the client gets them.

@@ -211,7 +211,7 @@ struct Password {
 
 #[derive(Deserialize)]
 struct NewSession {
-    #[serde(rename = "userId")]
+    #[serde(rename = "userId", deserialize_with = "tidings_base::id::deserialize")]
     user: String,
     ttl: Option<u64>,
 }

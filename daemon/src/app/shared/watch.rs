@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream, stream::FuturesUnordered};
-use tidings_storage::mongo::{SessionChange, Token, WatchError};
+use tidings_storage::mongo::{MongoError, SessionChange, Token, WatchError};
 use tokio::sync::mpsc;
 
 use super::{SharedSessions, Told, Watching};
@@ -53,7 +53,9 @@ impl SharedSessions {
                 (_, WatchError::Lost) => {}
                 (at, WatchError::Mongo(error)) => {
                     tracing::debug!(%error, "the change stream of sessions broke");
-                    place = at;
+                    // After a bulk write, the search from there may time out each time. A new stream
+                    // is faster, and all sessions are checked with it.
+                    place = at.filter(|_| !matches!(error, MongoError::Deadline(_)));
                     self.waits();
                     tokio::time::sleep(AGAIN).await;
                 }

@@ -38,7 +38,8 @@ fn of_files(files: &Tls, now: i64) -> Vec<Finding> {
         Err(error) => {
             let advice = match error {
                 TlsError::Version(_) => "make it with extensions, such as subjectAltName",
-                TlsError::File { .. } | TlsError::Pair(_) => {
+                TlsError::KeyType(_) => "make a new key, and a certificate for it",
+TlsError::File { .. } | TlsError::Mismatch | TlsError::Pair(_) => {
                     "see that both files are PEM, belong together and can be read by the node's user"
                 }
             };

@@ -18,7 +18,7 @@ const STORE: &str = "store";
 
 /// What to do where storage does not work.
 const RESTART: &str = "the node ends by itself and is started anew, unless its disk does not work: \
-                       see dmesg and mount; docs/operations.md, When storage does not work";
+                       see dmesg and mount; docs/trouble.md, When storage does not work";
 
 /// Below it the store refuses to write; see `StoreConfig`.
 const LEAST: u64 = 64 << 20;
@@ -117,7 +117,7 @@ fn judge_disk(free: u64, kind: u64) -> Finding {
     let shown = format!("{} MiB free", free >> 20);
     if free < LEAST {
         return Finding::problem(DISK, format!("{shown}: nothing can be stored"))
-            .advise("make room; docs/operations.md, A full disk");
+            .advise("make room; docs/trouble.md, A full disk");
     }
     let mut kinds = KINDS
         .iter()
@@ -143,7 +143,7 @@ fn store(patient: &Patient, seen: Result<&Look, &io::Error>) -> Finding {
         return match storage["status"].as_str() {
             Some("ok") => Finding::ok(STORE, "the node says that it is well"),
             Some("degraded") => Finding::warning(STORE, message)
-                .advise("docs/operations.md, A full disk and A damaged store"),
+                .advise("docs/trouble.md, A full disk and A damaged store"),
             Some("stuck") => Finding::problem(STORE, message).advise(RESTART),
             _ => Finding::problem(STORE, format!("failed: {message}")).advise(RESTART),
         };
@@ -160,7 +160,7 @@ fn store(patient: &Patient, seen: Result<&Look, &io::Error>) -> Finding {
 fn judge_store(seen: &Look) -> Finding {
     if seen.damaged {
         return Finding::problem(STORE, "damage was found and is not repaired").advise(
-            "the next start goes on with it; else tidings restore. docs/operations.md, A damaged \
+            "the next start goes on with it; else tidings restore. docs/trouble.md, A damaged \
              store",
         );
     }

@@ -6,7 +6,10 @@ use std::collections::BTreeSet;
 use tidings_storage::mongo::{LEASES, Mongo, MongoError, Rights};
 
 use super::{Finding, Patient};
-use crate::{config::Config, gateway};
+use crate::{
+    config::{Condition, Config},
+    gateway,
+};
 
 const ABOUT: &str = "mongodb";
 
@@ -65,7 +68,7 @@ async fn look(patient: &Patient, mongo: &Mongo) -> Vec<Finding> {
     }
     for (collection, field, key) in fields(config) {
         // Where it may not be read, that has been said.
-        let has = async |field: &str| mongo.has_field(collection, field).await;
+        let has = async |field: &str| mongo.has_field(collection, field, &[]).await;
         if matches!(has(field).await, Ok(false)) && matches!(has("_id").await, Ok(true)) {
             let what = format!("no document of {name}.{collection} has the field {field}");
             findings.push(
@@ -73,27 +76,76 @@ async fn look(patient: &Patient, mongo: &Mongo) -> Vec<Finding> {
             );
         }
     }
+    for (collection, condition, key) in conditions(config) {
+        let has = async |types| mongo.has_field(collection, &condition.field, types).await;
+        if matches!(has(condition.types()).await, Ok(false)) && matches!(has(&[]).await, Ok(true)) {
+            let (field, types) = (&condition.field, condition.types().join(" or "));
+            let what = format!(
+                "the filter {condition} matches no document of {name}.{collection}: {field} is not of the type {types}"
+            );
+            let advice = format!(
+                "see {key}: write FIELD=VALUE for a text, an ObjectId or a number, and FIELD:bool=VALUE for a truth value"
+            );
+            findings.push(Finding::warning(ABOUT, what).advise(advice));
+        }
+    }
     findings
 }
 
-/// The fields that settings of channels name: in which collection, and where that is said.
+/// The conditions of all filters, each with its collection and its setting.
+fn conditions(config: &Config) -> Vec<(&str, &Condition, String)> {
+    let mut filters = Vec::new();
+    for (name, channel) in &config.channels {
+        let snapshot = channel.snapshot.iter();
+        filters.extend(snapshot.map(|it| {
+            (
+                &it.collection,
+                &it.filter,
+                format!("channels.{name}.snapshot"),
+            )
+        }));
+        let stored = channel.stored.iter();
+        filters.extend(stored.map(|it| {
+            (
+                &it.collection,
+                &it.filter,
+                format!("channels.{name}.stored"),
+            )
+        }));
+    }
+    let streams = config.mongodb.streams.iter();
+    filters.extend(streams.map(|it| {
+        (
+            &it.collection,
+            &it.filter,
+            format!("the stream {}", it.name),
+        )
+    }));
+    let conditions = filters.into_iter().flat_map(|(collection, filter, key)| {
+        filter
+            .iter()
+            .map(move |it| (&**collection, it, key.clone()))
+    });
+    conditions.collect()
+}
+
+/// The fields that settings name: in which collection, and where that is said.
 fn fields(config: &Config) -> BTreeSet<(&str, &str, String)> {
-    let mut fields = BTreeSet::new();
+    let filtered = conditions(config).into_iter();
+    let mut fields: BTreeSet<_> = filtered
+        .map(|(collection, it, key)| (collection, &*it.field, key))
+        .collect();
     for (name, channel) in &config.channels {
         if let Some(snapshot) = &channel.snapshot {
             let key = format!("channels.{name}.snapshot");
-            let filter = snapshot.filter.iter().map(|it| &it.field);
             let sort = snapshot.sort.iter().map(|it| &it.field);
-            for field in filter.chain(&snapshot.fields).chain(sort) {
+            for field in snapshot.fields.iter().chain(sort) {
                 fields.insert((&*snapshot.collection, &**field, key.clone()));
             }
         }
         if let Some(stored) = &channel.stored {
             let key = format!("channels.{name}.stored");
-            let filter = stored.filter.iter().map(|it| &it.field);
-            for field in filter.chain([&stored.field]) {
-                fields.insert((&*stored.collection, &**field, key.clone()));
-            }
+            fields.insert((&*stored.collection, &*stored.field, key));
         }
     }
     fields

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, LengthLimitError, Limited};
+use futures_util::{FutureExt, StreamExt, stream};
+use http_body_util::{BodyExt, BodyStream, LengthLimitError, Limited, StreamBody};
 use hyper::{
     HeaderMap,
     body::{Body, Incoming},
@@ -29,12 +30,7 @@ pub(super) async fn read(
     mut body: Incoming,
     limit: usize,
 ) -> Result<(Bytes, Taken), ApiRefusal> {
-    if let Some(coding) = headers.get(CONTENT_ENCODING).filter(|it| *it != "identity") {
-        discard(headers, &mut body).await;
-        let coding = String::from_utf8_lossy(coding.as_bytes());
-        let what = format!("the body is encoded ({coding:?}); it must be sent as it is");
-        return Err(ApiRefusal::params(what));
-    }
+    refuse_encoded(headers, &mut body).await?;
     let too_large = || ApiRefusal::too_large("the body", limit);
     if body.size_hint().lower() > limit as u64 {
         discard(headers, &mut body).await;
@@ -63,6 +59,33 @@ pub(super) async fn read(
             Err(ApiRefusal::incomplete(&message))
         }
     }
+}
+
+/// A body that is read while the response is written.
+pub(super) async fn open(
+    headers: &HeaderMap,
+    mut body: Incoming,
+) -> Result<impl Body<Data = Bytes> + Unpin + use<>, ApiRefusal> {
+    refuse_encoded(headers, &mut body).await?;
+    let mut first = None;
+    if headers.contains_key(EXPECT) {
+        // hyper sends `100 Continue` once the body is polled, and only before the response begins.
+        first = body.frame().now_or_never().flatten();
+        tokio::task::yield_now().await;
+    }
+    Ok(StreamBody::new(
+        stream::iter(first).chain(BodyStream::new(body)),
+    ))
+}
+
+async fn refuse_encoded(headers: &HeaderMap, body: &mut Incoming) -> Result<(), ApiRefusal> {
+    let Some(coding) = headers.get(CONTENT_ENCODING).filter(|it| *it != "identity") else {
+        return Ok(());
+    };
+    discard(headers, body).await;
+    let coding = String::from_utf8_lossy(coding.as_bytes());
+    let what = format!("the body is encoded ({coding:?}); it must be sent as it is");
+    Err(ApiRefusal::params(what))
 }
 
 /// Reads on, within bounds, what nobody wants: a caller whose connection closes while it is still

@@ -22,7 +22,7 @@ const MAX_ACK_MS: u64 = 60_000;
 /// Longest idempotency key.
 const MAX_ID: usize = 128;
 
-/// The header that carries the idempotency key where the body is the event's argument.
+/// The header with the idempotency key of emits that have no `id`.
 pub(super) const ID_HEADER: &str = "idempotency-key";
 
 const TARGETS: [&str; 5] = ["room", "rooms", "user", "users", "broadcast"];
@@ -151,13 +151,10 @@ fn rooms(fields: &Fields<'_>) -> Result<Vec<String>, ApiRefusal> {
 /// One name or a list of names; a list may be empty.
 fn except(fields: &Fields<'_>) -> Result<Vec<String>, ApiRefusal> {
     let allowed = "a string or a list of strings";
-    let is_text = fields
-        .raw("except")
-        .is_some_and(|value| value.get().starts_with('"'));
-    if is_text {
-        return Ok(vec![fields.required("except")?]);
+    if let Some(name) = fields.raw("except").and_then(tidings_base::id::text) {
+        return Ok(vec![name]);
     }
-    let names: Vec<String> = fields.read("except", allowed)?.unwrap_or_default();
+    let names = fields.list("except", allowed)?.unwrap_or_default();
     match names.len() {
         0..=MAX_TARGETS => Ok(names),
         len => {
@@ -311,7 +308,7 @@ mod tests {
             [] => the body is a list; it must be an object
             7 7 => this is no JSON: trailing characters at line 1 column 3
             {"a":1,"a":2} => the body has the field "a" twice at line 1 column 13
-            {"room":5,"event":"e"} => `room` is a number; it must be a string
+            {"room":5.5,"event":"e"} => `room` is a number; it must be a string
             {"rooms":"a","event":"e"} => `rooms` is a string; it must be a list of strings
             {"rooms":[],"event":"e"} => `rooms` has 0 items; it must have 1 to 1000
             {"broadcast":false,"event":"e"} => `broadcast` is false; it must be true, or left out
@@ -327,7 +324,7 @@ mod tests {
             r#"
             "data":1,"args":[] => `data` (one argument) and `args` (a list) exclude each other
             "args":{} => `args` is an object; it must be a list, each item one argument
-            "except":7 => `except` is a number; it must be a string or a list of strings
+            "except":7.5 => `except` is a number; it must be a string or a list of strings
             "volatile":"yes" => `volatile` is a string; it must be true or false
             "id":"" => `id` must have 1 to 128 printable ASCII characters
             "id":"é" => `id` must have 1 to 128 printable ASCII characters

@@ -68,14 +68,19 @@ struct Acknowledged<'a> {
     unreachable: &'a [Arc<str>],
 }
 
-/// One emit.
-pub(super) async fn one(api: &Arc<Api>, body: &[u8]) -> Outcome {
-    let stage = take_in(api, &mut Order::default(), body).await;
+/// The idempotency key of an item in a batch or a stream, from that of the request.
+pub(super) fn item_key(key: Option<&str>, index: usize) -> Option<String> {
+    key.map(|key| format!("{key}#{index}"))
+}
+
+/// One emit. `key` counts unless it has an `id`.
+pub(super) async fn one(api: &Arc<Api>, key: Option<String>, body: &[u8]) -> Outcome {
+    let stage = take_in(api, &mut Order::default(), key, body).await;
     outcome(api.clone(), stage).await
 }
 
 /// A list of emits, in its order. One that fails does not stop the others.
-pub(super) async fn batch(api: &Arc<Api>, body: &[u8]) -> Outcome {
+pub(super) async fn batch(api: &Arc<Api>, key: Option<&str>, body: &[u8]) -> Outcome {
     let text = fields::text(body)?;
     let items: Vec<&RawValue> = match serde_json::from_str(text) {
         Ok(items) => items,
@@ -91,8 +96,9 @@ pub(super) async fn batch(api: &Arc<Api>, body: &[u8]) -> Outcome {
     }
     let mut waiting = FuturesOrdered::new();
     let mut order = Order::default();
-    for item in items {
-        waiting.push_back(begin(api, &mut order, item.get().as_bytes()).await);
+    for (index, item) in items.into_iter().enumerate() {
+        waiting
+            .push_back(begin(api, &mut order, item_key(key, index), item.get().as_bytes()).await);
     }
     let mut results = Vec::with_capacity(waiting.len());
     while let Some(outcome) = waiting.next().await {
@@ -114,15 +120,23 @@ pub(super) fn line(outcome: Outcome) -> Bytes {
 
 /// Takes an emit in: those begun later in its order come after it. The future gives the answer; if
 /// it is dropped, the emit still takes place.
-pub(super) async fn begin(api: &Arc<Api>, order: &mut Order, body: &[u8]) -> BoxFuture<Outcome> {
-    let stage = take_in(api, order, body).await;
+pub(super) async fn begin(
+    api: &Arc<Api>,
+    order: &mut Order,
+    key: Option<String>,
+    body: &[u8],
+) -> BoxFuture<Outcome> {
+    let stage = take_in(api, order, key, body).await;
     Box::pin(outcome(api.clone(), stage))
 }
 
-async fn take_in(api: &Api, order: &mut Order, body: &[u8]) -> Stage {
+async fn take_in(api: &Api, order: &mut Order, key: Option<String>, body: &[u8]) -> Stage {
     let by_path = |path: &str, body: &[u8]| typed::by_path(api, path, body);
     match Command::parse(body, by_path) {
-        Ok(command) => start(api, order, command).await,
+        Ok(mut command) => {
+            command.request.id = command.request.id.or(key);
+            start(api, order, command).await
+        }
         Err(refusal) => Stage::Known(Err(refusal)),
     }
 }

@@ -5,9 +5,22 @@ use std::borrow::Cow;
 
 use serde::Deserialize;
 use serde_json::value::RawValue;
+use tidings_base::id;
 
 use super::refusal::ApiRefusal;
 use crate::object::{Object, kind};
+
+/// The fields in which an integer counts as its digits.
+const IDS: [&str; 8] = [
+    "except",
+    "id",
+    "room",
+    "rooms",
+    "sessionID",
+    "user",
+    "userId",
+    "users",
+];
 
 /// The fields of an object.
 #[derive(Debug)]
@@ -101,7 +114,14 @@ impl<'a> Fields<'a> {
         let inner = json.strip_prefix('"').and_then(|it| it.strip_suffix('"'));
         match inner.filter(|inner| !inner.contains('\\')) {
             Some(inner) => Ok(Some(inner.to_owned())),
-            None => self.read(name, "a string"),
+            None => match self
+                .value(name)
+                .filter(|_| IDS.contains(&name))
+                .and_then(id::text)
+            {
+                Some(id) => Ok(Some(id)),
+                None => self.read(name, "a string"),
+            },
         }
     }
 
@@ -116,9 +136,24 @@ impl<'a> Fields<'a> {
         Ok(self.read(name, "true or false")?.unwrap_or_default())
     }
 
+    /// A list of texts, of any length.
+    pub(super) fn list(
+        &self,
+        name: &str,
+        allowed: &str,
+    ) -> Result<Option<Vec<String>>, ApiRefusal> {
+        let items = self
+            .read::<Vec<&RawValue>>(name, allowed)?
+            .filter(|_| IDS.contains(&name));
+        match items.and_then(|items| items.into_iter().map(id::text).collect()) {
+            Some(ids) => Ok(Some(ids)),
+            None => self.read(name, allowed),
+        }
+    }
+
     /// A list of 1 to `max` texts.
     pub(super) fn texts(&self, name: &str, max: usize) -> Result<Option<Vec<String>>, ApiRefusal> {
-        let Some(texts) = self.read::<Vec<String>>(name, "a list of strings")? else {
+        let Some(texts) = self.list(name, "a list of strings")? else {
             return Ok(None);
         };
         if (1..=max).contains(&texts.len()) {

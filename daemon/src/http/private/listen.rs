@@ -32,8 +32,8 @@ const TLS_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a peer may take, once the node is leaving, to read the answer that is under way.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// Bytes in the head of a request.
-const MAX_HEADER: usize = 64 << 10;
+/// The least that is read at once; `limits.header` may ask for more.
+const READ_BUFFER: usize = 64 << 10;
 
 impl Api {
     /// Serves the private API until `shutdown`; then answers what was asked before, and returns.
@@ -86,6 +86,7 @@ impl Api {
         shutdown: &CancellationToken,
     ) {
         let terms = plain::Terms {
+            header: self.header_limit,
             body: self.body_limit,
             idle: HEADER_TIMEOUT,
             grace: GRACE,
@@ -93,11 +94,11 @@ impl Api {
         let Some((io, _place)) = plain::serve(&self, stream, place, terms, shutdown).await else {
             return;
         };
-        let stop = shutdown.clone();
+        let (stop, header_limit) = (shutdown.clone(), self.header_limit);
         let respond: Respond = Box::new(move |request| {
             Box::pin(super::answer(self.clone(), request, from, stop.clone()))
         });
-        connection(io, respond, shutdown).await;
+        connection(io, header_limit, respond, shutdown).await;
     }
 
     /// Serves the admin socket, as [`Api::serve`] does the private API. Whoever may write to the
@@ -118,7 +119,7 @@ impl Api {
                     Box::pin(async move { admin_answer(&api, request).await })
                 });
                 let (bytes, stream) = (Bytes::new(), Box::new(stream) as Box<dyn Stream>);
-                connection(Ahead { bytes, stream }, respond, &shutdown).await;
+                connection(Ahead { bytes, stream }, READ_BUFFER, respond, &shutdown).await;
             }
         };
         accept_all("admin", accept, serve, &shutdown).await;
@@ -153,7 +154,7 @@ pub(super) fn as_tcp(stream: Box<dyn Stream>) -> Result<TcpStream, Box<dyn Strea
 type Respond = Box<dyn Fn(Request<Incoming>) -> BoxFuture<Response> + Send + Sync>;
 
 /// Serves one connection; at `shutdown` it ends after the answer that is under way.
-async fn connection(io: Io, respond: Respond, shutdown: &CancellationToken) {
+async fn connection(io: Io, header_limit: usize, respond: Respond, shutdown: &CancellationToken) {
     let service = service_fn(|request| {
         let response = respond(request);
         async { Ok::<_, Infallible>(response.await) }
@@ -162,7 +163,7 @@ async fn connection(io: Io, respond: Respond, shutdown: &CancellationToken) {
         http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(HEADER_TIMEOUT)
-            .max_buf_size(MAX_HEADER)
+            .max_buf_size(READ_BUFFER.max(header_limit))
             .serve_connection(TokioIo::new(io), service)
             .with_upgrades()
     );

@@ -60,6 +60,7 @@ fn stream(figures: &StreamFigures) -> Value {
     json!({
         "name": figures.name,
         "reading": figures.reading.load(Relaxed),
+        "lagSeconds": figures.lag_seconds(),
         "emitted": figures.emitted.load(Relaxed),
         "skipped": figures.skipped.load(Relaxed),
         "lost": figures.lost.load(Relaxed),
@@ -68,9 +69,11 @@ fn stream(figures: &StreamFigures) -> Value {
 }
 
 /// A figure of each stream.
-const STREAMS: [Figure<StreamFigures, u64>; 5] = figures! {
+const STREAMS: [Figure<StreamFigures, u64>; 6] = figures! {
     "mongodb_stream_reading" = |it| u64::from(it.reading.load(Relaxed)),
         "1 if this node reads the stream, else 0.";
+    "mongodb_stream_lag_seconds" = |it| it.lag_seconds(),
+        "Age of the place that this node has read the stream up to; 0 if another node reads it.";
     "mongodb_stream_emitted_total" = |it| it.emitted.load(Relaxed), "Changes that became events.";
     "mongodb_stream_skipped_total" = |it| it.skipped.load(Relaxed),
         "Changes that cannot become events.";

@@ -38,6 +38,8 @@ const PATIENCE: Duration = Duration::from_millis(500);
 /// What a connection is held to.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Terms {
+    /// Bytes in a head.
+    pub(super) header: usize,
     /// Bytes in a body.
     pub(super) body: usize,
     /// How long it may be idle.
@@ -103,12 +105,12 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin, P>(
             }
         }
         let emit = match request::look(&read, terms.body) {
-            Seen::Emit(emit) => emit,
+            Seen::Emit(emit) if emit.len - emit.body.len() <= terms.header => emit,
             Seen::Part => match read_on(&mut stream, &mut read, &mut rest).await {
                 true => continue,
                 false => break,
             },
-            Seen::Other => break,
+            Seen::Emit(_) | Seen::Other => break,
         };
         let len = emit.len;
         let outcome = {

@@ -93,6 +93,16 @@ impl ApiRefusal {
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", message)
     }
 
+    /// The request's head has more bytes than `limits.header`.
+    pub(super) fn header_too_large(limit: usize) -> Self {
+        let message = format!("the request's head has more than {limit} bytes (limits.header)");
+        Self::new(
+            StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
+            "too_large",
+            message,
+        )
+    }
+
     /// The body did not arrive in time, or broke off.
     pub(super) fn incomplete(message: &str) -> Self {
         Self::new(StatusCode::REQUEST_TIMEOUT, "timeout", message)

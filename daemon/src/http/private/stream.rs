@@ -51,6 +51,7 @@ enum Next {
 pub(super) async fn run<B>(
     api: Arc<Api>,
     headers: HeaderMap,
+    key: Option<String>,
     body: B,
     out: mpsc::Sender<Bytes>,
     shutdown: CancellationToken,
@@ -62,7 +63,7 @@ pub(super) async fn run<B>(
     let mut order = Order::default();
     let mut checks = tokio::time::interval(CHECK_EVERY);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut is_open = true;
+    let (mut is_open, mut count) = (true, 0);
     while is_open || !waiting.is_empty() {
         match next(&mut lines, &mut waiting, &mut checks, is_open, &shutdown).await {
             Next::Answered(outcome) => {
@@ -74,9 +75,12 @@ pub(super) async fn run<B>(
                 }
             }
             Next::Line(Line::Text(line)) => {
-                waiting.push_back(emit::begin(&api, &mut order, &line).await);
+                let key = emit::item_key(key.as_deref(), count);
+                count += 1;
+                waiting.push_back(emit::begin(&api, &mut order, key, &line).await);
             }
             Next::Line(Line::TooLong) => {
+                count += 1;
                 let refusal = ApiRefusal::too_large("the line", api.body_limit);
                 waiting.push_back(refused(refusal));
             }

@@ -6,7 +6,7 @@ use serde_json::value::RawValue;
 
 use super::{
     Api,
-    command::{Command, ID_HEADER, accept_id, user_room},
+    command::{Command, user_room},
     emit::{self, Outcome},
     fields::{self, Fields},
     refusal::ApiRefusal,
@@ -35,7 +35,7 @@ pub(super) async fn answer(
     body: &[u8],
 ) -> Outcome {
     let mut command = read(api, call, params, body)?;
-    command.request.id = id.map(|id| accept_id(ID_HEADER, id)).transpose()?;
+    command.request.id = id;
     emit::perform(api, command).await
 }
 

@@ -29,6 +29,8 @@ pub(super) struct Holding<T> {
     pub(super) stream: Stream,
     /// The node leaves: what was read is finished, and no more is read.
     pub(super) leaving: bool,
+    /// Whether the last write that was sent releases the stream.
+    pub(super) is_releasing: bool,
 }
 
 /// How the reading of a stream is.
@@ -54,7 +56,7 @@ impl<T: Clone> Holding<T> {
     }
 
     /// Whether the next write lets the stream go.
-    pub(super) fn is_released(&self) -> bool {
+    fn is_released(&self) -> bool {
         self.leaving && self.stream == Stream::Finished
     }
 
@@ -62,12 +64,13 @@ impl<T: Clone> Holding<T> {
     pub(super) fn keep(&mut self) -> Keep<T> {
         let unsaved = std::mem::take(&mut self.unsaved);
         self.saying = self.lost;
+        self.is_releasing = self.is_released();
         Keep {
             fence: self.fence,
             done: self.done,
             token: self.token.clone().filter(|_| unsaved),
             lost: self.lost,
-            free: self.is_released(),
+            free: self.is_releasing,
         }
     }
 }

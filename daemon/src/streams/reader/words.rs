@@ -14,7 +14,9 @@ pub(crate) struct Terms {
     pub(crate) beat: Ms,
     /// How often it writes at most, if it has.
     pub(crate) save: Ms,
-    /// How often the others look, and how long one waits after a failure.
+    /// How often the others read the lease.
+    pub(crate) poll: Ms,
+    /// How long one waits after a failure.
     pub(crate) look: Ms,
 }
 
@@ -25,6 +27,7 @@ impl Default for Terms {
             margin: 500,
             beat: 1500,
             save: 250,
+            poll: 400,
             look: 1000,
         }
     }

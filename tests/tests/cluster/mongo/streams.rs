@@ -53,6 +53,15 @@ async fn reader(cluster: &RunningCluster, among: &[&'static str]) -> &'static st
 
 #[tokio::test]
 async fn a_stream_is_read_on_when_its_reader_is_killed() {
+    read_on(true).await;
+}
+
+#[tokio::test]
+async fn a_busy_stream_is_released_when_its_reader_drains() {
+    read_on(false).await;
+}
+
+async fn read_on(is_killed: bool) {
     const TRADES: i32 = 150;
     let mongo = Mongod::shared().await;
     let mut cluster = three(mongo.uri()).await;
@@ -82,7 +91,23 @@ async fn a_stream_is_read_on_when_its_reader_is_killed() {
         }
     });
     tokio::time::sleep(Duration::from_millis(500)).await;
-    cluster[first].kill9();
+    if is_killed {
+        cluster[first].kill9();
+    } else {
+        let status = cluster[first].term().await;
+        assert!(status.success(), "{}", cluster[first].log());
+        // It was released, and did not expire.
+        let lease = rows
+            .find_one(doc! {})
+            .await
+            .expect("MongoDB reads")
+            .expect("a lease");
+        let holder = lease.get_str("holder").expect("a holder");
+        assert!(
+            lease.get_bool("free").is_ok_and(|free| free) || !holder.starts_with(first),
+            "{lease}"
+        );
+    }
     writing.await.expect("all is written");
     for client in &mut clients {
         for n in 0..TRADES {

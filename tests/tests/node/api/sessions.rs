@@ -63,7 +63,7 @@ async fn are_refused_with_the_field_named() {
     for (body, message) in [
         (json!({}), "`userId` is missing; it must be a string"),
         (
-            json!({"userId": 7}),
+            json!({"userId": 7.5}),
             "`userId` is a number; it must be a string",
         ),
         (

@@ -202,3 +202,26 @@ async fn larger_than_a_client_may_be_sent_are_refused() {
     let answer = alice.ask("subscribe:portfolio", Value::Null).await;
     assert_eq!(answer["ok"], true, "it is still there: {answer}");
 }
+
+/// Mongoose stores a reference to a user as an ObjectId.
+#[tokio::test]
+async fn find_a_user_whose_id_is_an_object_id_or_a_number() {
+    let mongo = Mongod::shared().await;
+    let id = ObjectId::new();
+    let trades = [
+        doc! { "userId": id },
+        doc! { "userId": id.to_hex() },
+        doc! { "userId": 42 },
+    ];
+    write(&mongo.database(), "trades", trades).await;
+    let node = node(mongo.uri()).start().await;
+    for (user, count) in [(id.to_hex(), 2), ("42".into(), 1), ("042".into(), 0)] {
+        let mut client = node.client_of(&user).await;
+        let answer = client.ask("subscribe:trades", Value::Null).await;
+        assert_eq!(
+            answer["snapshot"].as_array().map(Vec::len),
+            Some(count),
+            "{user}"
+        );
+    }
+}

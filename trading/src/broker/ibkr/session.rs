@@ -10,7 +10,7 @@ use ring::{
     rand::SystemRandom,
     signature::{RSA_PKCS1_SHA256, RsaKeyPair},
 };
-use rustls_pki_types::{PrivatePkcs8KeyDer, pem::PemObject};
+use rustls_pki_types::PrivateKeyDer;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
@@ -133,9 +133,12 @@ impl Session {
 }
 
 fn key(pem: &str) -> Result<RsaKeyPair, String> {
-    let key = PrivatePkcs8KeyDer::from_pem_slice(pem.as_bytes());
-    let key = key.map_err(|_| "secret is no private key in PEM (PKCS #8)".to_owned())?;
-    RsaKeyPair::from_pkcs8(key.secret_pkcs8_der()).map_err(|error| error.to_string())
+    let key = tidings_base::pem::private_key(pem).map_err(|error| format!("secret: {error}"))?;
+    let pair = match &key {
+        PrivateKeyDer::Pkcs1(key) => RsaKeyPair::from_der(key.secret_pkcs1_der()),
+        key => RsaKeyPair::from_pkcs8(key.secret_der()),
+    };
+    pair.map_err(|error| format!("secret is no RSA key of 2048 to 4096 bits ({error})"))
 }
 
 /// A JSON Web Token.

@@ -53,6 +53,7 @@ impl Caller {
         let shutdown = CancellationToken::new();
         let (emitter, stop) = (fake.clone(), shutdown.clone());
         let terms = Terms {
+            header: 8 << 10,
             body: 1,
             idle,
             grace,

@@ -1,0 +1,37 @@
+//! PURE: ids in JSON. Applications number their users and projects as often as they name them.
+
+use serde::{Deserialize, Deserializer, de::Error as _};
+use serde_json::value::RawValue;
+
+/// The text of a string, or the digits of an integer of any size.
+pub fn text(value: &RawValue) -> Option<String> {
+    let json = value.get();
+    let digits = json.strip_prefix('-').unwrap_or(json);
+    match digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        true => Some(json.to_owned()),
+        false => serde_json::from_str(json).ok(),
+    }
+}
+
+/// [`text`] for serde's `deserialize_with`.
+pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    let value = Box::<RawValue>::deserialize(deserializer)?;
+    text(&value).ok_or_else(|| D::Error::custom("expected a string or an integer"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_id_is_a_string_or_an_integer() {
+        let id = |json: &str| text(serde_json::from_str(json).unwrap());
+        for json in ["42", "-1", "18446744073709551617"] {
+            assert_eq!(id(json).as_deref(), Some(json));
+        }
+        assert_eq!(id(r#""a\u0062""#).as_deref(), Some("ab"));
+        for json in ["4.2", "4e2", "true", "null", "[4]"] {
+            assert_eq!(id(json), None, "{json}");
+        }
+    }
+}

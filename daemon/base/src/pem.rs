@@ -1,0 +1,226 @@
+//! Certificates and private keys in PEM, as people have them: also on one line, indented or with `\n`
+//! for line breaks. An error names the cause and its cure, and quotes nothing; the errors of the
+//! libraries' parsers quote their input.
+
+use std::{io, path::Path};
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+
+use crate::text_file;
+
+/// Why a PEM file cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum PemError {
+    /// The file cannot be read.
+    #[error("it cannot be read: {0}")]
+    Read(io::Error),
+    /// It has no certificate.
+    #[error("there is no certificate in it: {0}")]
+    NoCertificate(&'static str),
+    /// It has no key.
+    #[error("there is no usable private key in it: {0}")]
+    NoKey(&'static str),
+    /// It is no text.
+    #[error(
+        "it is no PEM; convert DER with `openssl x509 -inform der -in FILE` or `openssl pkey -inform \
+         der -in FILE`, and PKCS #12 with `openssl pkcs12 -nodes -in FILE`"
+    )]
+    Binary,
+    /// A block has no end, or is not base64.
+    #[error("block {0} is cut short or damaged; copy it again, with its BEGIN and END lines")]
+    Damaged(usize),
+    /// Only this module's reader accepts it.
+    #[error("save it in UTF-8 without a byte-order mark, and with its line breaks")]
+    Irregular,
+}
+
+const ENCRYPTED: &str =
+    "the key is encrypted with a password; decrypt it with `openssl pkey -in FILE -out NEW`";
+
+/// What a block with this label is, for whoever expected something else.
+const CAUSES: [(&str, &str); 7] = [
+    ("ENCRYPTED PRIVATE KEY", ENCRYPTED),
+    (
+        "OPENSSH PRIVATE KEY",
+        "it has a key of OpenSSH; convert a copy with `ssh-keygen -p -m PKCS8 -f FILE`",
+    ),
+    (
+        "PRIVATE KEY",
+        "it has a private key; are the two files swapped?",
+    ),
+    ("PUBLIC KEY", "it has only a public key"),
+    (
+        "CERTIFICATE REQUEST",
+        "it has a signing request, which the authority answers with the certificate",
+    ),
+    (
+        "PKCS7",
+        "it has PKCS #7; convert it with `openssl pkcs7 -print_certs -in FILE`",
+    ),
+    (
+        "CERTIFICATE",
+        "it has a certificate; are the two files swapped?",
+    ),
+];
+
+/// Reads the text of a file.
+pub fn read(path: &Path) -> Result<String, PemError> {
+    // Anything but a file may never come to an end.
+    if path.exists() && !path.is_file() {
+        return Err(PemError::Read(io::Error::other("it must be a PEM file")));
+    }
+    let bytes = std::fs::read(path).map_err(PemError::Read)?;
+    // Text around the blocks may be in any encoding.
+    let lossy =
+        || Some(String::from_utf8_lossy(&bytes).into_owned()).filter(|it| it.contains(BEGIN));
+    text_file::decode(&bytes)
+        .ok()
+        .or_else(lossy)
+        .ok_or(PemError::Binary)
+}
+
+/// The certificates in a text, in their order; at least one.
+pub fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, PemError> {
+    let wanted = blocks(text).filter(|block| block.label == "CERTIFICATE");
+    let found = wanted.map(|block| block.decode().map(CertificateDer::from));
+    let found = found.collect::<Result<Vec<_>, _>>()?;
+    match found.is_empty() {
+        true => Err(PemError::NoCertificate(cause(text))),
+        false => Ok(found),
+    }
+}
+
+/// The first private key in a text.
+pub fn private_key(text: &str) -> Result<PrivateKeyDer<'static>, PemError> {
+    for block in blocks(text) {
+        return Ok(match block.label {
+            _ if block.body.is_some_and(|it| it.contains("4,ENCRYPTED")) => {
+                return Err(PemError::NoKey(ENCRYPTED));
+            }
+            "PRIVATE KEY" => PrivateKeyDer::Pkcs8(block.decode()?.into()),
+            "RSA PRIVATE KEY" => PrivateKeyDer::Pkcs1(block.decode()?.into()),
+            "EC PRIVATE KEY" => PrivateKeyDer::Sec1(block.decode()?.into()),
+            _ => continue,
+        });
+    }
+    Err(PemError::NoKey(cause(text)))
+}
+
+/// Checks a file with certificates, and perhaps a key, that a library reads by itself.
+pub fn check_strictly(path: &Path, needs_key: bool) -> Result<(), PemError> {
+    let text = read(path)?;
+    let count = certificates(&text)?.len();
+    if needs_key {
+        private_key(&text)?;
+    }
+    let seen = CertificateDer::pem_file_iter(path).map_or(0, |found| found.flatten().count());
+    let is_regular = seen == count && (!needs_key || PrivateKeyDer::from_pem_file(path).is_ok());
+    is_regular.then_some(()).ok_or(PemError::Irregular)
+}
+
+fn cause(text: &str) -> &'static str {
+    let has = |label: &str| blocks(text).any(|block| block.label.ends_with(label));
+    let known = CAUSES.iter().find(|(label, _)| has(label));
+    known.map_or(
+        "PEM is wanted, with lines that begin with five hyphens and BEGIN",
+        |(_, cause)| cause,
+    )
+}
+
+const BEGIN: &str = "-----BEGIN ";
+
+struct Block<'a> {
+    /// Counted from 1.
+    number: usize,
+    label: &'a str,
+    /// None if it has no end.
+    body: Option<&'a str>,
+}
+
+fn blocks(text: &str) -> impl Iterator<Item = Block<'_>> {
+    let begun = text.match_indices(BEGIN).map(|(at, _)| at);
+    // A block whose lines are comments has been taken out.
+    let is_active = |at: &usize| {
+        let line = text[..*at].rsplit(['\n', '\r']).next().unwrap_or_default();
+        !line.trim_start().starts_with('#')
+    };
+    begun.filter(is_active).enumerate().map(|(index, at)| {
+        let rest = &text[at + BEGIN.len()..];
+        let (label, rest) = rest.split_once("-----").unwrap_or((rest, ""));
+        let body = rest
+            .split_once("-----")
+            .filter(|(_, end)| end.starts_with("END "));
+        Block {
+            number: index + 1,
+            label,
+            body: body.map(|(body, _)| body),
+        }
+    })
+}
+
+impl Block<'_> {
+    fn decode(&self) -> Result<Vec<u8>, PemError> {
+        let damaged = || PemError::Damaged(self.number);
+        let body = self.body.ok_or_else(damaged)?;
+        let mut body = body.replace("\\n", "").replace("\\r", "");
+        body.retain(|letter| !letter.is_whitespace());
+        STANDARD.decode(body).map_err(|_| damaged())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{prelude::*, test_runner::RngSeed};
+
+    use super::*;
+
+    fn lines(label: &str, der: &[u8]) -> Vec<String> {
+        let body = STANDARD.encode(der).into_bytes();
+        let body = body
+            .chunks(64)
+            .map(|line| String::from_utf8_lossy(line).into_owned());
+        let [begin, end] = ["BEGIN", "END"].map(|word| format!("-----{word} {label}-----"));
+        [begin].into_iter().chain(body).chain([end]).collect()
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn any_line_break_gives_the_same_bytes(
+            der in prop::collection::vec(any::<u8>(), 1..200),
+            line_break in prop::sample::select(&["\n", "\r\n", "\r", "\\n", "\\r\\n", " ", "", "\n  "][..]),
+        ) {
+            let text = [lines("CERTIFICATE", &der), lines("PRIVATE KEY", &der)].concat().join(line_break);
+            let key = private_key(&text).unwrap();
+            prop_assert_eq!(key.secret_der(), &der);
+            prop_assert_eq!(certificates(&text).unwrap(), [CertificateDer::from(der)]);
+        }
+
+        #[test]
+        fn a_key_that_is_cut_short_is_refused(length in 0_usize..160) {
+            let text = lines("PRIVATE KEY", &[7; 100]).join("\n");
+            prop_assert!(private_key(&text[..length]).is_err());
+        }
+    }
+
+    #[test]
+    fn another_kind_of_block_is_named() {
+        for (label, named) in [
+            ("ENCRYPTED PRIVATE KEY", "openssl pkey"),
+            ("OPENSSH PRIVATE KEY", "ssh-keygen"),
+            ("RSA PUBLIC KEY", "public key"),
+            ("CERTIFICATE", "swapped"),
+        ] {
+            let error = private_key(&lines(label, b"abc").join("\n")).unwrap_err();
+            assert!(error.to_string().contains(named), "{error}");
+        }
+        let commented = lines("CERTIFICATE", b"old").join("\n# ");
+        let text = format!("# {commented}\n{}", lines("CERTIFICATE", b"new").join("\n"));
+        assert_eq!(
+            certificates(&text).unwrap(),
+            [CertificateDer::from(&b"new"[..])]
+        );
+    }
+}

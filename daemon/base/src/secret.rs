@@ -1,0 +1,116 @@
+//! The reader of all secrets that come from files, credentials and standard input, in both programs.
+//! No warning or error quotes a secret.
+
+use std::{io, path::Path};
+
+use crate::text_file;
+
+/// The secret in a file.
+pub struct SecretFile {
+    /// Without a byte-order mark, and without white space around it.
+    pub text: String,
+    /// Whether it began with the mark of UTF-8, which earlier releases took for a part of the secret.
+    pub has_bom: bool,
+}
+
+impl SecretFile {
+    /// Reads a file.
+    pub fn read(path: &Path) -> io::Result<Self> {
+        Self::decode(&std::fs::read(path)?)
+    }
+
+    /// Reads the content of a file.
+    pub fn decode(bytes: &[u8]) -> io::Result<Self> {
+        Ok(Self {
+            text: text_file::decode(bytes)?.trim().to_owned(),
+            has_bom: bytes.starts_with("\u{feff}".as_bytes()),
+        })
+    }
+
+    /// A warning about the byte-order mark, if there is one.
+    pub fn bom_warning(&self) -> Option<&'static str> {
+        self.has_bom.then_some(
+            "its file begins with a byte-order mark, which is no part of the secret. Earlier releases \
+             counted it: if another program still does, remove it from the file",
+        )
+    }
+}
+
+/// Describes what in a secret its owner may not have meant. The secret is used as it is, because
+/// another program may have the same bytes.
+pub fn warning(secret: &str) -> Option<&'static str> {
+    let is_quoted = |(open, close)| secret.starts_with(open) && secret.ends_with(close);
+    let is_variable = |name: &str| {
+        name.contains('_') && name.bytes().all(|it| it.is_ascii_uppercase() || it == b'_')
+    };
+    let name = secret.trim_start_matches("export ").split_once('=');
+    let is_invisible = |c: char| {
+        c.is_control()
+            || matches!(
+                c,
+                '\u{a0}' | '\u{ad}' | '\u{200b}'
+                    ..='\u{200f}' | '\u{202f}' | '\u{2060}' | '\u{feff}'
+            )
+    };
+    Some(match secret {
+        _ if secret.contains("-----BEGIN") => return None,
+        _ if [('"', '"'), ('\'', '\''), ('“', '”')]
+            .into_iter()
+            .any(is_quoted) =>
+        {
+            "it stands in quotes, which count as part of the secret"
+        }
+        _ if secret.contains(['\r', '\n']) => {
+            "it has a line break, and all lines count as one secret"
+        }
+        _ if secret.contains(is_invisible) || secret != secret.trim() => {
+            "it has an invisible character or a space at an end, which counts as part of the secret"
+        }
+        _ if name.is_some_and(|(name, value)| is_variable(name) && value.len() > 1) => {
+            "it begins with NAME=, which counts as part of the secret"
+        }
+        _ => return None,
+    })
+}
+
+/// Leaves out the value that a serde error quotes, unless it is too short to be a secret.
+pub fn redact_serde_error(message: &str) -> String {
+    const SHORTEST_SECRET: usize = 12;
+    let value = message.find(['"', '`']).zip(message.rfind(", expected"));
+    match value.filter(|(start, end)| end.saturating_sub(*start) >= SHORTEST_SECRET + 2) {
+        Some((start, end)) if !message.starts_with("unknown field") => {
+            format!("{}***{}", &message[..start], &message[end..])
+        }
+        _ => message.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mark_and_line_ends_are_left_out() {
+        for file in ["a b", "a b\n", "\u{feff}a b\r\n", " a b\r\n\r\n"] {
+            let read = SecretFile::decode(file.as_bytes()).unwrap();
+            assert_eq!(read.text, "a b");
+            assert_eq!(read.bom_warning().is_some(), file.starts_with('\u{feff}'));
+        }
+    }
+
+    #[test]
+    fn what_was_hardly_meant_is_named() {
+        for (secret, named) in [
+            ("\"abc\"", "quotes"),
+            ("# the key\nabc", "line break"),
+            ("abc\u{200b}", "invisible"),
+            ("export API_KEY=abc", "NAME="),
+        ] {
+            assert!(warning(secret).unwrap().contains(named), "{secret}");
+        }
+        assert_eq!(
+            ["it's a phrase", "QUJDRA==", "A_B=="].map(warning),
+            [None; 3]
+        );
+    }
+}

@@ -1,0 +1,90 @@
+//! What a shell would expand in a setting, and neither program does.
+
+use std::path::Path;
+
+/// A value that means something else in a shell.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Finding {
+    /// It is never meant, and using it would do harm.
+    Refuse(String),
+    /// It may be meant.
+    Warn(String),
+}
+
+/// Examines a secret. `advice` says what to write instead.
+pub fn in_secret(text: &str, advice: &str) -> Option<Finding> {
+    let within = |open, close| {
+        text.strip_prefix(open)
+            .and_then(|it| it.strip_suffix(close))
+    };
+    let is_name = |name: &str| {
+        name.contains('_') && name.bytes().all(|it| it.is_ascii_uppercase() || it == b'_')
+    };
+    let is_placeholder = within("${", "}")
+        .or(within("$(", ")"))
+        .or(within("{{", "}}"))
+        .is_some()
+        || within("$", "").or(within("%", "%")).is_some_and(is_name);
+    match is_placeholder {
+        true => Some(Finding::Refuse(format!(
+            "variables are not expanded, and anyone could guess this placeholder; {advice}"
+        ))),
+        false => in_text(text, advice),
+    }
+}
+
+/// Examines a path. One that exists may hold data, so it is not refused.
+pub fn in_path(text: &str) -> Option<Finding> {
+    let is_expanded =
+        text == "~" || ["~/", "$"].iter().any(|it| text.starts_with(it)) || text.contains("${");
+    let what = "~ and variables are not expanded; write the absolute path".to_owned();
+    is_expanded.then(|| match Path::new(text).exists() {
+        true => Finding::Warn(what),
+        false => Finding::Refuse(what),
+    })
+}
+
+/// Examines any other text.
+pub fn in_text(text: &str, advice: &str) -> Option<Finding> {
+    let has_variable = text
+        .split_once("${")
+        .is_some_and(|(_, rest)| rest.contains('}'));
+    has_variable.then(|| Finding::Warn(format!("${{…}} is not expanded; {advice}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_placeholder_is_no_secret() {
+        for text in [
+            "${API_KEY}",
+            "${KEY:-default}",
+            "$(cat key)",
+            "$API_KEY",
+            "%API_KEY%",
+            "{{ key }}",
+        ] {
+            assert!(
+                matches!(in_secret(text, ""), Some(Finding::Refuse(_))),
+                "{text}"
+            );
+        }
+        assert!(matches!(
+            in_secret("mongodb://u:${P}@db", ""),
+            Some(Finding::Warn(_))
+        ));
+        for text in ["$argon2id$v=19$m=1", "$ECRET", "a${b"] {
+            assert_eq!(in_secret(text, ""), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_path_is_not_expanded() {
+        for text in ["~/tidings", "$HOME/tidings", "/srv/${NAME}"] {
+            assert!(matches!(in_path(text), Some(Finding::Refuse(_))), "{text}");
+        }
+        assert_eq!(["/srv/~a", "data~"].map(in_path), [None, None]);
+    }
+}

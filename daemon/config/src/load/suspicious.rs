@@ -1,0 +1,54 @@
+//! Values that their authors hardly meant as they are written: shell syntax, and quotes in secrets.
+
+use tidings_base::secret;
+use tidings_base::shell_syntax::{self, Finding};
+
+use super::super::keys::{Key, SECTIONS};
+use super::{Place, Problems, Raw, Source};
+
+/// Adds warnings about a value. Returns why it is refused, if it is.
+pub(super) fn check<T>(
+    key: &Key<T>,
+    place: &Place<'_>,
+    raw: Raw<'_>,
+    problems: &mut Problems,
+) -> Option<String> {
+    let advice = match place.source {
+        Source::File if SECTIONS.iter().any(|it| it.name == place.table) => {
+            let variable = format!("TIDINGS_{}__{}", place.table, place.name).to_ascii_uppercase();
+            format!("write the value itself, or set {variable} in the environment")
+        }
+        Source::File if key.secret => format!("write the value itself, or set {}_file", place.name),
+        _ => "write the value itself".to_owned(),
+    };
+    let texts = raw
+        .text()
+        .map(|text| vec![text.into()])
+        .or_else(|| raw.list());
+    for text in texts.unwrap_or_default() {
+        let is_path = ["folder's path", "file's path", "PEM file"]
+            .iter()
+            .any(|it| key.allowed.contains(it));
+        let in_path = || shell_syntax::in_path(&text).filter(|_| is_path);
+        let finding = match key.secret {
+            true => shell_syntax::in_secret(&text, &advice).or_else(in_path),
+            false => in_path().or_else(|| shell_syntax::in_text(&text, &advice)),
+        };
+        // Variables have their own warnings, which say what was left out.
+        let is_checked = key.secret && !is_path && !matches!(place.source, Source::Env(_));
+        // A credential's mark has been reported.
+        let is_checked =
+            is_checked && (place.source == Source::File || !text.starts_with('\u{feff}'));
+        let warning = match finding {
+            Some(Finding::Refuse(why)) => return Some(why),
+            Some(Finding::Warn(what)) => Some(what),
+            None => secret::warning(&text)
+                .filter(|_| is_checked)
+                .map(str::to_owned),
+        };
+        if let Some(what) = warning {
+            problems.remark(format!("{}: {what}", place.key()));
+        }
+    }
+    None
+}

@@ -1,0 +1,245 @@
+//! PURE: the options of a connection string. It is often the application's own, so an option that is
+//! harmless to leave out must not stop the node, and none may weaken streams or logout.
+//!
+//! The options are those of MongoDB's specification, `source/uri-options/uri-options.md`.
+
+use super::UriError;
+
+/// The fewest connections with which streams and sessions do not starve each other: a change stream
+/// holds one while it waits.
+const MIN_POOL_SIZE: u64 = 10;
+/// The range of `heartbeatFrequencyMS`: from the specification's minimum to its default. After an
+/// election, the new primary may be unknown for so long.
+const HEARTBEAT_MS: (u64, u64) = (500, 10_000);
+
+/// A connection string as the driver gets it.
+pub(super) struct Sanitized {
+    pub(super) uri: String,
+    pub(super) warnings: Vec<String>,
+}
+
+enum Verdict {
+    Use,
+    /// The node does what it says without it.
+    Redundant,
+    Ignore(&'static str),
+    Clamp(u64),
+    Refuse(&'static str),
+    Unknown,
+}
+
+pub(super) fn sanitize(uri: &str) -> Result<Sanitized, UriError> {
+    let (base, query) = uri.split_once('?').unwrap_or((uri, ""));
+    let (mut used, mut warnings) = (Vec::<(&str, String)>::new(), Vec::new());
+    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+        let is_name = |name: &str| {
+            name.bytes()
+                .all(|it| it.is_ascii_alphanumeric() || it == b'_')
+        };
+        let pair = pair.split_once('=').filter(|(name, _)| is_name(name));
+        let malformed = || {
+            let detail = "an option is malformed; in a password, write ? as %3F and @ as %40";
+            UriError::Malformed(detail.to_owned())
+        };
+        let (name, value) = pair.ok_or_else(malformed)?;
+        let refused = |why| UriError::Malformed(format!("the option {name} is refused: {why}"));
+        let key = name.to_ascii_lowercase();
+        let value = match judge(&key, value) {
+            Verdict::Use => value.to_owned(),
+            Verdict::Redundant => continue,
+            Verdict::Ignore(why) => {
+                warnings.push(format!("the option {name} is ignored: {why}"));
+                continue;
+            }
+            Verdict::Clamp(value) => {
+                warnings.push(format!(
+                    "the option {name} counts as {value}: streams and logout need that"
+                ));
+                value.to_string()
+            }
+            Verdict::Refuse(why) => return Err(refused(why)),
+            // It may be what follows a ? in a password, and must not be quoted.
+            Verdict::Unknown if query.contains('@') => return Err(malformed()),
+            Verdict::Unknown if concerns_security(&key) => {
+                return Err(refused("it is not supported, and concerns security"));
+            }
+            Verdict::Unknown => {
+                warnings.push(format!("the option {name} is ignored: it is not supported"));
+                continue;
+            }
+        };
+        match used
+            .iter_mut()
+            .find(|(other, _)| other.eq_ignore_ascii_case(name))
+        {
+            None => used.push((name, value)),
+            Some((_, earlier)) if *earlier == value => {}
+            Some(_) if concerns_security(&key) => return Err(refused("it has two values")),
+            Some((_, earlier)) => {
+                warnings.push(format!(
+                    "the option {name} is repeated: the last value counts"
+                ));
+                *earlier = value;
+            }
+        }
+    }
+    let pairs: Vec<String> = used
+        .iter()
+        .map(|(name, value)| format!("{name}={value}"))
+        .collect();
+    let uri = match pairs.is_empty() {
+        true => base.to_owned(),
+        false => format!("{base}?{}", pairs.join("&")),
+    };
+    Ok(Sanitized { uri, warnings })
+}
+
+/// `key` is in lower case.
+fn judge(key: &str, value: &str) -> Verdict {
+    use Verdict::{Clamp, Ignore, Redundant, Refuse, Use};
+    match (key, value, value.parse::<u64>()) {
+        ("authmechanism", "DEFAULT", _)
+        | ("readpreference", "primary", _)
+        | ("tlsallowinvalidhostnames", "false", _)
+        | ("tlsdisableocspendpointcheck" | "tlsdisablecertificaterevocationcheck", "true", _) => {
+            Redundant
+        }
+        ("w", "majority", _)
+        | (
+            "authmechanism",
+            "SCRAM-SHA-1" | "SCRAM-SHA-256" | "MONGODB-X509" | "MONGODB-OIDC" | "PLAIN",
+            _,
+        ) => Use,
+        ("authmechanism", ..) => {
+            Refuse("supported are SCRAM-SHA-256, SCRAM-SHA-1, MONGODB-X509, MONGODB-OIDC and PLAIN")
+        }
+        // The driver would quote it, and it may be a token.
+        ("authmechanismproperties", ..)
+            if !value
+                .split(',')
+                .all(|it| it.contains(':') || it.to_ascii_uppercase().contains("%3A")) =>
+        {
+            Refuse("it must be a list of NAME:VALUE")
+        }
+        ("tlsallowinvalidhostnames", ..) => Refuse("name the hosts as their certificates do"),
+        ("tlscertificatekeyfilepassword", ..) => {
+            Refuse("decrypt the key with `openssl pkey -in FILE`, and protect its file")
+        }
+        (
+            "tlsdisableocspendpointcheck" | "tlsdisablecertificaterevocationcheck" | "tlscrlfile",
+            ..,
+        ) => Refuse("revocation is not checked"),
+        ("maxpoolsize", _, Ok(1..MIN_POOL_SIZE)) => Clamp(MIN_POOL_SIZE),
+        ("heartbeatfrequencyms", _, Ok(ms)) if !(HEARTBEAT_MS.0..=HEARTBEAT_MS.1).contains(&ms) => {
+            Clamp(ms.clamp(HEARTBEAT_MS.0, HEARTBEAT_MS.1))
+        }
+        (
+            "timeoutms" | "sockettimeoutms" | "waitqueuetimeoutms" | "wtimeoutms" | "maxtimems",
+            ..,
+        )
+        | ("connecttimeoutms" | "serverselectiontimeoutms", _, Ok(0)) => {
+            Ignore("mongodb.timeout bounds every operation")
+        }
+        ("maxconnecting", _, Ok(0)) => Ignore("it must be positive"),
+        ("compressors" | "zlibcompressionlevel", ..) => Ignore("nothing is compressed"),
+        ("w" | "journal", ..) => Ignore("leases are written to a majority"),
+        (
+            "readpreference" | "readpreferencetags" | "maxstalenessseconds" | "readconcernlevel",
+            ..,
+        ) => Ignore("the newest data is read, from the primary"),
+        (
+            "appname"
+            | "authsource"
+            | "authmechanismproperties"
+            | "connecttimeoutms"
+            | "directconnection"
+            | "enableoverloadretargeting"
+            | "heartbeatfrequencyms"
+            | "loadbalanced"
+            | "localthresholdms"
+            | "maxadaptiveretries"
+            | "maxconnecting"
+            | "maxidletimems"
+            | "maxpoolsize"
+            | "minpoolsize"
+            | "replicaset"
+            | "retryreads"
+            | "retrywrites"
+            | "servermonitoringmode"
+            | "serverselectiontimeoutms"
+            | "srvmaxhosts"
+            | "srvservicename"
+            | "ssl"
+            | "tls"
+            | "tlsallowinvalidcertificates"
+            | "tlscafile"
+            | "tlscertificatekeyfile"
+            | "tlsinsecure",
+            ..,
+        ) => Use,
+        _ => Verdict::Unknown,
+    }
+}
+
+fn concerns_security(key: &str) -> bool {
+    let prefixes = ["auth", "gssapi", "proxy", "ssl", "tls", "autoencryption"];
+    prefixes.iter().any(|prefix| key.starts_with(prefix))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::read_uri;
+    use super::*;
+
+    fn outcome(options: &str) -> String {
+        let uri = format!("mongodb://user:password@db/app?{options}");
+        let sanitized = read_uri(&uri).and_then(|_| sanitize(&uri));
+        sanitized.map_or_else(|error| error.to_string(), |it| it.warnings.join("; "))
+    }
+
+    /// Each option in the table of MongoDB's specification of URI options.
+    #[test]
+    fn every_option_is_used_or_named() {
+        let used = "appname=a@b authMechanism=SCRAM-SHA-256 authMechanism=DEFAULT authSource=admin \
+            connectTimeoutMS=5000 directConnection=true heartbeatFrequencyMS=10000 loadBalanced=true \
+            localThresholdMS=15 maxIdleTimeMS=0 maxPoolSize=0 maxConnecting=2 minPoolSize=100 replicaSet=rs0 \
+            readPreference=primary retryReads=false retryWrites=true serverMonitoringMode=poll \
+            serverSelectionTimeoutMS=5000 ssl=true tls=true tlsAllowInvalidCertificates=true tlsCAFile=ca.pem \
+            tlsAllowInvalidHostnames=false tlsCertificateKeyFile=key.pem tlsInsecure=true w=majority \
+            tlsDisableOCSPEndpointCheck=true tlsDisableCertificateRevocationCheck=true tls=true&tls=true&";
+        for option in used.split(' ') {
+            assert_eq!(outcome(option), "", "{option}");
+        }
+        let ignored = "compressors=zlib,zstd journal=true maxStalenessSeconds=120 readConcernLevel=linearizable \
+            readPreference=secondary readPreferenceTags=dc:ny serverSelectionTryOnce=true socketTimeoutMS=100 \
+            timeoutMS=5000 w=0 waitQueueTimeoutMS=1 wTimeoutMS=1 zlibCompressionLevel=9 useUnifiedTopology=true \
+            uuidRepresentation=standard serverSelectionTimeoutMS=0";
+        let refused = "authMechanism=GSSAPI authMechanism=MONGODB-AWS authMechanismProperties=token \
+            proxyHost=h proxyPort=1 proxyUsername=u proxyPassword=p tlsAllowInvalidHostnames=true sslValidate=false \
+            tlsCertificateKeyFilePassword=p tlsDisableOCSPEndpointCheck=false tls=true&tls=false";
+        for (options, verdict) in [
+            (ignored, "is ignored"),
+            (refused, "is refused"),
+            ("maxPoolSize=1 heartbeatFrequencyMS=1", "counts as"),
+            ("appName=a&appName=b", "is repeated"),
+        ] {
+            for option in options.split(' ') {
+                let name = option.split('=').next().unwrap();
+                let outcome = outcome(option);
+                assert!(
+                    outcome.starts_with(&format!("the option {name} {verdict}")),
+                    "{outcome}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn the_driver_gets_only_what_is_used() {
+        let uri = "mongodb://db/app?w=0&maxPoolSize=1&appName=a&timeoutMS=1&appname=b";
+        assert_eq!(
+            sanitize(uri).unwrap().uri,
+            "mongodb://db/app?maxPoolSize=10&appName=b"
+        );
+    }
+}

@@ -1,0 +1,64 @@
+//! Headers that all routes of the private API treat alike.
+
+use tokio::io::AsyncReadExt;
+
+use super::*;
+
+const EMIT: &str = r#"{"user":"alice","event":"e"}"#;
+
+async fn post(node: &RunningNode, route: &str, header: (&str, &str), body: &str) -> Response {
+    let key = format!("Bearer {API_KEY}");
+    let (path, headers) = (
+        format!("/api/v1/{route}"),
+        [("Authorization", &*key), header],
+    );
+    RawHttp::once(node.private(), "POST", &path, &headers, body.as_bytes()).await
+}
+
+#[tokio::test]
+async fn an_idempotency_key_counts_at_every_emit_route() {
+    let node = Node::new().start().await;
+    let mut alice = node.client_of("alice").await;
+    for (route, body, count) in [
+        ("emit", EMIT.to_owned(), 1),
+        ("emit/batch", format!("[{EMIT},{EMIT}]"), 2),
+        ("emit/stream", format!("{EMIT}\n{EMIT}\n"), 2),
+    ] {
+        let key = format!("{route:x<128}");
+        let first = post(&node, route, ("Idempotency-Key", &key), &body).await;
+        let repeat = post(&node, route, ("Idempotency-Key", &key), &body).await;
+        assert_eq!(first.text(), repeat.text());
+        node.emit(json!({"user": "alice", "event": "end"})).await;
+        for _ in 0..count {
+            alice.expect("e").await;
+        }
+        alice.expect("end").await;
+    }
+}
+
+/// RFC 9110, section 10.1.1.
+#[tokio::test]
+async fn a_stream_sends_100_continue_and_refuses_gzip() {
+    let node = Node::new().start().await;
+    let mut http = RawHttp::connect(node.private()).await;
+    let head = format!(
+        "POST /api/v1/emit/stream HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {API_KEY}\r\n\
+         Transfer-Encoding: chunked\r\nExpect: 100-continue\r\n\r\n"
+    );
+    http.send_bytes(head.as_bytes()).await.expect("it is open");
+    let mut status = [0; 12];
+    let read = http.into_parts().0.read_exact(&mut status).await;
+    read.expect("it responds");
+    assert_eq!(&status, b"HTTP/1.1 100");
+    let encoded = post(&node, "emit/stream", ("Content-Encoding", "gzip"), EMIT).await;
+    assert_eq!(encoded.status, 400, "{}", encoded.text());
+}
+
+#[tokio::test]
+async fn the_head_of_a_request_is_limited() {
+    let node = Node::new().config("limits.header", "8KiB").start().await;
+    for (length, status) in [(7_000, 202), (9_000, 431), (40_000, 431)] {
+        let response = post(&node, "emit", ("X-Long", &"a".repeat(length)), EMIT).await;
+        assert_eq!(response.status, status, "{length}");
+    }
+}

@@ -1,0 +1,213 @@
+//! Streams with filters lose nothing over restarts, elections and bulk writes. MongoDB itself is the
+//! oracle of what matches.
+
+use std::time::Duration;
+
+use futures_util::TryStreamExt;
+use mongodb::Database;
+use mongodb::bson::{Bson, Decimal128, Document, doc};
+use serde_json::Value;
+use tidings_tests::mongod::Fail;
+use tidings_tests::{Mongod, Node, RunningNode, eventually_within};
+
+use super::kit::{mongodb, write};
+
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+fn stream(operation: &str, filter: &str) -> String {
+    format!(
+        "[[mongodb.streams]]\nname = 's'\ncollection = 'trades'\noperations = ['{operation}']\n\
+         filter = ['{filter}']\nevent = 'e'\nroom = 'trades:ann'\nfields = ['_id']"
+    )
+}
+
+async fn start(uri: &str, stream: &str, database: &Database) -> RunningNode {
+    let node = Node::new().config("mongodb.uri", uri).tables(stream);
+    let node = node.start().await;
+    let leases = database.collection::<Document>("tidings_leases");
+    eventually_within(TIMEOUT, "the stream has begun", async || {
+        let begun = leases.find_one(doc! { "token": { "$exists": true } }).await;
+        begun.is_ok_and(|lease| lease.is_some())
+    })
+    .await;
+    node
+}
+
+/// Waits for the last of these ids; then the room has exactly them, in order.
+async fn has_emitted(node: &RunningNode, expected: &[i64]) {
+    let ids = async || {
+        let history = node
+            .get("/api/v1/rooms/trades:ann/history?limit=1000")
+            .await;
+        let events = history["events"].as_array().into_iter().flatten();
+        let id = |event: &Value| event["args"][0]["_id"].as_i64();
+        events.filter_map(id).collect::<Vec<_>>()
+    };
+    eventually_within(TIMEOUT, "the last change is emitted", async || {
+        ids().await.last() == expected.last()
+    })
+    .await;
+    assert_eq!(ids().await, expected);
+    assert_eq!(mongodb(node).await["streams"][0]["lost"], 0);
+}
+
+async fn set(database: &Database, filter: Document, status: &str) {
+    let trades = database.collection::<Document>("trades");
+    let change = doc! { "$set": { "status": status } };
+    // An election may interrupt it; to repeat it changes nothing.
+    eventually_within(TIMEOUT, "MongoDB writes", async || {
+        let written = trades.update_many(filter.clone(), change.clone()).await;
+        written.is_ok()
+    })
+    .await;
+}
+
+/// MongoDB cannot resume after a change that its pipeline no longer passes: SERVER-67677.
+#[tokio::test]
+async fn nothing_is_lost_over_elections_restarts_and_bulk_writes() {
+    let members = Mongod::three_members().await;
+    let hosts = members.each_ref().map(Mongod::address).join(",");
+    let uri = format!("mongodb://{hosts}/app?replicaSet=rs0");
+    let client = mongodb::Client::with_uri_str(&uri).await;
+    let database = client.expect("a client").database("app");
+    write(&database, "trades", (0..2_000).map(|n| doc! { "_id": n })).await;
+    // None of an application's options disables a stream.
+    let options =
+        "compressors=zlib&w=0&readConcernLevel=linearizable&readPreference=secondary&maxPoolSize=1";
+    let stream = stream("update", "status=executed");
+    let mut node = start(&format!("{uri}&{options}"), &stream, &database).await;
+    let mut executed = Vec::new();
+    for (round, member) in members.iter().rev().enumerate() {
+        let is_restart = round != 1;
+        if is_restart {
+            assert!(node.term().await.success(), "{}", node.log());
+        }
+        let next = executed.len() as i64;
+        set(&database, doc! { "_id": { "$lt": next } }, "settled").await;
+        let writing = async {
+            set(
+                &database,
+                doc! { "_id": { "$gte": 100 } },
+                &format!("bulk {round}"),
+            )
+            .await;
+            for id in next..next + 10 {
+                set(&database, doc! { "_id": id }, "executed").await;
+            }
+        };
+        tokio::join!(writing, member.step_up());
+        executed.extend(next..next + 10);
+        if is_restart {
+            node.start_again().await;
+        }
+        has_emitted(&node, &executed).await;
+    }
+}
+
+#[tokio::test]
+async fn a_stream_resumes_after_a_change_that_it_no_longer_reads() {
+    let mongo = Mongod::shared().await;
+    let database = mongo.database();
+    let trade = |id: i32| doc! { "_id": id, "status": "executed" };
+    let mut node = start(mongo.uri(), &stream("insert", "status=executed"), &database).await;
+    let inserts = database.collection::<Document>("trades");
+    let mut inserts = inserts.watch().await.expect("a stream");
+    write(&database, "trades", [trade(1)]).await;
+    has_emitted(&node, &[1]).await;
+    assert!(node.term().await.success(), "{}", node.log());
+    // As if the node had stopped right after that change.
+    let token = inserts
+        .try_next()
+        .await
+        .expect("it reads")
+        .expect("a change")
+        .id;
+    let token = mongodb::bson::serialize_to_bson(&token).expect("a document");
+    let leases = database.collection::<Document>("tidings_leases");
+    let stored = leases.update_one(doc! {}, doc! { "$set": { "token": token } });
+    stored.await.expect("MongoDB writes");
+    write(&database, "trades", [doc! { "_id": 2 }]).await;
+    set(&database, doc! { "_id": 2 }, "executed").await;
+    node.replace_tables(&stream("update", "status=executed"));
+    node.start_again().await;
+    has_emitted(&node, &[1, 2]).await;
+}
+
+/// The fail point stands for a long search through other writes: the operation runs, and is silent.
+#[tokio::test]
+async fn a_request_that_outlasts_the_timeout_is_awaited_and_shows_as_lag() {
+    let mongod = Mongod::replica_set().await;
+    let database = mongod.database("app").await;
+    let node = start(&mongod.uri("app"), &stream("insert", "n=1"), &database).await;
+    let slow = Fail::commands(["getMore"]).after(Duration::from_secs(8));
+    mongod.fail(slow).await;
+    let lag = async || mongodb(&node).await["streams"][0]["lagSeconds"].as_u64();
+    eventually_within(TIMEOUT, "it lags", async || lag().await >= Some(7)).await;
+    write(&database, "trades", [doc! { "_id": 1, "n": 1 }]).await;
+    mongod.heal().await;
+    has_emitted(&node, &[1]).await;
+    eventually_within(TIMEOUT, "it catches up", async || lag().await <= Some(3)).await;
+    assert!(
+        !node.log().contains("the stream broke off"),
+        "{}",
+        node.log()
+    );
+}
+
+#[tokio::test]
+async fn a_filter_matches_what_mongodb_finds() {
+    let mongo = Mongod::shared().await;
+    let database = mongo.database();
+    let node = start(mongo.uri(), &stream("insert", "a.0.b:int=7"), &database).await;
+    let decimal: Decimal128 = "7.00".parse().expect("a decimal");
+    let leaves: [Bson; 8] = [
+        7.into(),
+        7_i64.into(),
+        7.0.into(),
+        decimal.into(),
+        7.5.into(),
+        "7".into(),
+        Bson::Null,
+        true.into(),
+    ];
+    let mut random = fastrand::Rng::with_seed(1);
+    let trades = (0..400).map(|id| {
+        let mut value = leaves[random.usize(..leaves.len())].clone();
+        for name in ["b", "0"] {
+            if random.u8(..3) == 0 {
+                value = vec![Bson::from(1), value].into();
+            }
+            value = match name == "0" && random.bool() {
+                true => vec![value].into(),
+                false => doc! { name: value }.into(),
+            };
+        }
+        if random.u8(..3) == 0 {
+            value = vec![value].into();
+        }
+        doc! { "_id": id, "a": value }
+    });
+    let last = doc! { "_id": 400, "a": [{ "b": 7 }] };
+    write(
+        &database,
+        "trades",
+        trades.chain([last]).collect::<Vec<_>>(),
+    )
+    .await;
+    let trades = database.collection::<Document>("trades");
+    let found = trades
+        .find(doc! { "a.0.b": 7 })
+        .sort(doc! { "_id": 1 })
+        .await;
+    let found: Vec<Document> = found
+        .expect("it reads")
+        .try_collect()
+        .await
+        .expect("it reads");
+    let ids: Vec<i64> = found
+        .iter()
+        .map(|it| it.get_i32("_id").expect("an id").into())
+        .collect();
+    assert!((50..350).contains(&ids.len()), "{}", ids.len());
+    has_emitted(&node, &ids).await;
+}

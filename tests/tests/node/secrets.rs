@@ -1,0 +1,125 @@
+//! Secrets, keys and certificates as people save them: used, or refused with the cause and without
+//! any part of the secret.
+
+use std::{fs, path::Path, process::Command};
+
+use tidings_tests::Node;
+
+/// Runs `tidings check`.
+fn check(node: &Node) -> (bool, String) {
+    let (status, out, err) = node.command(&["check"], "");
+    (status.success(), out + &err)
+}
+
+fn openssl(folder: &Path, arguments: &str) {
+    let mut command = Command::new("openssl");
+    let output = command
+        .args(arguments.split(' '))
+        .current_dir(folder)
+        .output();
+    assert!(
+        output.expect("openssl runs").status.success(),
+        "{arguments}"
+    );
+}
+
+#[test]
+fn certificates_and_keys_are_used_or_their_fault_is_named() {
+    let folder = tempfile::tempdir().expect("a folder");
+    for arguments in [
+        "req -x509 -nodes -subj /CN=localhost -newkey rsa:2048 -keyout key -out cert",
+        "req -x509 -nodes -subj /CN=localhost -newkey rsa:1024 -keyout small-key -out small-cert",
+        "genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out other-key",
+        "pkey -in key -aes256 -passout pass:abcd -out encrypted",
+        "rsa -in key -traditional -aes256 -passout pass:abcd -out encrypted-pkcs1",
+        "rsa -in key -traditional -out pkcs1",
+        "x509 -in cert -outform der -out der",
+    ] {
+        openssl(folder.path(), arguments);
+    }
+    let path = |name: &str| folder.path().join(name).display().to_string();
+    let [cert, key] = ["cert", "key"].map(|name| fs::read_to_string(path(name)).expect("PEM"));
+    for (name, text) in [
+        ("marked-cert", format!("\u{feff}{cert}")),
+        ("one-line", key.replace('\n', "\\n")),
+        ("cut", key[..key.len() / 2].to_owned()),
+        ("damaged", key.replacen("\nMII", "\n!II", 1)),
+    ] {
+        fs::write(path(name), text).expect("it can be written");
+    }
+    for (cert_file, key_file, cause) in [
+        ("marked-cert", "one-line", None),
+        ("cert", "pkcs1", None),
+        ("cert", "encrypted", Some("openssl pkey -in")),
+        ("cert", "encrypted-pkcs1", Some("openssl pkey -in")),
+        ("small-cert", "small-key", Some("RSA of 1024 bits")),
+        (
+            "cert",
+            "other-key",
+            Some("not that of the first certificate"),
+        ),
+        ("key", "cert", Some("swapped")),
+        ("der", "key", Some("-inform der")),
+        ("cert", "cut", Some("cut short")),
+        ("cert", "damaged", Some("damaged")),
+    ] {
+        let node = Node::new().config("tls.cert", path(cert_file));
+        let (is_good, said) = check(&node.config("tls.key", path(key_file)));
+        assert_eq!(is_good, cause.is_none(), "{key_file}: {said}");
+        assert!(said.contains(cause.unwrap_or_default()), "{said}");
+        assert!(
+            !said.contains("MII") && !said.contains("77, 73, 73"),
+            "{said}"
+        );
+    }
+    for (option, file, cause) in [
+        ("tlsCAFile", "marked-cert", "byte-order mark"),
+        ("tlsCertificateKeyFile", "cert", "no usable private key"),
+    ] {
+        let uri = format!("mongodb://127.0.0.1:1/app?{option}={}", path(file));
+        let said = check(&Node::new().config("mongodb.uri", uri)).1;
+        assert!(said.contains(option) && said.contains(cause), "{said}");
+    }
+}
+
+#[test]
+fn no_malformed_secret_is_printed() {
+    const PART: &str = "Zq7Zq7";
+    let long = PART.repeat(8);
+    let values = [
+        PART.to_owned(),
+        format!("'{long}'"),
+        format!("{long}\n{long}"),
+        format!("-----BEGIN PRIVATE KEY-----{long}"),
+        format!("mongodb://user:{long}?{PART}=1@db/app"),
+        format!("mongodb://db/app?tlsCertificateKeyFilePassword={long}"),
+    ];
+    let bytes = format!("{:?}", PART.as_bytes());
+    for key in [
+        "acme.eab_hmac_key",
+        "admin_ui.password_hash",
+        "admin_ui.password_hash_file",
+        "auth.api_key",
+        "auth.secrets",
+        "cluster.key",
+        "mongodb.uri",
+        "mongodb.uri_file",
+        "session.secret",
+        "session.secret_file",
+    ] {
+        for value in &values {
+            let node = Node::new();
+            let file = node.file("secret", value);
+            let is_file = key.ends_with("_file") || key == "cluster.key";
+            let in_file = is_file.then(|| Node::new().config(key, file));
+            let in_settings = Node::new().config(key, value.as_str());
+            for node in in_file.iter().chain([&in_settings]) {
+                let said = check(node).1;
+                assert!(
+                    !said.contains(PART) && !said.contains(bytes.trim_matches(['[', ']'])),
+                    "{key}: {said}"
+                );
+            }
+        }
+    }
+}
