@@ -61,7 +61,7 @@ async fn a_session_that_nobody_made_is_refused_for_good() {
         assert!(expected.contains(&code(&error)), "{id:?}: {error}");
     }
     for auth in [
-        json!({"sessionID": 1.5, "userId": "a"}),
+        json!({"sessionID": 1, "userId": "a"}),
         json!({"sessionID": {}, "userId": []}),
     ] {
         let error = node.client().auth(auth).connect_error().await;
