@@ -111,7 +111,7 @@ mod watchlist {
         let node = Node::new().start().await;
         let mut alice = node.client_of("alice").await;
         let long = "A".repeat(33);
-        let symbols = json!(["AAPL", "", "A B", long, "É", 7]);
+        let symbols = json!(["AAPL", "", "A B", long, "É", 7.5]);
         let answer = watch(&mut alice, symbols).await;
         assert_eq!(answer["joined"], json!(["AAPL"]));
         let rejected = answer["rejected"].as_array().expect("a list");
