@@ -73,7 +73,7 @@ pub(crate) enum AccountStanding {
     /// It has not answered yet.
     Asked,
     Good,
-    /// Its key or login was deleted on request.
+    /// The account's key or login was deleted on request.
     Disconnected,
     /// It is not the account that was meant.
     Wrong(String),

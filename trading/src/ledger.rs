@@ -108,7 +108,7 @@ impl Trade {
         }
     }
 
-    /// Its time, corrected as far as this machine's clock is known to differ from the broker's.
+    /// The trade's time, corrected as far as this machine's clock is known to differ from the broker's.
     fn local_time(&self) -> u64 {
         let (sent, seen) = self.local_bounds.unwrap_or((0, u64::MAX));
         self.at.max(sent).min(seen)

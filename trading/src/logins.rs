@@ -101,7 +101,7 @@ impl Login {
         }
     }
 
-    /// Its token; an error says what is to be done.
+    /// The login's token. An error tells the user how to log in.
     pub(crate) fn token(&self) -> Result<String, Failure> {
         let held = self.held().as_ref().map(|held| held.token.clone());
         held.ok_or_else(|| Failure::Person {

@@ -15,13 +15,13 @@ pub enum PemError {
     /// The file cannot be read.
     #[error("it cannot be read: {0}")]
     Read(io::Error),
-    /// It has no certificate.
+    /// The file has no certificate.
     #[error("there is no certificate in it: {0}")]
     NoCertificate(&'static str),
-    /// It has no key.
+    /// The file has no usable private key.
     #[error("there is no usable private key in it: {0}")]
     NoKey(&'static str),
-    /// It is no text.
+    /// The file is binary.
     #[error(
         "it is no PEM; convert DER with `openssl x509 -inform der -in FILE` or `openssl pkey -inform \
          der -in FILE`, and PKCS #12 with `openssl pkcs12 -nodes -in FILE`"
@@ -38,7 +38,7 @@ pub enum PemError {
 const ENCRYPTED: &str =
     "the key is encrypted with a password; decrypt it with `openssl pkey -in FILE -out NEW`";
 
-/// What a block with this label is, for whoever expected something else.
+/// The explanation for each label that is found in place of the expected one.
 const CAUSES: [(&str, &str); 7] = [
     ("ENCRYPTED PRIVATE KEY", ENCRYPTED),
     (

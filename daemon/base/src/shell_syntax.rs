@@ -1,13 +1,13 @@
-//! What a shell would expand in a setting, and neither program does.
+//! Detects shell syntax in settings, such as `${VARIABLE}` and `~/`. Neither program expands it.
 
 use std::path::Path;
 
 /// A value that means something else in a shell.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
-    /// It is never meant, and using it would do harm.
+    /// The literal value is never intended, and would do harm.
     Refuse(String),
-    /// It may be meant.
+    /// The literal value may be intended.
     Warn(String),
 }
 

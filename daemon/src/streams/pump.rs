@@ -172,7 +172,7 @@ impl StreamContext {
 }
 
 impl Pump {
-    /// Reads from a place on, at which it has begun so often before.
+    /// Starts reading after `token`. `retries` counts the earlier attempts at the same token.
     pub(super) fn start(
         context: Arc<StreamContext>,
         opening: u64,

@@ -43,11 +43,11 @@ pub struct Changes {
     resumed_at: Option<Timestamp>,
 }
 
-/// What a stream is opened with.
+/// The parameters for opening and reopening a change stream.
 struct Source {
     mongo: Mongo,
     watch: Watch,
-    /// How often it was opened at this place before; 0 once it has advanced.
+    /// Earlier attempts at the same resume token; 0 once the stream has advanced.
     retries: u32,
 }
 
@@ -115,7 +115,8 @@ impl Mongo {
     }
 }
 
-/// That happens if `operations` have changed since. The stream then resumes at the token's time, and
+/// Whether the resume token was not found, as after a change of `operations`. The stream then
+/// resumes at the token's time, and
 /// repeats at most the changes of one transaction, with their ids.
 fn is_token_not_found<T>(outcome: &Result<T, MongoError>) -> bool {
     outcome

@@ -10,7 +10,7 @@ use super::uri_options::{Sanitized, sanitize};
 /// Why a connection string is none. Does not quote it: it may hold a password.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UriError {
-    /// It is malformed, or has an option that is refused or makes no sense.
+    /// The string is malformed, or has a refused or invalid option.
     #[error("{0}")]
     Malformed(String),
     /// Neither it nor the configuration names a database.

@@ -267,7 +267,7 @@ impl Broker for Schwab {
         self.fill_page(since_ms, page).await
     }
 
-    /// It is not documented. This allows for the next business day after a long weekend.
+    /// Schwab documents no delay. This allows for the next business day after a long weekend.
     fn fill_delay_ms(&self) -> u64 {
         4 * 24 * 3_600_000
     }

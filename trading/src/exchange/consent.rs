@@ -52,7 +52,7 @@ pub(super) fn authorize(floor: &Floor, request: &HttpRequest) -> HttpResponse {
     }
 }
 
-/// What a user sees: a form that is sent to where it came from.
+/// The consent page: a form that submits to its own URL.
 fn page() -> HttpResponse {
     const FORM: &str = "<form method=post>\
         <p><label>Name <input name=user required></label>\

@@ -44,7 +44,7 @@ impl Market {
         }
     }
 
-    /// What a position is worth now.
+    /// The current market value of a position.
     pub(super) fn value(&mut self, symbol: &str, quantity: Decimal) -> Decimal {
         quantity * self.quote(symbol).price() * multiplier(symbol)
     }

@@ -89,7 +89,7 @@ fn take_trades(book: &mut Book, record: &Record, trades: &mut Vec<Trade>) {
     }
 }
 
-/// What the broker has taken back was never traded.
+/// Applies a broker's correction to the order's last trade, and drops that trade if nothing is left.
 fn correct(trades: &mut Vec<Trade>, by: Trade) {
     let last = trades.iter_mut().rfind(|trade| trade.order == by.order);
     match last {

@@ -13,12 +13,12 @@ use crate::{
     settings::{Account, SettingsError},
 };
 
-/// What became of the unfinished orders of an account that was disconnected or removed.
+/// The unfinished orders of an account that was disconnected or removed.
 #[derive(Default)]
 pub(super) struct LeftOrders {
-    /// They stay at the broker.
+    /// Orders that stay open at the broker.
     open: Vec<Value>,
-    /// The ids of those that were not sent.
+    /// The ids of unsent orders, which were canceled.
     canceled: Vec<String>,
 }
 

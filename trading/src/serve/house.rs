@@ -40,7 +40,7 @@ pub(super) struct House {
     pub(super) notifier: Arc<Notifier>,
     pub(super) pending_logins: PendingLogins,
     pub(super) running: BTreeMap<String, Running>,
-    /// What responds to requests now.
+    /// The API state that new requests use.
     pub(super) api: Live<Api>,
     /// A task for each account. It ends with an error if the disk has failed.
     pub(super) tasks: JoinSet<Result<(), Lost>>,

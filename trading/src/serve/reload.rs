@@ -124,7 +124,7 @@ impl House {
     }
 }
 
-/// What has changed, and the accounts among that.
+/// Returns the changed settings, and the names of the changed accounts.
 fn between(old: &Settings, new: &Settings) -> (Reloaded, Vec<String>) {
     let mut change = Reloaded::default();
     let is_first_key = old.token_key.is_none();

@@ -151,7 +151,7 @@ pub struct State {
     /// Sockets whose client has a record, by the record's name for the connection.
     pub(super) by_home: HashMap<u64, SocketIndex>,
     pub(super) rooms: Rooms,
-    /// Joins beyond a socket's limit; they are logged ever more rarely.
+    /// Number of joins refused at a socket's room limit; logged at each power of two.
     refused_joins: u64,
     pub(super) conflations: Conflations<Arc<Emit>>,
     pub(super) copies: Copies,

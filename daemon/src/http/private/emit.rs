@@ -73,7 +73,7 @@ pub(super) fn item_key(key: Option<&str>, index: usize) -> Option<String> {
     key.map(|key| format!("{key}#{index}"))
 }
 
-/// One emit. `key` counts unless it has an `id`.
+/// Handles one emit. `key` is its idempotency key, unless the body has an `id`.
 pub(super) async fn one(api: &Arc<Api>, key: Option<String>, body: &[u8]) -> Outcome {
     let stage = take_in(api, &mut Order::default(), key, body).await;
     outcome(api.clone(), stage).await

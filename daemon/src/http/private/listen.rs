@@ -32,7 +32,7 @@ const TLS_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a peer may take, once the node is leaving, to read the answer that is under way.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// The least that is read at once; `limits.header` may ask for more.
+/// The cap of hyper's read buffer, unless `limits.header` is larger.
 const READ_BUFFER: usize = 64 << 10;
 
 impl Api {

@@ -133,7 +133,7 @@ fn executions(order: &Value) -> impl Iterator<Item = &Value> {
     legs.flatten()
 }
 
-/// What the filled part has cost.
+/// The cost of the filled part.
 fn cost(order: &Value) -> Decimal {
     let costs = executions(order).map(|leg| decimal(&leg["quantity"]) * decimal(&leg["price"]));
     costs.fold(Decimal::ZERO, Decimal::saturating_add)

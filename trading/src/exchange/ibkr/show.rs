@@ -54,7 +54,7 @@ pub(super) fn security_type(symbol: &str) -> &'static str {
     }
 }
 
-/// That of an option has its OCC symbol and its multiplier in brackets, as in recorded positions.
+/// The description of an option has its OCC symbol and its multiplier in brackets, as in recorded positions.
 fn description(symbol: &str) -> String {
     let ticker = ticker(symbol);
     match Listing::of(symbol) {
