@@ -101,3 +101,15 @@ fn file_error(path: &Path) -> impl Fn(io::Error) -> SettingsError {
         error,
     }
 }
+
+#[cfg(test)]
+mod golden {
+    use tidings_bounds::golden::Samples;
+
+    use super::*;
+
+    #[test]
+    fn stored_format_is_unchanged() {
+        Samples::load("trader", "account").assert_round_trip::<StoredAccount>();
+    }
+}

@@ -450,3 +450,15 @@ fn rank(step: Step, state: State) -> u8 {
 mod cases;
 #[cfg(test)]
 mod courses;
+
+#[cfg(test)]
+mod golden {
+    use tidings_bounds::golden::Samples;
+
+    use super::*;
+
+    #[test]
+    fn journal_format_is_unchanged() {
+        Samples::load("trader", "journal").assert_round_trip::<Record>();
+    }
+}

@@ -265,3 +265,14 @@ async fn until_asked(work: impl Future<Output = Result<(), Failed>>) -> Result<(
         _ = tokio::signal::ctrl_c() => Ok(()),
     }
 }
+
+#[cfg(test)]
+mod golden {
+    use clap::CommandFactory;
+    use tidings_bounds::golden::{assert_snapshot, list_arguments};
+
+    #[test]
+    fn commands_and_flags_are_unchanged() {
+        assert_snapshot("trader-commands", &list_arguments(&super::Cli::command()));
+    }
+}

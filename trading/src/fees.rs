@@ -265,3 +265,17 @@ mod tests {
         assert_eq!([fees(BOOKED), fees(5 + BOOKED)], [Fee::Unknown, Fee::InDay]);
     }
 }
+
+#[cfg(test)]
+mod golden {
+    use tidings_bounds::golden::Samples;
+
+    use super::*;
+
+    #[test]
+    fn stored_format_is_unchanged() {
+        Samples::load("trader", "fee")
+            .assert_round_trip::<Charge>()
+            .assert_covers::<Reason>();
+    }
+}

@@ -31,3 +31,15 @@ pub(crate) struct FillPage {
     /// The token of the next page, unless this is the last.
     pub(crate) next: Option<String>,
 }
+
+#[cfg(test)]
+mod golden {
+    use tidings_bounds::golden::Samples;
+
+    use super::*;
+
+    #[test]
+    fn stored_format_is_unchanged() {
+        Samples::load("trader", "fill").assert_round_trip::<Fill>();
+    }
+}

@@ -252,3 +252,15 @@ mod tests {
         assert!(is_disconnected(folder.path(), "ann"));
     }
 }
+
+#[cfg(test)]
+mod golden {
+    use tidings_bounds::golden::Samples;
+
+    use super::*;
+
+    #[test]
+    fn stored_format_is_unchanged() {
+        Samples::load("trader", "login").assert_round_trip::<StoredLogin>();
+    }
+}

@@ -237,3 +237,33 @@ mod tests {
         }
     }
 }
+
+#[cfg(test)]
+mod golden {
+    use tidings_bounds::golden::assert_snapshot;
+
+    use super::*;
+
+    fn list<T>(table: &str, keys: &[Key<T>]) -> String {
+        keys.iter()
+            .map(|key| format!("{table}.{}\n", key.name))
+            .collect()
+    }
+
+    #[test]
+    fn setting_names_are_unchanged() {
+        let sections = SECTIONS
+            .iter()
+            .map(|section| list(section.name, section.keys));
+        let tables = [
+            list("namespaces[]", &NAMESPACE_KEYS),
+            list("channels.*", &CHANNEL_KEYS),
+            list("channels.*.params.*", &PARAM_KEYS),
+            list("channels.*.snapshot", Snapshot::KEYS),
+            list("channels.*.stored", Stored::KEYS),
+            list("mongodb.streams[]", Stream::KEYS),
+            list("hooks[]", Hook::KEYS),
+        ];
+        assert_snapshot("settings", &sections.chain(tables).collect::<String>());
+    }
+}

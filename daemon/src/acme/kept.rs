@@ -257,3 +257,19 @@ mod tests {
         assert_eq!((tries.failures, tries.next, tries.issued), (2, 5, 0));
     }
 }
+
+#[cfg(test)]
+mod golden {
+    use tidings_bounds::golden::Samples;
+
+    use super::*;
+
+    #[test]
+    fn stored_format_is_unchanged() {
+        Samples::load("node", "acme-account").assert_round_trip::<Account>();
+        Samples::load("node", "acme-order").assert_round_trip::<Order>();
+        Samples::load("node", "acme-retries")
+            .assert_round_trip::<KeptTries>()
+            .assert_covers::<Tries>();
+    }
+}

@@ -339,3 +339,14 @@ mod tests {
         }
     }
 }
+
+#[cfg(test)]
+mod golden {
+    use clap::CommandFactory;
+    use tidings_bounds::golden::{assert_snapshot, list_arguments};
+
+    #[test]
+    fn commands_and_flags_are_unchanged() {
+        assert_snapshot("commands", &list_arguments(&super::Cli::command()));
+    }
+}

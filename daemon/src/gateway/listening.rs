@@ -70,3 +70,15 @@ impl Listening {
         if_there(fs::remove_file(data_dir.join(FILE))).map(drop)
     }
 }
+
+#[cfg(test)]
+mod golden {
+    use tidings_bounds::golden::Samples;
+
+    use super::*;
+
+    #[test]
+    fn stored_format_is_unchanged() {
+        Samples::load("node", "listening").assert_round_trip::<Listening>();
+    }
+}

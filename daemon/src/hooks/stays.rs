@@ -516,3 +516,15 @@ pub(super) fn read(row: &Row) -> Option<Kept<'_>> {
 
 #[cfg(test)]
 mod tests;
+
+#[cfg(test)]
+mod golden {
+    use tidings_bounds::golden::Samples;
+
+    use super::*;
+
+    #[test]
+    fn stored_format_is_unchanged() {
+        Samples::load("node", "hook-connection").assert_round_trip::<Who>();
+    }
+}

@@ -2,6 +2,7 @@
 //! takes stays within a small multiple of what it was sent, and inputs that are made to find where it
 //! does not. Random bytes hardly ever nest, repeat or announce anything. [`sim`] has what seeded simulations share.
 
+pub mod golden;
 mod json;
 mod msgpack;
 pub mod sim;

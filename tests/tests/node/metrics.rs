@@ -28,7 +28,7 @@ const HOOK: &str = "[[hooks]]\nurl = \"http://127.0.0.1:1/\"\nevents = [\"e\"]\n
 
 /// What users' alerts and dashboards rely on: `name kind labels` of all families of both programs.
 fn listed() -> BTreeSet<String> {
-    let list = read("tests/tests/node/metrics.txt");
+    let list = read("tests/golden/metrics.txt");
     list.lines().map(str::to_owned).collect()
 }
 

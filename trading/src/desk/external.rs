@@ -403,3 +403,19 @@ impl Totals {
 
 #[cfg(test)]
 mod tests;
+
+#[cfg(test)]
+mod golden {
+    use tidings_bounds::golden::Samples;
+
+    use super::*;
+
+    #[test]
+    fn stored_format_is_unchanged() {
+        Samples::load("trader", "external-trade")
+            .assert_round_trip::<ExternalTrade>()
+            .assert_covers::<Instrument>();
+        Samples::load("trader", "external-baseline").assert_round_trip::<Baseline>();
+        Samples::load("trader", "external-cursor").assert_round_trip::<Cursor>();
+    }
+}

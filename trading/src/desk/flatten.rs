@@ -328,3 +328,17 @@ impl Desk {
         })
     }
 }
+
+#[cfg(test)]
+mod golden {
+    use tidings_bounds::golden::Samples;
+
+    use super::*;
+
+    #[test]
+    fn stored_format_is_unchanged() {
+        Samples::load("trader", "flatten")
+            .assert_round_trip::<Flattening>()
+            .assert_covers::<SavedStop>();
+    }
+}

@@ -104,3 +104,15 @@ pub(super) fn discrepancies(trades: &[&Trade], holdings: &[Holdings]) -> Vec<Dis
     }
     found
 }
+
+#[cfg(test)]
+mod golden {
+    use tidings_bounds::golden::Samples;
+
+    use super::*;
+
+    #[test]
+    fn stored_format_is_unchanged() {
+        Samples::load("trader", "holdings").assert_round_trip::<Holdings>();
+    }
+}

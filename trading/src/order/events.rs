@@ -323,3 +323,32 @@ pub(crate) enum Step {
     Change,
     Cancel,
 }
+
+#[cfg(test)]
+mod golden {
+    use tidings_bounds::golden::Samples;
+
+    use super::*;
+
+    #[test]
+    fn journal_samples_have_every_event_and_field() {
+        Samples::load("trader", "journal")
+            .assert_covers::<Event>()
+            .assert_covers::<Wish>()
+            .assert_covers::<Terms>()
+            .assert_covers::<View>()
+            .assert_covers::<Standing>()
+            .assert_covers::<Fills>()
+            .assert_covers::<Now>()
+            .assert_covers::<Replaced>()
+            .assert_covers::<Exits>()
+            .assert_covers::<Kind>()
+            .assert_covers::<Side>()
+            .assert_covers::<TimeInForce>();
+    }
+
+    #[test]
+    fn state_names_are_unchanged() {
+        Samples::load("trader", "order-state").assert_round_trip::<State>();
+    }
+}

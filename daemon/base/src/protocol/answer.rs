@@ -73,3 +73,15 @@ pub enum Rejection {
     /// The node drains.
     ShuttingDown,
 }
+
+#[cfg(test)]
+mod golden {
+    use tidings_bounds::golden::Samples;
+
+    use super::*;
+
+    #[test]
+    fn wire_format_is_unchanged() {
+        Samples::load("cluster", "rejection").assert_round_trip::<Rejection>();
+    }
+}

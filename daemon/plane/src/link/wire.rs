@@ -608,3 +608,38 @@ mod tests {
         }
     }
 }
+
+#[cfg(test)]
+mod golden {
+    use tidings_bounds::golden::{Samples, assert_snapshot};
+
+    use super::*;
+
+    #[test]
+    fn inbound_messages_are_unchanged() {
+        Samples::load("link", "from-server")
+            .assert_fields_are_read::<BackendRequest>()
+            .assert_covers::<Ready>()
+            .assert_covers::<Emit>();
+    }
+
+    #[test]
+    fn hello_is_unchanged() {
+        let public = Public {
+            port: 3000,
+            path: "/socket.io/".into(),
+            secure: true,
+            name: Some("a.example".into()),
+            trusted_proxies: vec!["10.0.0.0/8".into()],
+            client_ip_header: "auto".into(),
+        };
+        let hello = Hello {
+            version: "1.2.3",
+            ..Hello::new("a", public)
+        };
+        assert_snapshot(
+            "link-hello",
+            &(serde_json::to_string_pretty(&hello).unwrap() + "\n"),
+        );
+    }
+}

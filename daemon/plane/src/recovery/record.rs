@@ -82,3 +82,15 @@ mod tests {
         }
     }
 }
+
+#[cfg(test)]
+mod golden {
+    use tidings_bounds::golden::Samples;
+
+    use super::*;
+
+    #[test]
+    fn stored_format_is_unchanged() {
+        Samples::load("node", "recovery-record").assert_round_trip::<Saved>();
+    }
+}

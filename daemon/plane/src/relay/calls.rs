@@ -240,3 +240,15 @@ impl AskedAll {
         (responses, silent)
     }
 }
+
+#[cfg(test)]
+mod golden {
+    use tidings_bounds::golden::Samples;
+
+    use super::*;
+
+    #[test]
+    fn wire_format_is_unchanged() {
+        Samples::load("cluster", "acks").assert_round_trip::<Collected>();
+    }
+}

@@ -80,3 +80,15 @@ async fn take(local: &Local, late: Late) {
         .late_value(local, &late.namespace, late.room.into(), &event, at)
         .await;
 }
+
+#[cfg(test)]
+mod golden {
+    use tidings_bounds::golden::Samples;
+
+    use super::*;
+
+    #[test]
+    fn wire_format_is_unchanged() {
+        Samples::load("cluster", "latest-value").assert_round_trip::<Late>();
+    }
+}

@@ -190,3 +190,19 @@ mod tests {
         }
     }
 }
+
+#[cfg(test)]
+mod golden {
+    use tidings_bounds::golden::Samples;
+
+    use super::*;
+
+    #[test]
+    fn wire_format_is_unchanged() {
+        Samples::load("cluster", "request")
+            .assert_round_trip::<Question>()
+            .assert_covers::<Act>()
+            .assert_covers::<Target>()
+            .assert_covers::<SyncRequest>();
+    }
+}

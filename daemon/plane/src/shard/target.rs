@@ -97,3 +97,17 @@ pub enum Act {
     /// Close the transport, as a network would.
     CloseTransport,
 }
+
+#[cfg(test)]
+mod golden {
+    use tidings_bounds::golden::Samples;
+
+    use super::*;
+
+    #[test]
+    fn wire_format_is_unchanged() {
+        Samples::load("cluster", "socket")
+            .assert_round_trip::<SocketInfo>()
+            .assert_covers::<Handshake>();
+    }
+}

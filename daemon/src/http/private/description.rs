@@ -231,3 +231,41 @@ mod tests {
         }
     }
 }
+
+#[cfg(test)]
+mod golden {
+    use serde_json::Value;
+    use tidings_bounds::golden::assert_snapshot;
+
+    /// Removes explanatory texts, which may change.
+    fn strip_prose(value: &mut Value) {
+        match value {
+            Value::Object(members) => {
+                members.retain(|name, value| {
+                    !(value.is_string() && ["description", "summary"].contains(&name.as_str()))
+                });
+                members.values_mut().for_each(strip_prose);
+            }
+            Value::Array(items) => items.iter_mut().for_each(strip_prose),
+            _ => {}
+        }
+    }
+
+    #[test]
+    fn routes_and_schemas_are_unchanged() {
+        let mut document = super::document();
+        strip_prose(&mut document);
+        let mut lines = String::new();
+        for section in [
+            "/paths",
+            "/components/parameters",
+            "/components/responses",
+            "/components/schemas",
+        ] {
+            for (name, value) in document.pointer(section).unwrap().as_object().unwrap() {
+                lines += &format!("{section} {name} {value}\n");
+            }
+        }
+        assert_snapshot("openapi", &lines);
+    }
+}

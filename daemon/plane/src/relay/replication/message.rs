@@ -155,3 +155,15 @@ impl Relay {
         })
     }
 }
+
+#[cfg(test)]
+mod golden {
+    use tidings_bounds::golden::Samples;
+
+    use super::*;
+
+    #[test]
+    fn wire_format_is_unchanged() {
+        Samples::load("cluster", "sync-response").assert_round_trip::<SyncResponse>();
+    }
+}
