@@ -5,8 +5,8 @@ use anyhow::{Result, bail, ensure};
 use crate::{
     frame,
     rooms::Events,
-    subject::Subject,
-    tally::{Tally, digits, number},
+    stats::{Tally, digits, number},
+    target::Subject,
 };
 
 /// 16 bytes in base64. The server's answer to it is not checked: what is measured is load.
@@ -238,7 +238,7 @@ mod tests {
     use proptest::{collection::vec, prelude::any, proptest};
 
     use super::*;
-    use crate::tally::Faults;
+    use crate::stats::Faults;
 
     #[derive(Parser)]
     struct Given {

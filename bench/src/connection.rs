@@ -16,7 +16,7 @@ use rustls::{
 };
 use socket2::{Domain, Protocol, Socket, Type};
 
-use crate::{client::Client, clock, subject::Subject, tally::Tally};
+use crate::{client::Client, clock, stats::Tally, target::Subject};
 
 /// Bytes read at once. One buffer serves all reads; what is left of a frame moves to its connection.
 pub(crate) const READ: usize = 256 * 1024;

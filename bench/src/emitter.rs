@@ -14,12 +14,12 @@ use anyhow::{Result, bail};
 
 use crate::{
     clock,
+    emitter_pool::Posters,
     fleet::Fleet,
-    poster::PATIENCE,
-    posters::Posters,
+    http_emitter::PATIENCE,
     source::{Emits, Source},
-    subject::Subject,
-    tally::Times,
+    stats::Times,
+    target::Subject,
 };
 
 /// How often the number of deliveries is looked at while waiting for it.

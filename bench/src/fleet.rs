@@ -19,8 +19,8 @@ use crate::{
     client::Client,
     clock,
     connection::{Connection, READ, tls},
-    subject::Subject,
-    tally::Tally,
+    stats::Tally,
+    target::Subject,
 };
 
 /// Readiness reports taken in one turn.

@@ -14,17 +14,17 @@ mod client;
 mod clock;
 mod connection;
 mod emitter;
+mod emitter_pool;
 mod fleet;
 mod frame;
-mod poster;
-mod posters;
+mod http_emitter;
 mod probes;
 mod process;
 mod rooms;
 mod scenario;
 mod source;
-mod subject;
-mod tally;
+mod stats;
+mod target;
 
 /// A measurement that could not be made, or in which something went missing.
 const FAILED: u8 = 1;

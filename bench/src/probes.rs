@@ -10,7 +10,7 @@ use anyhow::Result;
 use clap::Args;
 use serde_json::{Value, json};
 
-use crate::{clock, fleet::Fleet, subject::Subject};
+use crate::{clock, fleet::Fleet, target::Subject};
 
 /// The longest sleep of a thread that must also notice that it is to stop.
 const TICK: Duration = Duration::from_millis(5);

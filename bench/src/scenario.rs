@@ -5,7 +5,7 @@ use std::time::Instant;
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use crate::{fleet::Fleet, process::Reading, subject::Subject};
+use crate::{fleet::Fleet, process::Reading, target::Subject};
 
 pub(crate) mod connect;
 pub(crate) mod emit;

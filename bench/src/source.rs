@@ -4,7 +4,7 @@ use clap::Args;
 
 use crate::{
     rooms::{Events, Rooms},
-    subject::Subject,
+    target::Subject,
 };
 
 /// What an emit is, and where it goes.

@@ -190,7 +190,7 @@ mod tests {
     use tidings_bounds::spoilt;
 
     use super::*;
-    use crate::proto::samples::at;
+    use crate::proto::fixtures::at;
 
     fn id(number: u16) -> ChitchatId {
         ChitchatId::new(format!("n{number}"), 1, at(number))

@@ -29,17 +29,17 @@
 //!   applied there and never forwarded again.
 //! - **A peer delays nobody.** What cannot be sent waits in bounded queues, one per peer.
 
-mod about;
 pub mod address;
-pub mod beat;
+pub mod aligned_timer;
 mod departed;
 pub mod extension;
 mod gossip;
+pub mod hash;
 mod identity;
 mod key;
 mod membership;
-pub mod mix;
 mod net;
+mod node_state;
 pub mod proto;
 mod seeds;
 #[cfg(test)]

@@ -9,13 +9,12 @@ use chitchat::{
 use tokio::sync::Notify;
 
 use crate::{
-    StartError,
-    about::Own,
-    beat,
+    StartError, aligned_timer,
     departed::Start,
     extension::{FORGOTTEN, ID, LAST_ID, Other, Texts},
     gossip::{INTERVAL, Links},
     net::Core,
+    node_state::Own,
     proto::{Gossiped, Lifecycle, Mark},
 };
 
@@ -80,7 +79,7 @@ pub(crate) async fn start(core: &Arc<Core>, links: Links) -> Result<ChitchatHand
 /// Looks at gossip's view and tells it of changes, until the cluster stops. That a node is ready, drains
 /// or has left goes round at once.
 pub(crate) async fn run(core: Arc<Core>, gossip: Arc<ChitchatHandle>) {
-    let mut look = beat::every(LOOK);
+    let mut look = aligned_timer::every(LOOK);
     let news = Arc::new(Notify::new());
     let listener = gossip.with_chitchat(|chitchat| {
         let news = news.clone();

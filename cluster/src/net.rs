@@ -19,9 +19,7 @@
 //! **Invariant:** the core's lock is held for decisions only, never across an await, and what it
 //! decides is carried out by one task, in order.
 
-mod alarm;
-mod carried;
-mod datagrams;
+mod client_tunnel;
 mod dial;
 mod driver;
 mod endpoint;
@@ -29,12 +27,14 @@ mod extension;
 mod flow;
 mod hello;
 mod inbound;
-mod lane;
 mod outbound;
 mod probe;
+mod quic_timer;
 mod relay;
+mod send_queue;
 mod stream;
 mod tunnel;
+mod udp_socket;
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -53,13 +53,13 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     Application, Config,
-    about::Own,
     departed::Departed,
     extension::Other,
     identity::Identity,
+    node_state::Own,
     proto::{Hello, LinkId, Node, Settings},
 };
-pub use carried::Carried;
+pub use client_tunnel::Carried;
 pub(crate) use driver::run as drive;
 pub use endpoint::SOCKET_BUFFER;
 pub(crate) use endpoint::open;
@@ -171,7 +171,7 @@ impl Core {
         application: Arc<dyn Application>,
         identity: Arc<Identity>,
         endpoint: quinn::Endpoint,
-        socket: Arc<datagrams::Datagrams>,
+        socket: Arc<udp_socket::Datagrams>,
         gossip_in: mpsc::Sender<(SocketAddr, ChitchatMessage)>,
     ) -> Arc<Self> {
         let settings = Settings {

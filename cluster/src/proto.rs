@@ -55,6 +55,8 @@
 mod action;
 mod counters;
 mod dial;
+#[cfg(test)]
+pub(crate) mod fixtures;
 mod hello;
 mod interest;
 mod members;
@@ -64,8 +66,6 @@ mod paths;
 mod relay_frame;
 mod room;
 mod rules;
-#[cfg(test)]
-pub(crate) mod samples;
 mod wire;
 
 pub(crate) use action::{Action, LinkId};

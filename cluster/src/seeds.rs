@@ -11,7 +11,7 @@ use tokio::{sync::watch, time::sleep};
 use crate::{
     Config,
     address::{HostPort, has_family_of, resolve_seed, route_to},
-    beat,
+    aligned_timer,
     net::{Core, ProbeError, probe},
     proto::Lifecycle,
 };
@@ -112,7 +112,7 @@ async fn contact(
     gossip: &ChitchatHandle,
     mut resolved: watch::Receiver<BTreeSet<SocketAddr>>,
 ) {
-    let mut ticks = beat::every(beat::BEAT);
+    let mut ticks = aligned_timer::every(aligned_timer::BEAT);
     loop {
         // All are cancel-safe.
         tokio::select! {

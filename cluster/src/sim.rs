@@ -20,8 +20,8 @@
 //!
 //! `TIDINGS_SIM_SEEDS` sets how many seeds are run, `TIDINGS_SIM_FIRST` the first of them.
 
+mod benchmarks;
 mod mutants;
-mod speed;
 mod world;
 
 use tidings_bounds::sim::{Random, run_all, seeds};

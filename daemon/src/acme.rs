@@ -19,15 +19,15 @@
 //! | `figures` | what operators see |
 
 mod account;
-mod answers;
+mod acme_error;
+mod cert_resolver;
 mod certificate;
-mod failure;
-mod figures;
 mod https;
-mod kept;
+mod metrics;
 mod order;
-mod plan;
 mod renewal;
+mod schedule;
+mod store;
 
 use std::{
     io,
@@ -48,15 +48,15 @@ use crate::{
     config, random,
     tls::{self, Lifetime, Shown},
 };
-use answers::{Answers, Challenges};
+use acme_error::Failure;
+use cert_resolver::{Answers, Challenges};
 use certificate::Certificate;
-use failure::Failure;
-use figures::Figures;
-use kept::Folder;
-use plan::{Tries, advice::Advice};
+use metrics::Figures;
+use schedule::{Tries, ari::Advice};
+use store::Folder;
 
-pub(crate) use answers::PROTOCOL;
-pub(crate) use figures::{Awaited, View};
+pub(crate) use cert_resolver::PROTOCOL;
+pub(crate) use metrics::{Awaited, View};
 
 /// The longest sleep until the time of day is looked at again: it may be set, and machines rest.
 const LOOK_EVERY: Duration = Duration::from_secs(3600);
@@ -90,7 +90,7 @@ struct Course {
     /// When the CA wants the certificate renewed.
     advice: Advice,
     /// The order that is under way.
-    order: Option<kept::Order>,
+    order: Option<store::Order>,
 }
 
 impl Course {
@@ -98,8 +98,8 @@ impl Course {
     fn due(&self, now: i64) -> i64 {
         match &self.order {
             // A clock that was put back must not make it wait for years.
-            Some(order) => order.next.min(now + plan::LONGEST),
-            None => plan::due(self.certificate, &self.advice, self.tries, now),
+            Some(order) => order.next.min(now + schedule::LONGEST),
+            None => schedule::due(self.certificate, &self.advice, self.tries, now),
         }
     }
 
@@ -278,7 +278,7 @@ impl Acme {
             return Ok(());
         };
         certificates.show(self.shown(Some((pair, lifetime)))?);
-        let (expires, renewal) = (lifetime.until, plan::renewal(lifetime));
+        let (expires, renewal) = (lifetime.until, schedule::renewal(lifetime));
         tracing::info!(
             domains = ?settings.domains, expires, renewal,
             "the CA has issued a certificate, which is shown"

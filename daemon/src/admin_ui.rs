@@ -14,16 +14,16 @@
 //! ([`crate::notes`]), and its task emits that to the room: the way of all emits carries it to every node. If not, the shards
 //! note nothing and the task collects nothing.
 
-mod figures;
+mod command;
 mod handler;
 mod login;
-mod watch;
-mod wish;
+mod monitor;
+mod stats;
 
 pub use handler::AdminUi;
 pub use login::Operator;
-pub use watch::Watch;
-pub(crate) use watch::run;
+pub use monitor::Watch;
+pub(crate) use monitor::run;
 
 /// The room of everybody who looks.
 pub(crate) const ROOM: &str = "operators";

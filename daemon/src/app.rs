@@ -12,10 +12,10 @@
 //! | `shared` | logins that an application keeps in MongoDB |
 
 pub mod accounts;
+pub(crate) mod admin_rpc;
 pub mod admins;
 pub mod auth;
 pub mod channels;
-pub(crate) mod console;
 pub mod cookie;
 pub mod keys;
-pub mod shared;
+pub mod mongo_sessions;

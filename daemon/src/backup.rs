@@ -16,7 +16,7 @@ pub const ACME: &str = "acme";
 
 /// The value in the store that a restored node must not have: its id in the history of recoverable
 /// rooms. Without one a node takes a new one.
-pub use crate::recovery::keep::NODE;
+pub use crate::recovery::store_adapter::NODE;
 
 /// Files of the data folder, by their names in a backup.
 pub fn others(data_dir: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {

@@ -25,7 +25,7 @@ use clap::{CommandFactory, FromArgMatches};
 use serde_json::Value;
 
 use crate::{
-    app::console::{self, People},
+    app::admin_rpc::{self, People},
     config::{self, Config, ConfigError},
     lifecycle, passwords,
 };
@@ -111,7 +111,7 @@ fn run(command: Command) -> Result<ExitCode, CliError> {
         Command::Reload(target) => print(&reload::run(&target)?),
         Command::Certificate(args::Certificate::Renew(target)) => {
             let asked = |_: &Value| "the CA is asked; the log says what comes of it\n".to_owned();
-            print(&admin::running(&target, "POST", console::RENEW, asked)?)
+            print(&admin::running(&target, "POST", admin_rpc::RENEW, asked)?)
         }
         Command::HashPassword(password) => {
             let password = password::read(password.password_stdin)?;
@@ -182,7 +182,7 @@ impl CliError {
             | Self::Password(password::PasswordError::NoTerminal) => EX_USAGE,
             Self::Admin(admin::AdminError::Client(admin::ClientError::Refused {
                 code, ..
-            })) if code == console::BAD_SETTINGS => EX_USAGE,
+            })) if code == admin_rpc::BAD_SETTINGS => EX_USAGE,
             Self::Admin(error) if error.is_unavailable() => EX_UNAVAILABLE,
             Self::Backup(error) if error.is_unavailable() => EX_UNAVAILABLE,
             Self::Migrate(error) if error.is_unavailable() => EX_UNAVAILABLE,

@@ -3,17 +3,17 @@
 //! [`market`] and [`page`] touch neither socket nor clock; [`start`] feeds what the market returns
 //! to the hub. With an [`executor`], trades are made at its exchange, and the page takes orders.
 
-pub mod executor;
 pub mod market;
 pub mod page;
+pub mod trader;
 
 use std::{collections::BTreeSet, io::Write, net::SocketAddr, path::Path, time::Duration};
 
 use serde_json::{Value, value::to_raw_value};
 
 use self::{
-    executor::{Executor, Plan},
     market::{Market, MarketEvent, is_share},
+    trader::{Executor, Plan},
 };
 use crate::{
     app::accounts::{AccountError, Accounts},

@@ -5,10 +5,10 @@
 
 mod acceptor;
 mod cluster;
-mod configured;
 mod drain;
 mod history;
 mod listening;
+mod settings;
 mod tasks;
 
 use std::{
@@ -27,39 +27,39 @@ use tidings_storage::{OpenError, OpenReport, Store, StoreConfig, StoreError, mon
 use tokio::{net::TcpListener, sync::mpsc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-pub(crate) use configured::{RESERVED_FILES, access, files_for_clients, rules};
-use configured::{backends, public, settings, shards, shared_sessions};
-pub use configured::{file_limit, open_mongo};
 pub use drain::Drained;
 pub(crate) use listening::BACKLOG;
 pub use listening::{Listening, bind};
+pub(crate) use settings::{RESERVED_FILES, access, files_for_clients, rules};
+use settings::{backends, public, settings, shards, shared_sessions};
+pub use settings::{file_limit, open_mongo};
 
 use crate::{
     acme::Acme,
     admin_ui::{self, Watch},
-    app::shared::SharedSessions,
-    backends::Backends,
-    board::Board,
+    app::mongo_sessions::SharedSessions,
     clock::now_ms,
     config::{Channel, Config},
     handler::{BoxFuture, Handler},
     hooks::Hooks,
     http::{
-        front::{Access, Front},
         public::Routes,
+        public_state::{Access, Front},
     },
     hub::{Hub, Local, feed},
     ids::Ids,
     limits::Limits,
     link,
-    live::Live,
+    linked_servers::Backends,
     node::Node,
     peers::Peers,
-    recovery::desk::Desk,
+    recovery::service::Desk,
     relay::Relay,
+    reloadable::Live,
+    room_index::Board,
     shard::{
         command::JOB_CAPACITY,
-        plane::{Life, Phase, Plane},
+        context::{Life, Phase, Plane},
         thread::{self, Serve},
     },
     tls::{self, Certificate, Shown, TlsError},

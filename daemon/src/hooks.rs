@@ -16,18 +16,18 @@
 //! | `ends` | tells of them |
 //! | `work` | sends what waits, and deals with the answers |
 
-mod answer;
-mod caller;
-mod effects;
-mod ends;
-mod figures;
+mod actions;
+mod batching;
+mod client;
+mod connections;
+mod disconnects;
 mod hook;
+mod metrics;
 mod outage;
-mod pace;
 mod queue;
-mod stays;
+mod response;
 mod wire;
-mod work;
+mod worker;
 
 use std::{
     collections::HashSet,
@@ -47,12 +47,12 @@ use crate::{
     handler::{Effect, SocketContext, SocketView},
     protocol::reason::Reason,
 };
-pub(crate) use answer::{HookAnswer, Refused};
-pub(crate) use caller::Trouble;
+pub(crate) use client::Trouble;
+use connections::Person;
 use hook::Waiting;
 pub(crate) use hook::{Answered, Hook, Question};
 pub(crate) use queue::Full;
-use stays::Person;
+pub(crate) use response::{HookAnswer, Refused};
 
 /// What a client's coming and its end are called.
 const CONNECT: &str = "connect";
@@ -207,7 +207,7 @@ impl Hooks {
     }
 
     /// Does all their work, for as long as the node lives.
-    pub(crate) async fn run(&self, store: Store, parts: work::Parts) {
-        work::run(&self.all, &store, parts).await;
+    pub(crate) async fn run(&self, store: Store, parts: worker::Parts) {
+        worker::run(&self.all, &store, parts).await;
     }
 }

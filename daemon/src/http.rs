@@ -19,19 +19,19 @@
 
 pub(crate) mod admin;
 mod admission;
-pub(crate) mod bodies;
-pub(crate) mod built_in;
+pub(crate) mod assets;
+pub(crate) mod body_budget;
 pub mod client_files;
 pub mod client_ip;
 pub(crate) mod engine;
-pub(crate) mod front;
-mod head;
+mod first_request;
 pub mod health;
 pub mod login;
 pub mod origin;
 pub(crate) mod private;
-mod proxied;
+mod proxy_protocol;
 pub mod public;
+pub(crate) mod public_state;
 mod serve;
 pub mod site;
 mod upgrade;

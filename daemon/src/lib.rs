@@ -48,26 +48,26 @@
 //! | `lifecycle` | daemon | the process: logs, signals, listeners |
 //! | `cli` | daemon | the command line |
 
+mod accept_limit;
 mod acme;
 pub mod admin_ui;
 pub mod app;
 pub mod backup;
-#[cfg(test)]
-mod cases;
 pub mod cli;
 pub mod demo;
 mod files;
 pub mod gateway;
 pub mod hooks;
 pub mod http;
-mod idle;
 pub mod lifecycle;
 pub mod node;
 mod redis;
 mod streams;
+#[cfg(test)]
+mod test_table;
 
-use tidings_base::{clock, histogram, locks, object, refusals, scrape};
-pub use tidings_base::{cookies, dial, live, passwords, protocol, random, tls};
+use tidings_base::{clock, histogram, json_object, locks, prometheus, rejection_log};
+pub use tidings_base::{cookies, dial, passwords, protocol, random, reloadable, tls};
 pub use tidings_config as config;
-use tidings_plane::{backends, board, ids, link, notes, peers, transport};
+use tidings_plane::{admin_events, ids, link, linked_servers, peers, room_index, transport};
 pub use tidings_plane::{cursor, event, handler, hub, limits, recovery, relay, shard};

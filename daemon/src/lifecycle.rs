@@ -14,12 +14,12 @@
 
 mod certificate;
 mod control;
-mod directives;
-mod ending;
-mod handed;
 mod joining;
-mod lines;
+mod log_filter;
+mod log_format;
 pub(crate) mod reload;
+mod shutdown;
+mod socket_activation;
 mod watchdog;
 
 use std::{
@@ -55,16 +55,16 @@ use crate::{
         webtransport::WebTransport,
     },
     limits::Limits,
-    live::Live,
     redis::Emitters,
     relay::Relay,
+    reloadable::Live,
     streams,
     tls::Shown,
 };
-use ending::Cause;
-use handed::Handed;
-use lines::Line;
+use log_format::Line;
 use reload::Reloader;
+use shutdown::Cause;
+use socket_activation::Handed;
 
 /// Runs a node until it is told to stop. A reload reads `file`, or the one that `TIDINGS_CONFIG`
 /// names.
@@ -73,7 +73,7 @@ pub fn serve(config: Config, file: Option<PathBuf>) -> ExitCode {
 }
 
 /// Runs a node with a simulated market, two users and a page; with a plan, the page takes orders.
-pub fn demo(config: Config, executor: Option<demo::executor::Plan>) -> ExitCode {
+pub fn demo(config: Config, executor: Option<demo::trader::Plan>) -> ExitCode {
     run(config, Purpose::Demo { executor })
 }
 
@@ -84,7 +84,7 @@ enum Purpose {
     Serve { file: Option<PathBuf> },
     /// To be looked at.
     Demo {
-        executor: Option<demo::executor::Plan>,
+        executor: Option<demo::trader::Plan>,
     },
 }
 
@@ -170,7 +170,7 @@ async fn live(config: Config, purpose: Purpose, handed: Handed) -> Result<bool, 
     // Cancel-safe: a node that is to stop joins no more.
     let joined = tokio::select! {
         joined = joining::wait(&gateway, &mut public) => Ok(joined.map_err(StartError::Thread)?),
-        cause = ending::cause(&mut stop, gateway.node()) => Err(cause),
+        cause = shutdown::cause(&mut stop, gateway.node()) => Err(cause),
     };
     let is_watched = match joined {
         Ok(is_watched) => is_watched,
@@ -205,7 +205,7 @@ async fn live(config: Config, purpose: Purpose, handed: Handed) -> Result<bool, 
     if !is_watched {
         gateway.spawn(watchdog::run(gateway.node().clone()));
     }
-    let cause = ending::cause(&mut stop, gateway.node()).await;
+    let cause = shutdown::cause(&mut stop, gateway.node()).await;
     tracing::info!(deadline = ?config.drain.deadline, "draining");
     let mongo = gateway.node().mongo.clone();
     notify(&[sd_notify::NotifyState::Stopping]);
@@ -220,7 +220,7 @@ async fn live(config: Config, purpose: Purpose, handed: Handed) -> Result<bool, 
             }
             Ok(drained.is_clean() && cause == Cause::Told)
         }
-        () = ending::told_again(&mut stop, cause) => {
+        () = shutdown::told_again(&mut stop, cause) => {
             tracing::error!("told to stop a second time: leaving at once");
             Ok(false)
         }
@@ -497,7 +497,7 @@ impl StopSignals {
 fn tell_ready(
     config: &Config,
     listening: &Listening,
-    demo: Option<Option<&demo::executor::Plan>>,
+    demo: Option<Option<&demo::trader::Plan>>,
 ) -> Result<(), StartError> {
     let Listening {
         public,
@@ -534,7 +534,7 @@ fn start_log(config: &Config, demo: bool) {
     } else {
         &config.log.level
     };
-    let log = registry().with(directives::filter(level));
+    let log = registry().with(log_filter::filter(level));
     let is_json = config.log.format == LogFormat::Json;
     let lines = fmt::layer().with_writer(move || Line { is_json });
     let started = match config.log.format {

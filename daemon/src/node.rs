@@ -11,7 +11,7 @@ use tidings_storage::mongo::Mongo;
 
 use crate::{
     acme::Acme,
-    app::shared::SharedSessions,
+    app::mongo_sessions::SharedSessions,
     hooks::Hooks,
     hub::{Hub, Local},
     relay::Relay,
@@ -19,7 +19,7 @@ use crate::{
     tls::Certificate,
 };
 
-pub use crate::shard::plane::Phase;
+pub use crate::shard::context::Phase;
 
 /// One node.
 pub struct Node {

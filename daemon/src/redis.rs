@@ -11,8 +11,8 @@
 
 mod client;
 mod commands;
-mod pack;
-mod published;
+mod emitter_message;
+mod message_pack;
 mod resp;
 
 use std::{
@@ -29,9 +29,9 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    accept_limit::{Place, accept_all},
     app::keys::Keys,
     hub::Local,
-    idle::{Place, accept_all},
     locks::lock,
     protocol::frame::cut,
     relay::Relay,

@@ -11,13 +11,13 @@
 //! | `pump` | from the stream to the rooms, in order |
 //! | `figures` | what health and metrics tell |
 
-mod figures;
+mod metrics;
 mod pump;
 mod reader;
 mod run;
 #[cfg(test)]
 mod sim;
 
-pub(crate) use figures::{StreamFigures, of};
+pub(crate) use metrics::{StreamFigures, of};
 pub(crate) use pump::StreamContext;
 pub(crate) use run::run;

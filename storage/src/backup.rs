@@ -20,11 +20,11 @@ mod decode;
 mod format;
 mod restore;
 mod scan;
-mod take;
+mod online;
 #[cfg(test)]
 mod tests;
 
 pub use decode::{BackupError, check_backup};
 pub use format::{About, Contents};
 pub use restore::{Choice, RestoreError, Restored, restore};
-pub use take::Backup;
+pub use online::Backup;

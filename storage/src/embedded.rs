@@ -42,9 +42,9 @@ pub(crate) mod opaque;
 pub(crate) mod persisted;
 pub(crate) mod replication;
 pub(crate) mod revocations;
-mod runs;
+mod row_chunks;
 pub(crate) mod sessions;
-pub(crate) mod shared;
+pub(crate) mod mongo_sessions;
 mod table;
 pub(crate) mod tables;
 #[cfg(test)]

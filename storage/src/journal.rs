@@ -25,7 +25,7 @@ mod scan;
 pub(crate) mod syncer;
 #[cfg(test)]
 mod tests;
-mod tidy;
+mod compact;
 
 use std::collections::VecDeque;
 use std::fs::OpenOptions;
@@ -39,7 +39,7 @@ pub(crate) use load::{Flaw, Leniency};
 use record::MAGIC;
 pub(crate) use record::Write;
 use syncer::{Synced, Syncer};
-use tidy::Tidying;
+use compact::Tidying;
 
 /// A file that is longer gets a successor. Tests see more of them.
 const FILE: u64 = if cfg!(test) { 2 << 10 } else { 4 << 20 };

@@ -48,11 +48,11 @@ mod error;
 mod files;
 mod journal;
 pub mod json;
-mod look;
-#[cfg_attr(not(feature = "mongodb"), path = "mongo/absent.rs")]
+mod inspect;
+#[cfg_attr(not(feature = "mongodb"), path = "mongo/stub.rs")]
 pub mod mongo;
 mod open;
-mod pulse;
+mod health;
 mod store;
 
 pub use backup::{
@@ -67,9 +67,9 @@ pub use embedded::opaque::{Counter, Pair, Stay, StayChange};
 pub use embedded::replication::{Merged, Record, RecordPage, Scan, ScanPosition};
 pub use embedded::revocations::{Revocation, RevocationPage};
 pub use embedded::sessions::{SESSION_KEPT_MS, Session};
-pub use embedded::shared::SharedSession;
+pub use embedded::mongo_sessions::SharedSession;
 pub use embedded::users::User;
 pub use error::{OpenError, StoreError};
-pub use look::{Look, look};
+pub use inspect::{Look, look};
 pub use open::{OpenReport, StoreConfig};
 pub use store::{Health, Stats, Store, replication::SYNCHRONIZED};

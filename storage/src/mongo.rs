@@ -23,18 +23,18 @@
 //! stream while the server is searching for it: a MongoDB that is
 //! away, slow or refusing costs its callers that long and nobody else anything.
 
-mod asked;
+mod types;
 mod changes;
 mod driver_error;
 mod error;
-mod figures;
+mod metrics;
 mod filter;
 mod find;
 mod health;
 mod indexes;
 mod lease;
-mod plain;
-mod rights;
+mod to_json;
+mod privileges;
 pub mod session;
 mod session_reader;
 mod uri;
@@ -51,16 +51,16 @@ use mongodb::options::{ClientOptions, ReadPreference, SelectionCriteria};
 use mongodb::{Client, Database};
 use tokio::sync::{OnceCell, Semaphore};
 
-pub use asked::{
+pub use types::{
     About, Change, ChangesError, Find, FindError, FindValue, Index, LEASES, LeaseKeep, LeaseRow,
     MongoConfig, READING_CHANGES, ReadError, SessionChange, Step, Watch, WatchError,
 };
 pub use changes::{Changes, Row};
 pub use error::MongoError;
-pub use figures::MongoFigures;
+pub use metrics::MongoFigures;
 pub use health::MongoHealth;
 pub use lease::Token;
-pub use rights::Rights;
+pub use privileges::Rights;
 pub use session_reader::{MongoSessions, SessionStream};
 pub use uri::{UriError, read_uri, tls_files, uri_warnings};
 

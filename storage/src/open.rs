@@ -8,7 +8,7 @@
 //! start goes on from the `damaged` mark and the finished copy.
 
 mod attempt;
-mod damaged_copy;
+mod quarantine;
 pub(crate) mod lock;
 mod upgrade;
 
@@ -25,11 +25,11 @@ use crate::{
     error::{OpenError, StoreError},
     files::{Files, State, boot_id, make_folder, remove, replace, sync_all_in, sync_folder_of},
     journal::Leniency,
-    pulse::Pulse,
+    health::Pulse,
 };
 pub(crate) use attempt::settings;
 use attempt::{CameUp, Damage, Expected, Fault, attempt};
-pub(crate) use damaged_copy::copies;
+pub(crate) use quarantine::copies;
 use lock::{Lock, LockError};
 pub(crate) use upgrade::sync_sled;
 
@@ -101,10 +101,10 @@ pub(crate) fn open(config: StoreConfig) -> Result<(Opened, OpenReport), OpenErro
     let files = Files::new(&config.path).map_err(io_error("find", &config.path))?;
     make_folder(&files.root).map_err(io_error("create", &files.root))?;
     let lock = Arc::new(take_lock(&files)?);
-    damaged_copy::remove_unfinished(&files).map_err(io_error("clear up beside", &files.root))?;
+    quarantine::remove_unfinished(&files).map_err(io_error("clear up beside", &files.root))?;
     upgrade::finish(&files).map_err(io_error("bring to today's format", &files.root))?;
     let last = State::read(&files);
-    let earlier = damaged_copy::noted(&files);
+    let earlier = quarantine::noted(&files);
     let boot_id = boot_id();
     let clean = last.as_ref().is_some_and(|last| last.clean);
     let same = last.as_ref();
@@ -220,7 +220,7 @@ impl Opening<'_> {
         tracing::error!(path = %root.display(), detail = damage.detail, "the store is damaged");
         let kept = match earlier {
             Some(kept) => kept,
-            None => damaged_copy::keep(self.config, self.files, &damage.detail)?,
+            None => quarantine::keep(self.config, self.files, &damage.detail)?,
         };
         let corrupt = |done: String| OpenError::Corrupt {
             path: root.clone(),
@@ -328,6 +328,6 @@ mod tests {
         let snapshot = fs::read_to_string(kept.join("sled/snap.1"));
         assert_eq!(snapshot.unwrap(), "a snapshot");
         assert!(files.sled().join("snap.1").exists());
-        assert_eq!(damaged_copy::noted(&files), Some(kept));
+        assert_eq!(quarantine::noted(&files), Some(kept));
     }
 }

@@ -1,15 +1,15 @@
 //! The handle to an open store, and how a call reaches the storage thread and comes back.
 
 mod calls;
-mod disk;
-mod logins;
-mod recent;
+mod disk_probe;
+mod session_calls;
+mod session_cache;
 pub(crate) mod replication;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod thread;
-mod verdict;
-mod watch;
+mod diagnosis;
+mod watchdog;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{Sender, channel};
@@ -22,17 +22,17 @@ use crate::{
     BoxFuture,
     embedded::{
         sessions::{self, Session},
-        shared::SharedSession,
+        mongo_sessions::SharedSession,
     },
     error::{OpenError, StoreError, guarded},
     open::{self, OpenReport, StoreConfig},
-    pulse::{Pulse, Trouble},
+    health::{Pulse, Trouble},
 };
-use disk::Disk;
-use recent::Recent;
+use disk_probe::Disk;
+use session_cache::Recent;
 use thread::{Effect, Job, OpenFiles};
-use verdict::Verdict;
-use watch::Alarm;
+use diagnosis::Verdict;
+use watchdog::Alarm;
 
 /// Most calls under way at once, and as many that wait for the disk. A further call waits for one of its kind to
 /// be answered.
@@ -117,7 +117,7 @@ impl Store {
         let recent = Arc::new(Recent::of(sessions::lasting(&opened.trees)));
         let (jobs, queue) = channel();
         let disk = Disk::new(opened.files.root.clone(), pulse.space().1);
-        let (alarm, ringer) = watch::start(pulse.clone(), disk)?;
+        let (alarm, ringer) = watchdog::start(pulse.clone(), disk)?;
         let thread = Builder::new()
             .name("tidings-store".to_owned())
             .spawn(move || {

@@ -14,7 +14,7 @@
 //! [`Mongod::shared`] is one replica set for all tests that only read and write: each has a database
 //! of its own there. `MONGODB_TEST_URI` names another server in its place.
 
-mod fail;
+mod fail_point;
 mod shared;
 
 use std::path::{Path, PathBuf};
@@ -28,7 +28,7 @@ use tempfile::TempDir;
 use crate::process::Process;
 use crate::{Certificate, PATIENCE, eventually, eventually_within, folder_in_memory, port};
 
-pub use fail::Fail;
+pub use fail_point::Fail;
 pub use shared::SharedMongo;
 
 /// What it logs once it listens.

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 
 use crate::process::Process;
 use crate::tls::{Certificate, Trust};
-use crate::unpacked::unpacked;
+use crate::tools::unpacked;
 use crate::{RawHttp, eventually, port};
 
 /// What it logs once it listens.

@@ -8,24 +8,23 @@ use std::{
 use hyper::{Request, StatusCode, body::Incoming};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
-use tidings_base::{live::Live, scrape};
+use tidings_base::{prometheus, reloadable::Live};
 use tokio::sync::mpsc;
 use uuid::Uuid;
 
 use crate::{
+    account_worker::{AccountStanding, Desk, OrderRefusal},
     book::Book,
-    desk::{AccountStanding, Desk, OrderRefusal},
     discord::Discord,
-    figures::Figures,
     http::{self, Disconnected, HttpRequest, HttpResponse},
     journal::{self, Journal},
     limits::Role,
+    metrics::Figures,
     notifier,
     oauth::{NoLogin, OAuth},
     order::{Order, Wish},
-    serve,
+    order_json, serve,
     settings::{Admission, Keys, Scope, Secret},
-    show,
 };
 
 mod accounts;
@@ -147,7 +146,7 @@ impl Api {
     async fn respond(self: Arc<Self>, asked: HttpRequest) -> Result<HttpResponse, Disconnected> {
         if asked.path == "/metrics" {
             let figures = self.figures.clone().metrics().await;
-            return Ok(http::text(scrape::TYPE, figures));
+            return Ok(http::text(prometheus::TYPE, figures));
         }
         // What was asked for is done even if the caller leaves meanwhile.
         let work = tokio::spawn(async move {
@@ -426,11 +425,11 @@ impl Api {
                 let mut all = stories.concat();
                 all.sort_by_key(|record| record.at);
                 let order = Book::retold(&all, id).ok_or(unknown)?;
-                show::order(&all[0].account, &order)
+                order_json::order(&all[0].account, &order)
             }
         };
         let story = stories.last().into_iter().flatten();
-        let story: Vec<Value> = story.map(show::event).collect();
+        let story: Vec<Value> = story.map(order_json::event).collect();
         Ok(json!({"order": order, "story": story}))
     }
 
@@ -438,7 +437,7 @@ impl Api {
     pub(crate) fn account(&self, desk: &Desk) -> Value {
         let mut shown = account(desk);
         let ends = self.oauth.ends(&desk.name);
-        shown["loginEnds"] = json!(ends.map(show::moment));
+        shown["loginEnds"] = json!(ends.map(order_json::moment));
         shown
     }
 }
@@ -477,7 +476,7 @@ fn account(desk: &Desk) -> Value {
 
 /// An order, and why it waits.
 pub(crate) fn shown(desk: &Desk, order: &Order) -> Value {
-    let mut shown = show::order(&desk.name, order);
+    let mut shown = order_json::order(&desk.name, order);
     if let Some(why) = desk.waits(order) {
         shown["reason"] = json!(why);
     }
@@ -495,5 +494,5 @@ pub(crate) fn list(desk: &Desk, is_open: bool, limit: usize) -> impl Iterator<It
     };
     let orders = orders.into_iter().map(|order| shown(desk, &order));
     let elsewhere = desk.elsewhere().into_iter();
-    orders.chain(elsewhere.map(|listed| show::elsewhere(&desk.name, &listed)))
+    orders.chain(elsewhere.map(|listed| order_json::elsewhere(&desk.name, &listed)))
 }

@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 use crate::order::{Capabilities, Event, News, Order, State, Step, Touched, View, Wish};
 
 mod cover;
-mod guard;
-mod lists;
 mod origin;
+mod protective_stops;
+mod reconcile;
 
 use cover::Trade;
-use guard::exits;
 pub(crate) use origin::Origin;
+use protective_stops::exits;
 
 /// From one look at an order that the broker has to the next, at least, in ms.
 const POLL: u64 = 2_000;
@@ -447,9 +447,9 @@ fn rank(step: Step, state: State) -> u8 {
 }
 
 #[cfg(test)]
-mod cases;
+mod scenarios;
 #[cfg(test)]
-mod courses;
+mod tests;
 
 #[cfg(test)]
 mod golden {

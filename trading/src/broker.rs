@@ -11,9 +11,9 @@ use crate::{
     client::NoAnswer,
     fees::Charge,
     fill::FillPage,
-    form::Number,
     hours::Hours,
     instrument::{Instrument, USD},
+    json_fields::Number,
     order::{Listed, Order, Touched, View},
     order_types::{Kind, Side},
 };
@@ -21,7 +21,7 @@ use crate::{
 mod account;
 pub(crate) mod alpaca;
 pub(crate) mod ibkr;
-mod limit;
+mod rate_limit;
 pub(crate) mod schwab;
 
 pub(crate) use account::choose;

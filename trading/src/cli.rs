@@ -25,11 +25,11 @@ macro_rules! say {
 }
 
 mod account;
-mod ask;
+mod api_client;
 mod check;
 mod drill;
 mod flatten;
-mod node;
+mod node_check;
 mod onboard;
 mod staging;
 mod stress;
@@ -102,7 +102,7 @@ enum Command {
     },
     /// Place orders, look at them, end them
     #[command(subcommand)]
-    Order(Box<ask::Order>),
+    Order(Box<api_client::Order>),
     /// Tell all that happened to an order, with the proof of each step
     Why {
         /// The order's id
@@ -216,12 +216,12 @@ pub async fn run() -> ExitCode {
             let failed = |error| format!("cannot listen on {listen}: {error}");
             until_asked(async { Ok(work.await.map_err(failed)?) }).await
         }
-        Command::Reload(Config { config }) => ask::reload(&config).await,
+        Command::Reload(Config { config }) => api_client::reload(&config).await,
         Command::Check(Config { config }) => check::check(&config).await,
         Command::Account(command) => account::account(*command).await,
-        Command::Login { account, config } => ask::login(&config.config, &account).await,
-        Command::Order(order) => ask::order(*order).await,
-        Command::Why { order, config } => ask::why(&config.config, &order).await,
+        Command::Login { account, config } => api_client::login(&config.config, &account).await,
+        Command::Order(order) => api_client::order(*order).await,
+        Command::Why { order, config } => api_client::why(&config.config, &order).await,
         Command::Trades(options) => trades::trades(options).await,
         Command::Validate(options) => validate::validate(options).await,
         Command::Stress(options) => stress::stress(options).await,

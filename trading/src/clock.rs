@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use hyper::{HeaderMap, header::DATE};
 use time::{OffsetDateTime, format_description::well_known::Rfc2822};
 
-use crate::{locks::lock, times::now_ms};
+use crate::{locks::lock, timestamp::now_ms};
 
 /// It has whole seconds, in ms.
 const SECOND: i64 = 1_000;

@@ -17,9 +17,9 @@ use tokio::{sync::Notify, time::timeout};
 
 use crate::{client::Client, locks::lock, log, settings::Secret};
 
-mod answer;
+mod response;
 
-use answer::NoticeOutcome;
+use response::NoticeOutcome;
 
 /// What may wait; the oldest goes first.
 const WAITING: usize = 100;
@@ -74,7 +74,7 @@ impl Discord {
         if is_other {
             let known = fs::read_to_string(&self.gone).unwrap_or_default();
             state.is_gone = url.as_ref().is_some_and(|url| known == mark(url));
-            state.trouble = state.is_gone.then(answer::gone);
+            state.trouble = state.is_gone.then(response::gone);
             state.url = url;
             self.is_new.notify_one();
             self.has_moved.notify_waiters();
@@ -152,9 +152,9 @@ impl Discord {
             NoticeOutcome::Gone if is_it => {
                 state.dropped += 1 + state.waiting.len() as u64;
                 state.waiting.clear();
-                (state.is_gone, state.trouble) = (true, Some(answer::gone()));
+                (state.is_gone, state.trouble) = (true, Some(response::gone()));
                 drop(state);
-                log::say(answer::gone());
+                log::say(response::gone());
                 if let Err(error) = fs::write(&self.gone, mark(url)) {
                     log::say(format_args!("that cannot be kept: {error}"));
                 }
@@ -184,7 +184,7 @@ impl Discord {
             return NoticeOutcome::Later("discord_url is no address".into(), LATER);
         };
         match self.client.ask(request).await {
-            Ok(answer) => answer::said(&answer),
+            Ok(answer) => response::said(&answer),
             Err(_) => NoticeOutcome::Later("Discord does not answer".into(), LATER),
         }
     }

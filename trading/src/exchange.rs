@@ -32,27 +32,27 @@ use tokio::net::TcpListener;
 use crate::{
     broker::PLAY,
     http::{self, Disconnected, HttpRequest, HttpResponse},
-    times,
+    timestamp,
 };
 
 mod account;
 mod alpaca;
 mod consent;
 mod control;
+mod external;
 mod faults;
 mod fees;
-mod floor;
 mod hours;
 mod ibkr;
-mod listing;
+mod instrument;
 mod market;
 mod order;
-mod outside;
 mod schwab;
 mod socket;
+mod venue;
 
 use faults::{Fault, FaultKind};
-use floor::Floor;
+use venue::Floor;
 
 /// How an exchange is to be.
 #[derive(Clone, Debug)]
@@ -82,7 +82,7 @@ pub(crate) async fn serve(
 
 /// A time, as queries have it. A plus that was not encoded has become a space.
 fn moment(text: &str) -> Result<SystemTime, String> {
-    let moment = times::read(&text.replace(' ', "+")).map(SystemTime::from);
+    let moment = timestamp::read(&text.replace(' ', "+")).map(SystemTime::from);
     moment.ok_or_else(|| format!("invalid time: {text}"))
 }
 

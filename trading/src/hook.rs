@@ -7,11 +7,11 @@ use serde_json::{Value, json};
 use sha2::Sha256;
 
 use crate::{
+    account_worker::Desk,
     api::{Api, ApiFailure, Id, Outcome, from_object, list, missing, wrong},
-    desk::Desk,
     http::HttpRequest,
     order::Order,
-    times::now_ms,
+    timestamp::now_ms,
 };
 
 /// A request that was signed longer ago is somebody's copy, in s.

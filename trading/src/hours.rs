@@ -86,10 +86,10 @@ fn has_summer_time(at: OffsetDateTime) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::times;
+    use crate::timestamp;
 
     fn at(text: &str) -> OffsetDateTime {
-        times::read(text).unwrap()
+        timestamp::read(text).unwrap()
     }
 
     #[test]

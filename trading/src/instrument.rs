@@ -7,7 +7,7 @@ use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::form::shown;
+use crate::json_fields::shown;
 
 /// The currency of all orders that the trader sends.
 pub(crate) const USD: &str = "USD";

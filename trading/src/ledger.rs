@@ -18,16 +18,16 @@ use crate::{
     hours::in_new_york,
     instrument::Instrument,
     order_types::Side,
-    times,
+    timestamp,
 };
 
-mod basis;
+mod cost_basis;
 mod dates;
+mod export;
 mod profit;
 mod replay;
-mod show;
 
-pub(crate) use basis::{Holdings, POSITION_LAG_MS};
+pub(crate) use cost_basis::{Holdings, POSITION_LAG_MS};
 pub(crate) use dates::OwnFills;
 pub(crate) use profit::entries;
 pub(crate) use replay::Replay;
@@ -144,7 +144,7 @@ impl Statement {
 
 /// The day of a trade or of a charge at the exchange: by it years are told apart.
 pub(crate) fn day(at: u64) -> Date {
-    in_new_york(times::at(at)).date()
+    in_new_york(timestamp::at(at)).date()
 }
 
 #[cfg(test)]

@@ -29,6 +29,7 @@
 //! **Invariant:** nothing leaves for a broker before the journal has on the disk that it will.
 
 mod account_store;
+mod account_worker;
 mod api;
 mod book;
 mod broker;
@@ -36,31 +37,30 @@ mod cipher;
 pub mod cli;
 mod client;
 mod clock;
-mod desk;
 mod discord;
 mod exchange;
 mod fees;
-mod figures;
 mod files;
 mod fill;
-mod form;
 mod hook;
 mod hours;
 mod http;
 mod instrument;
 mod journal;
+mod json_fields;
 mod ledger;
 mod limits;
 mod log;
 mod login_reminder;
 mod logins;
+mod metrics;
 mod notifier;
 mod oauth;
 mod order;
+mod order_json;
 mod order_types;
 mod serve;
 mod settings;
-mod show;
-mod times;
+mod timestamp;
 
 use tidings_base::locks;

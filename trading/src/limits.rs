@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::{
-    form::{self, Number, shown},
+    json_fields::{self, Number, shown},
     order::Wish,
     order_types::{Kind, Side, Trail},
 };
@@ -97,7 +97,7 @@ impl Limits {
         let lists = [("symbols", &self.symbols), ("no_symbols", &self.no_symbols)];
         lists.into_iter().find_map(|(name, list)| {
             let mut entries = list.iter().flatten();
-            let entry = entries.find(|it| form::symbol(&it.to_uppercase()).is_err())?;
+            let entry = entries.find(|it| json_fields::symbol(&it.to_uppercase()).is_err())?;
             Some(format!(
                 "{name} has {entry:?}, which no order can match: write one symbol in each entry, such as \"BRK.B\""
             ))

@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 
-use tidings_base::live::Live;
+use tidings_base::reloadable::Live;
 
-use crate::{api::Api, log, times::now_ms};
+use crate::{api::Api, log, timestamp::now_ms};
 
 const DAY: u64 = 24 * 3_600_000;
 /// From so many days before the end on, once a day.

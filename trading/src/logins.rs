@@ -9,7 +9,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    broker::Failure, cipher::Cipher, files, locks::lock, log, settings::Secret, times::now_ms,
+    broker::Failure, cipher::Cipher, files, locks::lock, log, settings::Secret, timestamp::now_ms,
 };
 
 /// A login at Schwab holds so long, whatever is renewed meanwhile, in ms.

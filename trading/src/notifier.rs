@@ -12,15 +12,15 @@ use serde_json::{Value, json};
 use tokio::{sync::Notify, time::timeout};
 
 use crate::{
+    account_worker::{AccountStanding, Desk, ExternalTrade},
     broker::{Funds, Position, held},
     client::{Client, NoAnswer},
-    desk::{AccountStanding, Desk, ExternalTrade},
     discord::Discord,
-    form::shown,
     journal::Lost,
+    json_fields::shown,
     order::{News, NewsKind, Order, Traded},
+    order_json::moment,
     settings::Gateway,
-    show::moment,
 };
 
 /// From a failure to the next try, at first and at most.

@@ -14,7 +14,7 @@ use crate::{
     client::Client,
     locks::lock,
     logins::Login,
-    times::now_ms,
+    timestamp::now_ms,
 };
 
 mod page;

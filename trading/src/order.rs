@@ -7,17 +7,17 @@ use rust_decimal::Decimal;
 
 use crate::order_types::{Kind, Side};
 
+mod apply;
 mod events;
-mod former;
-mod learn;
-mod next;
+mod predecessors;
+mod schedule;
 
 pub(crate) use events::{
     Event, Fills, Listed, News, NewsKind, Now, Replaced, Standing, State, Step, Terms, Touched,
     Traded, View, Wish,
 };
-use former::Former;
-pub(crate) use next::LATE;
+use predecessors::Former;
+pub(crate) use schedule::LATE;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Order {

@@ -3,14 +3,14 @@
 use std::{collections::BTreeSet, io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tidings_base::live::Live;
+use tidings_base::reloadable::Live;
 use tokio::{
     net::TcpListener,
     signal::unix::{SignalKind, signal},
     sync::mpsc,
 };
 
-use self::house::House;
+use self::supervisor::House;
 use crate::{
     api::{AccountCommand, Api},
     http,
@@ -18,13 +18,13 @@ use crate::{
     log, login_reminder,
     notifier::Notifier,
     settings::{Settings, SettingsError},
-    times::now_ms,
+    timestamp::now_ms,
 };
 
 mod accounts;
 mod connect;
-mod house;
 mod reload;
+mod supervisor;
 
 pub(crate) use connect::broker;
 pub(crate) use reload::ReloadRequest;

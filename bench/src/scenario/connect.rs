@@ -7,7 +7,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::merged;
-use crate::{fleet::Fleet, process::Reading, subject::Subject};
+use crate::{fleet::Fleet, process::Reading, target::Subject};
 
 /// Serving this much longer shows clients that are thrown out again.
 const WATCH: Duration = Duration::from_millis(500);

@@ -18,8 +18,8 @@ use crate::{
     probes::{self, Probes},
     process::Reading,
     source::{Emits, Source},
-    subject::{Subject, seconds},
-    tally::{Faults, Times},
+    stats::{Faults, Times},
+    target::{Subject, seconds},
 };
 
 /// Serving this much longer shows deliveries that nobody should have got.

@@ -12,8 +12,8 @@ use crate::{
     emitter::{Burst, Emitter},
     process::memory_kib,
     source::Emits,
-    subject::{Subject, seconds},
-    tally::Faults,
+    stats::Faults,
+    target::{Subject, seconds},
 };
 
 /// Arguments of `idle`.

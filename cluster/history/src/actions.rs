@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use super::driver::Driver;
 use super::events::HistoryEvent;
-use super::figures::SlotStatus;
 use super::input::Reply;
+use super::metrics::SlotStatus;
 use super::order;
 use super::{Done, Refused};
 use crate::slots::{Action, Body, Claim, Entry, Room, SlotAnswer, SlotNo};

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use tidings_cluster::beat::{self, BEAT};
+use tidings_cluster::aligned_timer::{self, BEAT};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use super::{
@@ -16,8 +16,8 @@ use super::{
     claims::Changed,
     disk::Disk,
     events::Notifier,
-    figures::Reigns,
     input::{Input, Reply},
+    metrics::Reigns,
     peers::Peers,
     rooms::Rooms,
 };
@@ -171,7 +171,7 @@ impl Driver {
                 return;
             }
             let due = match self.rests() {
-                true => beat::after(self.ticked.into()),
+                true => aligned_timer::after(self.ticked.into()),
                 false => (self.ticked + TICK).into(),
             };
             if tick.deadline() != due {

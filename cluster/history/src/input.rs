@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use super::figures::{Roster, SlotStatus};
+use super::metrics::{Roster, SlotStatus};
 use super::rooms::{Feed, Joined};
 use super::{Done, Refused};
 use crate::links::Heard;

@@ -10,8 +10,8 @@ use tokio::sync::watch;
 use super::{
     HistoryConfig,
     claims::{Changed, Claims},
-    figures::{CountedNode, Roster},
     identity::{Boot, CloneDetector, Identities},
+    metrics::{CountedNode, Roster},
 };
 use crate::{
     gossip::{self, GossipedNode, Holds},

@@ -19,12 +19,12 @@
 //! `TIDINGS_SIM_SEEDS` sets how many seeds are run, `TIDINGS_SIM_FIRST` the first of them.
 
 mod client;
-mod courses;
 mod disk;
 mod elastic;
+mod exhaustive;
 mod mutants;
-mod small;
-mod truth;
+mod oracle;
+mod scenarios;
 mod world;
 
 use crate::slots::Rules;

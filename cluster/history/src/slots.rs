@@ -27,14 +27,14 @@
 //! | `message`, `wire` | what nodes say to each other, and as bytes |
 //! | [`rows`] | what is stored, as bytes |
 
+mod acceptor;
 mod action;
-mod ahead;
-mod ask;
 mod backfill;
 mod chain;
+mod chunk;
 mod context;
-mod copying;
 mod dispatch;
+mod early_notify;
 mod entry;
 mod feed;
 mod fetch;
@@ -42,28 +42,28 @@ mod follow;
 mod handover;
 mod hash;
 mod heartbeat;
+mod idle_ticks;
 mod ids;
-mod listen;
+#[cfg(test)]
+pub(crate) mod inspect;
 mod log;
-mod machine;
 mod message;
 mod open;
 mod owner;
-#[cfg(test)]
-pub(crate) mod peek;
-mod piece;
-mod reading;
+mod read;
 mod records;
 mod recover;
-mod rest;
+mod replica;
+mod replication;
+mod requests;
 mod roster;
 pub mod rows;
 mod rules;
 #[cfg(test)]
 mod samples;
-mod sealed;
 mod status;
-mod trigger;
+mod subscriber;
+mod tick;
 mod unconfirmed;
 mod wire;
 
@@ -77,6 +77,7 @@ pub(crate) use entry::{KeptRecord, MAX_EVENT};
 pub use handover::HandoverProgress;
 pub(crate) use hash::rendezvous;
 pub use hash::{slot_of, slot_of_tag};
+pub(crate) use idle_ticks::REST_MS;
 pub(crate) use ids::{Claim, Now};
 pub use ids::{Eid, NodeId, Position};
 pub(crate) use log::{After, Basis, Rest, Stored, Write};
@@ -84,18 +85,17 @@ pub use log::{Limits, LimitsOf, RoomLimits};
 pub(crate) use message::{Message, QuorumBasis, Reign, Request, Sealed, SlotAnswer};
 pub use recover::{Cursor, Presented};
 pub(crate) use recover::{Recovery, Step};
-pub(crate) use rest::REST_MS;
 pub use roster::Membership;
 pub(crate) use roster::{AgreedRoster, ResetCause, RosterId};
 pub(crate) use rules::{Rule, Rules};
 pub use status::OwnedStatus;
 
-use ask::PendingRequest;
 use context::{Context, Then};
 use handover::Handover;
-use listen::Listening;
-use machine::{Machine, Role};
+use replica::{Machine, Role};
+use requests::PendingRequest;
 use roster::{Autopilot, Proposer};
+use subscriber::Listening;
 
 /// How a node takes part.
 #[derive(Clone, Debug)]

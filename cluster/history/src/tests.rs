@@ -1,8 +1,8 @@
 //! Recoverable rooms with a disk in memory, alone and over links on loopback.
 
-mod alone;
+mod bench;
 mod faults;
-mod kit;
-mod many;
+mod harness;
+mod multi_node;
 mod relay;
-mod speed;
+mod single_node;

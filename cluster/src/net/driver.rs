@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::time::{Instant, sleep_until};
 
 use super::{Core, Link, dial};
-use crate::{Change, Peer, beat, proto::Action};
+use crate::{Change, Peer, aligned_timer, proto::Action};
 
 /// How soon time is passed to the core after something happened, and while it waits for it. While it waits for
 /// nothing, the next beat is soon enough.
@@ -19,7 +19,7 @@ pub(crate) async fn run(core: Arc<Core>) {
             let (now, random) = (core.now_ms(), super::random());
             let next = core.decide(|node, now| node.tick(now, random));
             due = match next >= now + SOON && core.node().is_idle() {
-                true => beat::after(Instant::now()),
+                true => aligned_timer::after(Instant::now()),
                 false => core.at(next),
             };
         }

@@ -15,7 +15,7 @@ use quinn::{
 };
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::{alarm::WithAlarms, datagrams::Datagrams};
+use super::{quic_timer::WithAlarms, udp_socket::Datagrams};
 use crate::{StartError, identity::Identity, key::KeyError};
 
 /// A link that says nothing for this long is lost. Gossip notices a dead peer sooner.

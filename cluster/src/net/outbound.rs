@@ -19,9 +19,8 @@ use tokio::{
 use super::{
     Carried, Core,
     endpoint::MAX_BI_STREAMS,
-    extension,
-    lane::Lane,
-    relay,
+    extension, relay,
+    send_queue::Lane,
     stream::{CONTROL, FORWARDS, GOSSIP, MAX_ANSWER, QUESTION, framed},
 };
 use crate::proto::{Hello, LinkId};

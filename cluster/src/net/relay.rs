@@ -19,13 +19,13 @@ use quinn::RecvStream;
 
 use super::{
     Core, Link, Outbound,
-    datagrams::Datagrams,
     inbound::invalid,
     stream::{Frames, RELAY},
     tunnel::{Packet, Route},
+    udp_socket::Datagrams,
 };
 use crate::{
-    beat,
+    aligned_timer,
     proto::{
         Hop, Lifecycle, LinkId, LinkSample, PathAction, Paths, PeerSample, RelayBody, RelayFrame,
         path_probe,
@@ -77,7 +77,7 @@ impl Relay {
 
 /// Runs a round of path selection at each beat, until the cluster stops.
 pub(crate) async fn select_paths(core: Arc<Core>) {
-    let mut ticks = beat::every(beat::BEAT);
+    let mut ticks = aligned_timer::every(aligned_timer::BEAT);
     let mut probed = Vec::new();
     while core.stop.run_until_cancelled(ticks.tick()).await.is_some() {
         run_round(&core, &mut probed);

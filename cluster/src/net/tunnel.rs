@@ -19,7 +19,7 @@ use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 use quinn::udp::{RecvMeta, Transmit};
 
-use super::lane::Lane;
+use super::send_queue::Lane;
 use crate::proto::{Hop, RelayBody, RelayFrame, path_probe};
 
 /// Relayed packets that may wait for the endpoint; further ones are dropped, as by a full socket.

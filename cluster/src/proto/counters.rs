@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use super::rules::{Rule, Rules};
 use super::wire::{Frame, MAX_ENTRIES, Reported};
-use crate::mix::{finish, hash};
+use crate::hash::{finish, hash};
 use owned::Owned;
 pub(crate) use parts::MAX_PARTS;
 pub(crate) use parts::Part;

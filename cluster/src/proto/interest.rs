@@ -1,7 +1,7 @@
 //! Which node wants what is emitted to which room.
 
 pub(crate) mod feed;
-pub(crate) mod own;
+pub(crate) mod local;
 pub(crate) mod view;
 
 use super::RoomKey;

@@ -3,7 +3,7 @@
 mod events;
 mod frames;
 mod links;
-mod settle;
+mod reconcile;
 mod status;
 
 use std::{net::SocketAddr, sync::Arc};
@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::counters::Counters;
 use super::dial::Dialer;
-use super::interest::own::{Own, Sizes};
+use super::interest::local::{Own, Sizes};
 use super::members::{Members, Peer};
 use super::rules::Rules;
 use super::{Action, Hello, Lifecycle, Mark, PROTOCOL, Part, RoomKey};

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, Hasher};
 
-use crate::mix::{finish, hash};
+use crate::hash::{finish, hash};
 
 /// The stable hash of a room's name.
 ///

@@ -1,12 +1,12 @@
 //! Hosts, the ways between them, and what happens when.
 
-mod acts;
 mod check;
+mod convergence;
 mod gossip;
 mod host;
 mod link;
-mod quiet;
-mod seen;
+mod operations;
+mod stats;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use tidings_bounds::sim::Random;
 use crate::proto::{LinkId, Rules};
 use host::Host;
 use link::Wire;
-pub(super) use seen::Seen;
+pub(super) use stats::Seen;
 
 /// How long things go wrong.
 const STORM_MS: u64 = 12_000;

@@ -14,12 +14,12 @@
 //! **Invariant:** no Socket.IO packet holds U+001E, the separator of poll bodies: JSON cannot hold
 //! it unescaped, and namespaces with control characters are refused.
 
-pub mod answer;
 #[cfg(test)]
 mod arbitrary;
 pub mod engine;
 pub mod frame;
 mod json;
+pub mod poll_response;
 pub mod reason;
 pub mod socket;
 

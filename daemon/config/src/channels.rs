@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::defaults::{CONFLATION_INTERVAL, MAIN_NAMESPACE};
 use super::keys::{Key, key};
-use super::kind;
 use super::problem::{Problem, Problems};
+use super::value_type;
 use super::{
     Channel, Class, Keeps, Namespace, Param, RoomTemplate, Snapshot, Stored, USER_VARIABLE,
 };
@@ -28,12 +28,12 @@ pub(super) struct Draft {
 /// The settings of one `[[namespaces]]`.
 pub(super) const NAMESPACE_KEYS: [Key<Namespace>; 2] = [
     key!(
-        kind::NAMESPACE,
+        value_type::NAMESPACE,
         name,
         "What clients connect to; \"/\" if they name none."
     ),
     key!(
-        kind::BOOLEAN,
+        value_type::BOOLEAN,
         linked,
         "Whether a Socket.IO server that is linked to the node decides over its clients and answers \
          their events. A * in such a name stands for any text."
@@ -63,49 +63,49 @@ macro_rules! maybe {
 /// The settings of one `[channels.NAME]`; `params` stands beside them.
 pub(super) const CHANNEL_KEYS: [Key<Draft>; 8] = [
     key!(
-        kind::ROOMS,
+        value_type::ROOMS,
         rooms,
         "The rooms that `subscribe:NAME` joins. {user} is the session's user; the client supplies \
          every other variable, one value or a list ({symbol}: `symbol` or `symbols`)."
     ),
     key!(
-        kind::CLASS,
+        value_type::CLASS,
         class,
         "\"live\": each event at most once. \"conflated\": the newest value, at most one an \
          interval. \"recoverable\": each event once and in order, also across a reconnection."
     ),
     maybe!(
-        kind::DURATION,
+        value_type::DURATION,
         (interval),
         CONFLATION_INTERVAL,
         "Least time between two values of a conflated room; only for that class."
     ),
     maybe!(
-        kind::DURATION,
+        value_type::DURATION,
         (keeps.window),
         Duration::ZERO,
         "How long events of a recoverable room are kept, if not for recovery.window; clients cannot \
          come back after that in any case."
     ),
     maybe!(
-        kind::POSITIVE,
+        value_type::POSITIVE,
         (keeps.max_entries),
         0,
         "Events kept of a recoverable room, if not recovery.entries_per_room."
     ),
     maybe!(
-        kind::SIZE,
+        value_type::SIZE,
         (keeps.max_bytes),
         0,
         "Bytes kept of a recoverable room, if not as many as recovery.memory allows."
     ),
     key!(
-        kind::BOOLEAN,
+        value_type::BOOLEAN,
         presence,
         "Whether those in its rooms are told which users come and go; not for class \"conflated\"."
     ),
     key!(
-        kind::NAMESPACE,
+        value_type::NAMESPACE,
         namespace,
         "Where the channel is offered; one of [[namespaces]]."
     ),
@@ -114,18 +114,22 @@ pub(super) const CHANNEL_KEYS: [Key<Draft>; 8] = [
 /// The settings of one `params.VARIABLE`.
 pub(super) const PARAM_KEYS: [Key<Param>; 3] = [
     key!(
-        kind::CHARS,
+        value_type::CHARS,
         chars,
         "The characters a client's value may have."
     ),
     Key {
         name: "max",
-        ..key!(kind::POSITIVE, max_len, "The most characters it may have.")
+        ..key!(
+            value_type::POSITIVE,
+            max_len,
+            "The most characters it may have."
+        )
     },
     Key {
         name: "case",
         ..key!(
-            kind::CASE,
+            value_type::CASE,
             upper,
             "\"upper\" upper-cases it first, so that a and A are one room."
         )
@@ -229,7 +233,7 @@ impl Draft {
             "only a channel of class \"conflated\" has an interval; this one is \"{}\"",
             self.class.name()
         );
-        let value = (kind::DURATION.show)(&interval).to_string();
+        let value = (value_type::DURATION.show)(&interval).to_string();
         let class = format!("channels.{name}.class");
         problems.conflict(&format!("channels.{name}.interval"), value, &[&class], what);
     }

@@ -8,7 +8,7 @@ use std::path::Path;
 use tidings_base::{pem, text_file::redact_path};
 use tidings_storage::mongo::{MISSING, read_uri, tls_files, uri_warnings};
 
-use super::{Channel, Config, kind, problem::Problems, warnings::is_loopback};
+use super::{Channel, Config, problem::Problems, value_type, warnings::is_loopback};
 use crate::tls;
 
 /// The longest path that a Unix socket can have on Linux.
@@ -285,7 +285,7 @@ fn is_host_name(name: &str) -> bool {
 fn check_outbox(config: &Config, problems: &mut Problems) {
     let limits = &config.limits;
     if limits.outbox < limits.payload {
-        let shown = |bytes: &usize| (kind::SIZE.show)(bytes).to_string();
+        let shown = |bytes: &usize| (value_type::SIZE.show)(bytes).to_string();
         let what = format!(
             "must not be less than limits.payload = {}, or one packet could fill it",
             shown(&limits.payload)
@@ -298,7 +298,7 @@ fn check_outbox(config: &Config, problems: &mut Problems) {
 fn check_drain(config: &Config, problems: &mut Problems) {
     let drain = &config.drain;
     if drain.spread > drain.deadline {
-        let shown = |time: &_| (kind::DURATION.show)(time).to_string();
+        let shown = |time: &_| (value_type::DURATION.show)(time).to_string();
         let what = format!(
             "must not be longer than drain.deadline = {}, or some clients would never be told",
             shown(&drain.deadline)
@@ -320,7 +320,7 @@ fn check_namespaces(config: &Config, problems: &mut Problems) {
     }
     for (at, name) in names.iter().enumerate() {
         if name.is_empty() {
-            let what = format!("must be {}", kind::NAMESPACE.allowed);
+            let what = format!("must be {}", value_type::NAMESPACE.allowed);
             problems.conflict("namespaces.name", quoted(name), &[], what);
         } else if names[..at].contains(name) {
             problems.conflict("namespaces.name", quoted(name), &[], "is listed twice");

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::defaults::MAIN_NAMESPACE;
 use super::keys::settings;
-use super::kind;
 use super::problem::Problems;
+use super::value_type;
 use super::{Config, Secret, Url};
 use crate::tls;
 
@@ -91,7 +91,7 @@ pub(super) fn check(config: &Config, problems: &mut Problems) {
     for (at, hook) in config.hooks.iter().enumerate() {
         let shown = |text: &str| format!("{text:?}");
         if hook.url.expose().is_empty() {
-            let what = format!("must be {}", kind::URL.allowed);
+            let what = format!("must be {}", value_type::URL.allowed);
             problems.conflict("hooks.url", shown(""), &[], what);
         }
         let others = &config.hooks[..at];
@@ -100,7 +100,7 @@ pub(super) fn check(config: &Config, problems: &mut Problems) {
             problems.conflict("hooks.url", format!("{:?}", hook.url), &[], what);
         }
         if hook.events.is_empty() {
-            let what = format!("must be {}", kind::EVENTS.allowed);
+            let what = format!("must be {}", value_type::EVENTS.allowed);
             problems.conflict("hooks.events", "[]", &[], what);
         }
         if hook.secret.is_none() {

@@ -11,8 +11,8 @@ use tidings_storage::mongo::session::{DocumentId, FieldPath};
 use toml::Value;
 
 use super::defaults::host_name;
-use super::kind::{self, WrongValue};
 use super::source::Raw;
+use super::value_type::{self, WrongValue};
 use super::{
     AdminUiMode, AuthMode, ClientIpHeader, Config, KeySource, LogFormat, Origin, Secret, Stream,
     Transports, Url,
@@ -123,7 +123,7 @@ macro_rules! keys {
         $name:ident: $type:ty = $default:expr, $kind:ident $(, $secret:ident)?;
     )*) => {
         &[$($crate::keys::key!(
-            @ $crate::kind::$kind, $at $name, concat!($($why),+).trim_ascii_start() $(, $secret)?
+            @ $crate::value_type::$kind, $at $name, concat!($($why),+).trim_ascii_start() $(, $secret)?
         )),*]
     };
 }
@@ -159,12 +159,12 @@ macro_rules! tls_key {
         Key {
             name: stringify!($name),
             why: $why,
-            allowed: kind::FILE.allowed,
+            allowed: value_type::FILE.allowed,
             set: |config, raw| {
-                config.tls.get_or_insert_default().$name = (kind::FILE.read)(raw)?;
+                config.tls.get_or_insert_default().$name = (value_type::FILE.read)(raw)?;
                 Ok(())
             },
-            show: |config| (kind::FILE.show)(&config.tls.clone().unwrap_or_default().$name),
+            show: |config| (value_type::FILE.show)(&config.tls.clone().unwrap_or_default().$name),
             differs: |one, other| {
                 one.tls.as_ref().map(|tls| &tls.$name) != other.tls.as_ref().map(|tls| &tls.$name)
             },

@@ -39,11 +39,9 @@ mod channels;
 mod check;
 mod client_ip;
 mod defaults;
-mod describe;
 mod hooks;
 mod key_source;
 mod keys;
-mod kind;
 mod load;
 mod origin;
 mod param;
@@ -55,12 +53,13 @@ mod snapshot;
 mod source;
 mod stored;
 mod streams;
+mod summary;
 mod url;
+mod value_type;
 mod warnings;
 
 pub use annotate::annotated_defaults;
 pub use client_ip::ClientIpHeader;
-pub use describe::describe;
 pub use hooks::Hook;
 pub use key_source::KeySource;
 pub use keys::{
@@ -78,6 +77,7 @@ pub use snapshot::{Condition, Order, Snapshot, Term};
 pub use source::Source;
 pub use stored::Stored;
 pub use streams::Stream;
+pub use summary::describe;
 pub use url::Url;
 
 pub use tidings_base::tls::Tls;

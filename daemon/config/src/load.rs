@@ -14,7 +14,7 @@ use super::{Config, Url, check, defaults};
 mod credentials;
 mod env;
 mod file;
-mod handed;
+mod raw_values;
 mod secrets;
 mod service_links;
 mod suspicious;

@@ -6,8 +6,8 @@ use tidings_storage::mongo::FindValue;
 
 use super::channels::Draft;
 use super::keys::settings;
-use super::kind;
 use super::problem::{Problem, Problems};
+use super::value_type;
 use super::{RoomTemplate, USER_VARIABLE};
 
 /// Documents in a snapshot unless its channel says otherwise.
@@ -81,7 +81,7 @@ impl Snapshot {
     pub(super) fn check(&self, name: &str, draft: &Draft, problems: &mut Problems) {
         let table = format!("channels.{name}.snapshot");
         if self.collection.is_empty() {
-            let what = format!("must be {}", kind::NAMED_COLLECTION.allowed);
+            let what = format!("must be {}", value_type::NAMED_COLLECTION.allowed);
             problems.conflict(&format!("{table}.collection"), "\"\"", &[], what);
         }
         let known = draft.client_variables();

@@ -3,8 +3,8 @@
 
 use super::channels::Draft;
 use super::keys::settings;
-use super::kind;
 use super::problem::Problems;
+use super::value_type;
 use super::{Condition, USER_VARIABLE};
 
 settings! {
@@ -30,9 +30,9 @@ impl Stored {
             (
                 "collection",
                 &self.collection,
-                kind::NAMED_COLLECTION.allowed,
+                value_type::NAMED_COLLECTION.allowed,
             ),
-            ("field", &self.field, kind::FIELD.allowed),
+            ("field", &self.field, value_type::FIELD.allowed),
         ] {
             if value.is_empty() {
                 let what = format!("must be {allowed}");

@@ -2,8 +2,8 @@
 
 use super::defaults::MAIN_NAMESPACE;
 use super::keys::settings;
-use super::kind;
 use super::problem::Problems;
+use super::value_type;
 use super::{Condition, Config, RoomTemplate};
 
 settings! {
@@ -37,16 +37,16 @@ pub(super) fn check(config: &Config, problems: &mut Problems) {
             problems.conflict(&key, "\"\"", &[], format!("must be {allowed}"));
         };
         if stream.name.is_empty() {
-            missing("name", kind::STREAM_NAME.allowed);
+            missing("name", value_type::STREAM_NAME.allowed);
         }
         if stream.collection.is_empty() {
-            missing("collection", kind::NAMED_COLLECTION.allowed);
+            missing("collection", value_type::NAMED_COLLECTION.allowed);
         }
         if stream.event.is_empty() {
-            missing("event", kind::EVENT_NAME.allowed);
+            missing("event", value_type::EVENT_NAME.allowed);
         }
         if stream.room.is_none() {
-            missing("room", kind::OPTIONAL_ROOM.allowed);
+            missing("room", value_type::OPTIONAL_ROOM.allowed);
         }
         let shown = |text: &str| format!("{text:?}");
         if streams[..at].iter().any(|other| other.name == stream.name) {

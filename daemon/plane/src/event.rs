@@ -1,6 +1,6 @@
 //! An event on its way: what a backend or a client asked for, and what the shards deliver.
 
-pub(crate) mod parts;
+pub(crate) mod length_prefixed;
 mod room;
 
 use std::{
@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-use parts::{put_list, take_each, take_list, take_text};
+use length_prefixed::{put_list, take_each, take_list, take_text};
 pub use room::{IllegalRoom, MAX_ROOM, RoomName};
 
 /// A namespace's number on this node.

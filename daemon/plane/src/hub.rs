@@ -1,15 +1,15 @@
 //! The node's switchboard: emits go out to the shards that have members, questions to all shards.
 
-pub mod backends;
-pub mod begin;
-mod fed;
+mod ack_ids;
+mod dedup;
+mod delivery_watermark;
 pub mod feed;
-mod local;
-mod lull;
+mod idle_gap;
+pub mod linked_servers;
+mod local_node;
 pub mod order;
+pub mod publish;
 pub mod query;
-mod questions;
-mod sent;
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -19,20 +19,20 @@ use std::{
 
 pub use crate::event::IDEMPOTENCY;
 use crate::{
-    board::{Board, NOWHERE},
     cursor::slot::{Offset, SlotNo},
     event::{
         Answer, Body, Delivery, Emit, EmitRequest, Event, IllegalRoom, NamespaceId, RoomClass,
         RoomName, room_names,
     },
     histogram::Histogram,
+    room_index::{Board, NOWHERE},
     shard::{
         command::{Command, Load, ShardHandle},
-        plane::Plane,
+        context::Plane,
     },
 };
-pub use local::Local;
-use questions::Questions;
+use ack_ids::Questions;
+pub use local_node::Local;
 
 /// What became of an emit.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,11 +97,11 @@ pub struct Hub {
     shards: Arc<[ShardHandle]>,
     board: Arc<Board>,
     /// What was sent of emits that may be repeated.
-    sent: sent::Sent,
+    sent: dedup::Sent,
     /// Appends that are not waited for any more.
     late: order::Late,
-    fed: fed::Fed,
-    lull: lull::Lull,
+    fed: delivery_watermark::Fed,
+    lull: idle_gap::Lull,
     /// From when an emit to recoverable rooms was taken in until their histories had it.
     pub keeping: Arc<Histogram>,
     questions: Questions,
@@ -116,10 +116,10 @@ impl Hub {
         Self {
             shards,
             board,
-            sent: sent::Sent::default(),
+            sent: dedup::Sent::default(),
             late: order::Late::default(),
-            fed: fed::Fed::default(),
-            lull: lull::Lull::new(Instant::now()),
+            fed: delivery_watermark::Fed::default(),
+            lull: idle_gap::Lull::new(Instant::now()),
             keeping: Arc::default(),
             questions: Questions::new(),
             emits: AtomicU64::new(0),

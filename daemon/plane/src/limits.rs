@@ -6,20 +6,20 @@
 //! windows are handed out by [`Limits::take_changes`] to be written behind, and come back by
 //! [`Limits::restore`]. Subscriptions are not kept: they end with their sockets.
 
-mod exchange;
 mod subscriptions;
+mod sync;
 mod table;
 pub mod window;
 
-use crate::live::Live;
-use crate::refusals::{Cause, refused};
-pub use exchange::{EXCHANGE_EVERY, Told};
+use crate::rejection_log::{Cause, refused};
+use crate::reloadable::Live;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 pub use subscriptions::SubscriptionLimit;
 use subscriptions::Subscriptions;
+pub use sync::{EXCHANGE_EVERY, Told};
 use table::{AnyTable, Key, Table};
 use tidings_storage::{Counter, Store, StoreError};
 use tokio::sync::Notify;

@@ -6,8 +6,8 @@
 //! | `wire` | PURE: what is said as MessagePack |
 //! | `wishes` | what a backend asks for, in order |
 
+mod commands;
 mod wire;
-mod wishes;
 
 use std::{
     sync::{Arc, Mutex, atomic::Ordering::Relaxed},
@@ -35,20 +35,20 @@ use tokio_tungstenite::{
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::{
-    backends::{About, Backend},
     handler::BoxFuture,
     hub::{
         Local,
-        backends::{Apart, Here},
+        linked_servers::{Apart, Here},
     },
+    linked_servers::{About, Backend},
     locks::lock,
     protocol::frame::{MAX_REASON, cut},
-    relay::{Relay, backends::Word},
+    relay::{Relay, linked_servers::Word},
     shard::{command::Command, state::State},
 };
+use commands::Wishes;
 use wire::{BackendRequest, PROTOCOL, Ready};
 pub use wire::{Hello, Public};
-use wishes::Wishes;
 
 /// Bytes in one message from a backend.
 const MAX_MESSAGE: usize = 256 << 20;

@@ -8,10 +8,10 @@
 //! | `forward` | emits to the peers that have listeners |
 //! | `firsts` | conflated rooms whose first members came, and whose last values a peer may have |
 
-mod firsts;
+mod first_members;
 mod forward;
 pub(crate) mod frame;
-pub(crate) mod just_kept;
+pub(crate) mod recent_commits;
 
 use std::{
     collections::HashMap,
@@ -33,8 +33,8 @@ use crate::{
     cursor::room,
     ids::{BootTag, NameTag, boot_tag, name_tag},
 };
-use firsts::Firsts;
-use just_kept::JustKept;
+use first_members::Firsts;
+use recent_commits::JustKept;
 
 /// How long a client waits for the peers to know of its rooms. They answer within milliseconds; one
 /// that does not is dead or cut off, and gossip finds that out within twice this.

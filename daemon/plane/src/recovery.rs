@@ -17,9 +17,9 @@
 //! | `lost` | who may be coming back, so that limits of addresses do not hit them |
 
 pub(crate) mod copies;
-pub mod desk;
 pub mod event;
-pub(crate) mod following;
-pub mod keep;
-pub mod lost;
+pub mod reconnect_allowance;
 pub mod record;
+pub mod service;
+pub(crate) mod socket_state;
+pub mod store_adapter;

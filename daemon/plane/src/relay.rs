@@ -17,19 +17,19 @@
 //! | `query` | an operator's questions and acts, for the whole cluster |
 //! | `watching` | whoever looks by the admin UI, on any node |
 
-pub mod backends;
-mod calls;
-mod carry;
+mod acks;
+mod admin_watchers;
+mod client_proxy;
 mod emit;
-mod latest;
+mod latest_values;
+pub mod linked_servers;
 mod presence;
+mod proxied_request;
 mod query;
-mod question;
 mod replication;
-mod request;
-mod revoking;
+mod revocation;
+mod rpc;
 mod sessions;
-mod watching;
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -37,19 +37,19 @@ use bytes::Bytes;
 use tidings_cluster::{Application, BoxFuture, Carried, Change, Cluster, Peer};
 
 use crate::{clock::now_ms, hub::Local, peers::Peers};
-pub use calls::AskedAll;
-use calls::Calls;
-pub use carry::CarryFigures;
-use carry::Carrying;
-pub use carry::Tunnel;
+pub use acks::AskedAll;
+use acks::Calls;
+pub use admin_watchers::Shows;
+pub use client_proxy::CarryFigures;
+use client_proxy::Carrying;
+pub use client_proxy::Tunnel;
+use proxied_request::Request;
 pub use query::Found;
 use replication::Replication;
 pub use replication::{AccountObserver, ReplicationMetrics};
-use request::Request;
-pub use revoking::Ended;
+pub use revocation::Ended;
 pub use sessions::LookError;
 use sessions::Sessions;
-pub use watching::Shows;
 
 /// What comes from the other nodes, and what they are asked.
 pub struct Relay {

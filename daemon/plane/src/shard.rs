@@ -29,37 +29,37 @@
 //! | `watched` | what is told to whoever looks by the admin UI |
 //! | `thread` | the loop |
 
+mod admin_events;
 mod admit;
+mod app_admission;
+mod backpressure;
+mod close;
+mod closing_handshake;
+mod coalesce;
 pub mod command;
 pub(crate) mod conflate;
 mod connect;
+mod connect_reply;
 pub mod connection;
-mod decision;
+pub mod context;
 mod deliver;
 mod effects;
-mod ending;
-mod goodbyes;
+mod failover;
+mod flush;
 mod incoming;
-mod linked;
-pub mod loan;
-pub mod machine;
-mod pause;
-pub mod plane;
+pub mod inline_delivery;
+mod interest_barrier;
+mod linked_clients;
 pub mod polling;
 mod query;
-mod records;
-mod registering;
+mod recovery_records;
 pub mod rooms;
-mod run;
-mod settling;
-pub mod shared;
+mod snapshot_buffer;
 pub mod state;
-mod succession;
+pub mod state_cell;
+pub mod state_machine;
 pub mod target;
 pub mod thread;
 pub(crate) mod timers;
-mod watched;
-mod welcome;
-mod writing;
 
 pub use crate::transport::outbox;

@@ -3,10 +3,10 @@
 use instant_acme::{Account, ExternalAccountKey, NewAccount};
 
 use super::{
-    failure::Failure,
+    acme_error::Failure,
     https::Https,
-    kept::{self, Folder},
     on_disk,
+    store::{self, Folder},
 };
 use crate::config;
 
@@ -59,7 +59,7 @@ pub(super) async fn new(
             binding.as_ref(),
         )
         .await?;
-    let kept = kept::Account {
+    let kept = store::Account {
         directory: settings.directory.expose().to_owned(),
         contact: settings.contact.clone(),
         credentials: serde_json::to_value(&credentials).map_err(instant_acme::Error::from)?,

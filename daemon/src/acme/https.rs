@@ -24,9 +24,9 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio_rustls::TlsConnector;
 
 use super::{
-    failure::{Failure, NoAnswer, Refused},
+    acme_error::{Failure, NoAnswer, Refused},
     on_disk,
-    plan::advice::LONG,
+    schedule::ari::LONG,
 };
 use crate::{config, dial, locks::lock, tls};
 

@@ -12,15 +12,14 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     account,
-    answers::Challenges,
+    acme_error::Failure,
+    cert_resolver::Challenges,
     certificate::{Certificate, joined},
-    failure::Failure,
-    figures::Figures,
     https::Https,
-    kept::{self, Folder},
-    now, on_disk,
-    plan::course::{self, Step},
-    renewal,
+    metrics::Figures,
+    now, on_disk, renewal,
+    schedule::order_state::{self, Step},
+    store::{self, Folder},
 };
 use crate::config;
 
@@ -32,7 +31,7 @@ const SLOW: Duration = Duration::from_secs(10);
 pub(super) async fn place(
     settings: &config::Acme,
     folder: &Folder,
-) -> Result<kept::Order, Failure> {
+) -> Result<store::Order, Failure> {
     let https = Https::trusted(settings).await?;
     let ordered = match account::kept(settings, folder, &https).await {
         Ok(Some(account)) => new_order(&account, settings, folder).await.map(Some),
@@ -51,12 +50,12 @@ pub(super) async fn place(
         }
     };
     let since = now();
-    let order = kept::Order {
+    let order = store::Order {
         directory: settings.directory.expose().to_owned(),
         domains: settings.domains.clone(),
         url: order.url().to_owned(),
         since,
-        expires: course::expires(since, https.aside().expires),
+        expires: order_state::expires(since, https.aside().expires),
         next: 0,
         key: None,
     };
@@ -94,7 +93,7 @@ pub(super) async fn follow(
     folder: &Folder,
     challenges: &Challenges,
     figures: &Figures,
-    order: &mut kept::Order,
+    order: &mut store::Order,
 ) -> Result<Option<Certificate>, Failure> {
     let https = Https::trusted(settings).await?;
     let mut visit = Visit {
@@ -114,7 +113,7 @@ pub(super) async fn follow(
             Err(failure) if failure.may_pass() => (Some(failure.rest()), Some(failure)),
             Err(failure) => return Err(failure),
         };
-        let pause = course::pause(begun.elapsed(), rest);
+        let pause = order_state::pause(begun.elapsed(), rest);
         let awaited = visit.kept.awaited();
         let is_slow = begun.elapsed() >= SLOW || pause.is_none_or(|pause| pause >= SLOW);
         if figures.awaits(awaited, is_slow) {
@@ -126,7 +125,7 @@ pub(super) async fn follow(
             (None, Some(failure)) => return Err(failure),
             (None, None) => {
                 let order = visit.kept;
-                order.next = now() + course::away(now() - order.since, rest);
+                order.next = now() + order_state::away(now() - order.since, rest);
                 keep(folder, order).await?;
                 return Ok(None);
             }
@@ -135,7 +134,7 @@ pub(super) async fn follow(
 }
 
 /// Keeps an order as it stands.
-pub(super) async fn keep(folder: &Folder, order: &kept::Order) -> Result<(), Failure> {
+pub(super) async fn keep(folder: &Folder, order: &store::Order) -> Result<(), Failure> {
     let (folder, order) = (folder.clone(), order.clone());
     Ok(on_disk(move || folder.keep_order(&order)).await?)
 }
@@ -146,7 +145,7 @@ struct Visit<'a> {
     folder: &'a Folder,
     challenges: &'a Challenges,
     https: Https,
-    kept: &'a mut kept::Order,
+    kept: &'a mut store::Order,
     /// The order as the CA told it last. None at first, and after trouble.
     open: Option<Order>,
     /// Whether the CA was told to look for the proofs.
@@ -158,8 +157,8 @@ impl Visit<'_> {
     async fn step(&mut self) -> Result<Option<String>, Failure> {
         let mut order = self.look().await?;
         let told = self.https.aside().expires;
-        self.kept.expires = course::expires(self.kept.since, told.or(Some(self.kept.expires)));
-        let chain = match course::step(order.state().status, self.is_proved) {
+        self.kept.expires = order_state::expires(self.kept.since, told.or(Some(self.kept.expires)));
+        let chain = match order_state::step(order.state().status, self.is_proved) {
             Step::Prove => {
                 if let Err(failure) = self.prove(&mut order).await {
                     // Some CAs look at once, and what became of the order says more.
@@ -241,7 +240,7 @@ impl Visit<'_> {
         let finalized = finalized.map_err(Failure::from);
         if let Err(failure) = &finalized
             && let Some((_, kind)) = failure.refusal()
-            && course::is_of_key(kind)
+            && order_state::is_of_key(kind)
         {
             self.kept.key = None;
         }

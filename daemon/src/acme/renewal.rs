@@ -4,12 +4,12 @@ use instant_acme::CertificateIdentifier;
 
 use super::{
     account,
+    acme_error::Failure,
     certificate::{Certificate, Unusable},
-    failure::Failure,
     https::Https,
-    kept::Folder,
     on_disk,
-    plan::advice::Told,
+    schedule::ari::Told,
+    store::Folder,
 };
 use crate::config;
 

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use serde_json::{json, value::RawValue};
 
 use super::{
+    command::Wish,
     login::{Login, Operator},
-    watch::Watch,
-    wish::Wish,
+    monitor::Watch,
 };
 use crate::{
+    admin_events::event,
     app::cookie::Keyring,
     clock::now_ms,
     config::Config,
@@ -19,10 +20,9 @@ use crate::{
         Refusal, SocketContext, SocketView,
     },
     limits::Limits,
-    live::Live,
-    notes::event,
     protocol::{engine::Raw, reason::Reason},
     relay::Relay,
+    reloadable::Live,
 };
 
 /// A handler with the admin UI's namespace beside its own.

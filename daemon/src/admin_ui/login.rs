@@ -18,10 +18,10 @@ use crate::{
     config::Secret,
     handler::{Admission, Refusal},
     limits::Limits,
-    live::Live,
     passwords::{PasswordError, Passwords},
     protocol::reason::Reason,
     random,
+    reloadable::Live,
 };
 
 /// How long a login lasts; the reference's lasts as long.

@@ -22,9 +22,9 @@ mod sessions;
 use super::{admins::Admins, cookie::Keyring, keys::Keys};
 use crate::{
     config::Secret,
-    live::Live,
     passwords::{PasswordError, Passwords},
     relay::{AccountObserver, LookError, Relay},
+    reloadable::Live,
 };
 pub use changes::Gone;
 use changes::finished;

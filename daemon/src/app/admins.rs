@@ -8,7 +8,7 @@
 //! **Invariant:** no session outlives its account or the password it was opened with: a change ends
 //! them after it is stored, and a login looks again once its session is there.
 
-mod locks;
+mod lockout;
 mod sessions;
 
 use std::net::IpAddr;
@@ -21,8 +21,8 @@ use crate::clock::now_ms;
 use crate::locks::lock;
 use crate::passwords::{LONG, Passwords};
 use crate::relay::Relay;
-pub use locks::Locked;
-use locks::Locks;
+pub use lockout::Locked;
+use lockout::Locks;
 use sessions::Sessions;
 pub use sessions::{ABSOLUTE_MS, Opened, Signed};
 

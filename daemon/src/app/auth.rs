@@ -7,13 +7,13 @@
 use super::{
     accounts::{is_session_id, is_user},
     cookie::Keyring,
-    shared::SharedSessions,
+    mongo_sessions::SharedSessions,
 };
 use crate::{
     cookies,
     ids::ANONYMOUS,
-    live::Live,
     relay::{LookError, Relay},
+    reloadable::Live,
 };
 use serde_json::value::RawValue;
 use std::sync::Arc;

@@ -16,12 +16,12 @@
 //! | `pending` | subscriptions that a hook is being asked about |
 //! | `answer` | PURE: what clients are answered with |
 
-mod answer;
-mod hooked;
-mod ledger;
+mod counted;
+mod hook_calls;
 mod linked;
 mod params;
 mod pending;
+mod reply;
 mod snapshot;
 mod stored;
 mod subscribe;
@@ -33,11 +33,11 @@ use std::{
 
 use serde_json::{json, value::RawValue};
 
-use answer::{error_event, raw, refused};
-use ledger::Ledger;
+use counted::Ledger;
 pub use linked::Linked;
 use params::Failure;
 use pending::Pending;
+use reply::{error_event, raw, refused};
 pub use snapshot::Snapshots;
 use subscribe::Outcome;
 
@@ -53,9 +53,9 @@ use crate::{
     hooks::Hooks,
     ids::{ANONYMOUS, stranger},
     limits::Limits,
-    live::Live,
     protocol::reason::Reason,
-    refusals::{self, Cause},
+    rejection_log::{self, Cause},
+    reloadable::Live,
 };
 
 /// The default handler; a cheap handle.
@@ -324,7 +324,7 @@ fn refusal(refusal: AuthRefusal, client: &Handshake) -> Refusal {
         AuthRefusal::Final { code, message } => {
             let code = code.as_str();
             let example = || format!("{code}: {message}, from {}", client.ip);
-            refusals::refused(Cause::Session, example);
+            rejection_log::refused(Cause::Session, example);
             let data = json!({ "code": code });
             Refusal::Final {
                 message,

@@ -15,11 +15,11 @@ use crate::{
         RetryAfter,
         window::{SlidingWindow, Verdict},
     },
-    live::Live,
     locks::lock,
     passwords::Passwords,
     random,
     relay::{LookError, Relay},
+    reloadable::Live,
 };
 pub use scopes::{Scope, Scopes};
 use serde::Serialize;

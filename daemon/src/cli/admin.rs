@@ -16,7 +16,7 @@ use super::{
     password,
 };
 use crate::{
-    app::console::{AdminCall, BACKUP, DETAILED, HERE_ONLY, People},
+    app::admin_rpc::{AdminCall, BACKUP, DETAILED, HERE_ONLY, People},
     config::{self, Config, ConfigError},
 };
 

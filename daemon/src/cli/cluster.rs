@@ -9,7 +9,7 @@ use serde_json::Value;
 use tidings_cluster::ClusterKey;
 
 use super::{CliError, admin, args::Cluster, output::table};
-use crate::{app::console, files};
+use crate::{app::admin_rpc, files};
 
 /// Why there is no key.
 #[derive(Debug, thiserror::Error)]
@@ -39,10 +39,10 @@ pub(super) fn run(command: Cluster) -> Result<String, CliError> {
                 file.display()
             ))
         }
-        Cluster::Status(target) => admin::running(&target, "GET", console::CLUSTER, words),
-        Cluster::Slots(target) => admin::running(&target, "GET", console::SLOTS, slots),
+        Cluster::Status(target) => admin::running(&target, "GET", admin_rpc::CLUSTER, words),
+        Cluster::Slots(target) => admin::running(&target, "GET", admin_rpc::SLOTS, slots),
         Cluster::Forget { id, target } => {
-            let path = console::FORGET.to_owned() + &id;
+            let path = admin_rpc::FORGET.to_owned() + &id;
             admin::running(&target, "POST", &path, |said| {
                 let id = said["forgotten"].as_str().unwrap_or_default();
                 match said["wasCounted"].as_bool() {

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use super::args::Demo;
 use crate::{
     config::{Config, Node},
-    demo::executor::Plan,
+    demo::trader::Plan,
 };
 
 /// New connections a minute that one browser may open while somebody plays with the page.

@@ -28,8 +28,8 @@ use crate::{clock::now_ms, config::Config};
 
 mod certificate;
 mod cluster;
+mod data_dir;
 mod finding;
-mod folder;
 mod history;
 mod hooks;
 mod link;
@@ -136,7 +136,7 @@ async fn examine(config: Config) -> Vec<Finding> {
     let local: [(&str, Look); 5] = [
         ("open files", machine::open_files),
         ("machine", machine::kernel_and_clock),
-        ("data folder", folder::examine),
+        ("data folder", data_dir::examine),
         ("ports", ports::examine),
         ("certificate", certificate::examine),
     ];

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::{CliError, admin, args::Target};
-use crate::app::console;
+use crate::app::admin_rpc;
 
 /// Why a node does not serve, as it says itself.
 #[derive(Debug, thiserror::Error)]
@@ -13,7 +13,7 @@ pub(super) struct Unhealthy(String);
 /// Asks the node, and answers what to print if it serves.
 pub(super) fn run(target: &Target) -> Result<String, CliError> {
     let mut report = Value::Null;
-    let said = admin::running(target, "GET", console::HEALTH, |said| {
+    let said = admin::running(target, "GET", admin_rpc::HEALTH, |said| {
         report = said.clone();
         format!("{}\n", summary(said))
     })?;

@@ -3,11 +3,11 @@
 use serde_json::Value;
 
 use super::{CliError, admin, args::Target};
-use crate::app::console;
+use crate::app::admin_rpc;
 
 /// Has the daemon reload, and answers what to print.
 pub(super) fn run(target: &Target) -> Result<String, CliError> {
-    admin::running(target, "POST", console::RELOAD, words)
+    admin::running(target, "POST", admin_rpc::RELOAD, words)
 }
 
 fn words(said: &Value) -> String {

@@ -1,7 +1,7 @@
 //! The files of the demo page, built into the program.
 
 use crate::http::{
-    built_in::{CSS, File, HTML, SCRIPT, SVG, files, find},
+    assets::{CSS, File, HTML, SCRIPT, SVG, files, find},
     site::Page,
 };
 
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
     use crate::{
         demo::market::Market,
-        http::built_in::tests::{check, named},
+        http::assets::tests::{check, named},
     };
 
     #[test]

@@ -14,7 +14,7 @@ use super::Gateway;
 use crate::{
     clock::now_ms,
     node::Node,
-    shard::{command::Command, plane::Phase},
+    shard::{command::Command, context::Phase},
 };
 
 /// How a drain went.

@@ -15,8 +15,8 @@ use tokio::{sync::mpsc, time::timeout};
 use crate::{
     config::{Channel, Config, Keeps},
     cursor::room,
-    live::Live,
-    recovery::keep::{Disk, Found, find},
+    recovery::store_adapter::{Disk, Found, find},
+    reloadable::Live,
 };
 
 /// Recoverable rooms that run.

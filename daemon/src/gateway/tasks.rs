@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tidings_cluster::{Cluster, beat};
+use tidings_cluster::{Cluster, aligned_timer};
 use tidings_storage::{Store, StoreError};
 use tokio::sync::mpsc;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -15,8 +15,8 @@ use crate::{
     event::EmitRequest,
     limits::{EXCHANGE_EVERY, Limits},
     node::Node,
-    recovery::lost::Lost,
-    refusals,
+    recovery::reconnect_allowance::Lost,
+    rejection_log,
     shard::command::Job,
 };
 
@@ -95,9 +95,9 @@ pub(super) async fn keep_up(
     store: Store,
     stop: CancellationToken,
 ) {
-    let mut counters = beat::every(COUNTERS_EVERY);
-    let mut sweep = beat::every(SWEEP_EVERY);
-    let mut load = beat::every(LOAD_EVERY);
+    let mut counters = aligned_timer::every(COUNTERS_EVERY);
+    let mut sweep = aligned_timer::every(SWEEP_EVERY);
+    let mut load = aligned_timer::every(LOAD_EVERY);
     let mut handed_on: Option<Instant> = None;
     loop {
         // All are cancel-safe: a tick that is not taken is due at the next turn.
@@ -109,7 +109,7 @@ pub(super) async fn keep_up(
                 }
             }
             _ = load.tick() => {
-                refusals::tell_rest();
+                rejection_log::tell_rest();
                 let connections = node.connections();
                 if let Some(cluster) = node.relay.cluster() {
                     cluster.set_load(connections);
@@ -153,7 +153,7 @@ pub(super) async fn settle(node: Arc<Node>) {
 /// Tells the other nodes what this one counts, and sleeps while it counts nothing.
 pub(super) async fn exchange(limits: Limits, cluster: Cluster, stop: CancellationToken) {
     limits.share();
-    let mut again = beat::every(TELL_AGAIN_EVERY);
+    let mut again = aligned_timer::every(TELL_AGAIN_EVERY);
     loop {
         for (key, parts) in limits.take_untold(now_ms()) {
             cluster.count(key.into(), parts);

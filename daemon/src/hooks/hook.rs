@@ -16,12 +16,12 @@ use tokio::sync::{Notify, oneshot};
 
 use super::{
     CONNECT, DISCONNECT,
-    answer::HookAnswer,
-    caller::{Caller, Trouble},
-    figures::Figures,
-    pace::Pace,
+    batching::Pace,
+    client::{Caller, Trouble},
+    connections::{End, Phase, Stay, Stays, Who},
+    metrics::Figures,
     queue::{self, Full, Queue},
-    stays::{End, Phase, Stay, Stays, Who},
+    response::HookAnswer,
     wire::Said,
 };
 use crate::{

@@ -11,7 +11,7 @@ use super::{
     private::{Api, JsonAnswer, cluster, slots, status::view as detailed},
 };
 use crate::{
-    app::console::{
+    app::admin_rpc::{
         AdminCall, BAD_SETTINGS, CLUSTER, CallError, DETAILED, FORGET, HEALTH, RELOAD, RENEW,
         SLOTS, perform,
     },

@@ -7,10 +7,10 @@ use hyper::{
     header::{CONNECTION, CONTENT_LENGTH, HeaderName, HeaderValue, TRANSFER_ENCODING},
 };
 
-use super::front::Entrance;
+use super::public_state::Entrance;
 use crate::{
-    backends::{verdict::Verdict, word::Opened},
-    protocol::answer::Rejection,
+    linked_servers::{message::Opened, verdict::Verdict},
+    protocol::poll_response::Rejection,
 };
 
 /// A client that may connect.

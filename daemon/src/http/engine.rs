@@ -17,23 +17,23 @@ use tokio::sync::oneshot;
 
 use super::{
     admission::{self, Admission, Refused},
-    bodies::NoRoom,
-    front::Entrance,
+    body_budget::NoRoom,
     public::{From, json},
+    public_state::Entrance,
     upgrade::{self, Purpose},
 };
 use crate::{
-    backends::word::Opened,
     clock::now_ms,
     cookies,
     handler::Handshake,
     ids::{BootTag, Place},
     limits::LimitKind,
+    linked_servers::message::Opened,
     protocol::{
-        answer::{PollAnswer, PostAnswer, Rejection},
+        poll_response::{PollAnswer, PostAnswer, Rejection},
         reason::Transport,
     },
-    refusals::{self, Cause, refused},
+    rejection_log::{self, Cause, refused},
     shard::{connection::Terms, polling},
 };
 
@@ -379,7 +379,7 @@ fn admit(at: &Entrance, from: &From) -> Result<Terms, Rejection> {
         // One that lost its connection here may be coming back.
         Err(_) if node.recovery.lost().redeem(from.ip) => Ok(Terms::RecoveryOnly),
         Err(wait) => {
-            refusals::crowded(from.ip);
+            rejection_log::crowded(from.ip);
             Err(Rejection::RateLimited(wait.0))
         }
     }

@@ -11,7 +11,7 @@ use serde::Serialize;
 use tidings_storage::{Health, mongo::MongoHealth};
 
 use super::public::json;
-use crate::{node::Node, shard::plane::Phase};
+use crate::{node::Node, shard::context::Phase};
 pub(crate) use monitor::run as monitor;
 
 /// Time for which a fault that every failover causes briefly must last to be reported.

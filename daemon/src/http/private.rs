@@ -28,42 +28,42 @@
 //! | `finish` | work that is done though its caller has left |
 //! | `answer`, `refusal` | what goes back |
 
-mod act;
-mod answer;
+mod admin_page;
 mod authorize;
-mod backends;
 pub(in crate::http) mod backup;
 mod body;
 mod certificate;
 pub(in crate::http) mod cluster;
-mod command;
-mod description;
+mod detached;
 mod emit;
-mod executors;
+mod emit_command;
+mod error;
+mod fast_path;
 mod fields;
-mod figures;
-mod finish;
 mod history;
 mod hooks;
+mod idempotency;
+mod inspect;
 mod lines;
 mod link;
-mod listen;
+mod linked_servers;
+mod listener;
 mod login;
-mod look;
+mod metrics;
 mod mongo;
+mod openapi;
 mod overview;
-mod page;
-mod plain;
 mod query;
-mod refusal;
 pub(crate) mod reload;
-mod repeats;
+mod response;
 mod routes;
 mod sessions;
 pub(in crate::http) mod slots;
+mod socket_actions;
 pub(in crate::http) mod status;
 mod stream;
-mod typed;
+mod traders;
+mod trading_routes;
 
 use std::{collections::BTreeMap, panic::AssertUnwindSafe, path::PathBuf, sync::Arc};
 
@@ -73,7 +73,7 @@ use hyper::{HeaderMap, Request, body::Incoming, header::AUTHORIZATION, http::req
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::{bodies::Bodies, front::Access};
+use super::{body_budget::Bodies, public_state::Access};
 use crate::{
     app::{
         accounts::Accounts,
@@ -82,18 +82,18 @@ use crate::{
     clock::now_ms,
     config::{Channel, Config},
     http::health,
-    live::Live,
     node::Node,
-    scrape,
+    prometheus,
+    reloadable::Live,
 };
-pub(super) use answer::JsonAnswer;
-use answer::Response;
 use authorize::{By, Origin};
-use command::{ID_HEADER, accept_id};
-use finish::Finish;
+use detached::Finish;
+use emit_command::{ID_HEADER, accept_id};
+use error::ApiRefusal;
+use idempotency::Repeats;
 use query::Query;
-use refusal::ApiRefusal;
-use repeats::Repeats;
+pub(super) use response::JsonAnswer;
+use response::Response;
 use routes::{Call, Params, Route};
 use status::Counts;
 
@@ -118,7 +118,7 @@ pub(crate) struct Api {
     /// What was asked and how it went.
     counts: Counts,
     /// What executors say of themselves.
-    executors: executors::Executors,
+    executors: traders::Executors,
     /// The path of Socket.IO on the public listener.
     path: String,
     /// What a certificate from a CA is for, if there is to be one.
@@ -147,7 +147,7 @@ impl Api {
             bodies: Bodies::new(config.limits.api_body),
             repeats: Repeats::default(),
             counts: Counts::default(),
-            executors: executors::Executors::default(),
+            executors: traders::Executors::default(),
             path: config.listen.path.clone(),
             domain: config.acme.domains.first().cloned(),
             reload: None,
@@ -163,7 +163,7 @@ async fn answer(
     shutdown: CancellationToken,
 ) -> Response {
     let (head, mut body) = request.into_parts();
-    if let Some(file) = page::answer(&head) {
+    if let Some(file) = admin_page::answer(&head) {
         return file;
     }
     let has_no_key = !head.headers.contains_key(AUTHORIZATION);
@@ -239,7 +239,7 @@ async fn handle(
         let body = body::open(&head.headers, body).await?;
         let (out, lines) = mpsc::channel(stream::PIECES);
         tokio::spawn(stream::run(api, head.headers, id, body, out, shutdown));
-        return Ok(answer::stream(lines));
+        return Ok(response::stream(lines));
     }
     let limit = match route.call.is_login() {
         true => login::MAX_BODY.min(api.body_limit),
@@ -303,14 +303,14 @@ async fn perform(
             return Ok(health::answer(&api.node, probe).map(http_body_util::Either::Left));
         }
         Call::Metrics => {
-            return Ok(status::metrics(api).await.response_as(scrape::TYPE));
+            return Ok(status::metrics(api).await.response_as(prometheus::TYPE));
         }
         Call::HealthDetailed => status::detailed(api).await,
-        Call::Description => Ok(JsonAnswer::ok(&description::document())),
+        Call::Description => Ok(JsonAnswer::ok(&openapi::document())),
         Call::Overview => overview::show(api).await,
-        Call::Executors => executors::show(api),
-        Call::Report => executors::report(api, param(0), &body),
-        Call::Flatten => executors::flatten(api, param(0), &body),
+        Call::Executors => traders::show(api),
+        Call::Report => traders::report(api, param(0), &body),
+        Call::Flatten => traders::flatten(api, param(0), &body),
         Call::Cluster => cluster::show(api).await,
         Call::Slots => slots::show(api).await,
         Call::Forget => slots::forget(api, param(0)).await,
@@ -332,17 +332,17 @@ async fn perform(
         Call::Session => sessions::show(api, param(0)).await,
         Call::DeleteSession => sessions::delete(api, param(0)).await,
         Call::DeleteSessions => sessions::delete_all(api, param(0)).await,
-        Call::Rooms => look::rooms(api, query).await,
-        Call::Room => look::room(api, param(0), query).await,
-        Call::Presence => look::presence(api, param(0), query).await,
+        Call::Rooms => inspect::rooms(api, query).await,
+        Call::Room => inspect::room(api, param(0), query).await,
+        Call::Presence => inspect::presence(api, param(0), query).await,
         Call::History => history::show(api, param(0), query).await,
-        Call::Join => act::join(api, param(0), &body).await,
-        Call::Leave => act::leave(api, param(0), &body).await,
-        Call::Sockets => look::sockets(api, query).await,
-        Call::Socket => look::socket(api, param(0)).await,
-        Call::DisconnectSocket => act::disconnect_socket(api, param(0), &body).await,
-        Call::User => look::user(api, param(0), query).await,
-        Call::DisconnectUser => act::disconnect_user(api, param(0), &body).await,
+        Call::Join => socket_actions::join(api, param(0), &body).await,
+        Call::Leave => socket_actions::leave(api, param(0), &body).await,
+        Call::Sockets => inspect::sockets(api, query).await,
+        Call::Socket => inspect::socket(api, param(0)).await,
+        Call::DisconnectSocket => socket_actions::disconnect_socket(api, param(0), &body).await,
+        Call::User => inspect::user(api, param(0), query).await,
+        Call::DisconnectUser => socket_actions::disconnect_user(api, param(0), &body).await,
     };
     answer.map(JsonAnswer::response)
 }
@@ -359,7 +359,7 @@ async fn emit_at(
     match call {
         Call::Emit => emit::one(api, id, body).await,
         Call::EmitBatch => emit::batch(api, id.as_deref(), body).await,
-        _ => typed::answer(api, call, params, id, body).await,
+        _ => trading_routes::answer(api, call, params, id, body).await,
     }
 }
 

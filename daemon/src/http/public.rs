@@ -13,16 +13,16 @@ use tokio::sync::oneshot;
 
 use super::{
     client_ip, engine,
-    front::{Entrance, Front},
     health::Probe,
     origin::Page,
+    public_state::{Entrance, Front},
     serve::Peer,
     upgrade::Purpose,
 };
 use crate::{
     handler::BoxFuture,
     node::{Node, Phase},
-    refusals::{self, Cause},
+    rejection_log::{self, Cause},
 };
 
 /// Bytes in the body of a request to one of the application's own routes.
@@ -179,7 +179,7 @@ fn from(front: &Front, peer: Peer, headers: &HeaderMap) -> From {
     let trust = &access.trust;
     let named = trust.client_ip(ip, headers);
     if named.is_err() {
-        refusals::refused(Cause::Headers, || {
+        rejection_log::refused(Cause::Headers, || {
             format!("{ip} sent {}", client_ip::sent(headers))
         });
     }
@@ -193,9 +193,9 @@ fn from(front: &Front, peer: Peer, headers: &HeaderMap) -> From {
 fn tell_of_path<B>(front: &Front, peer: Peer, request: &Request<B>) {
     let uri = request.uri();
     if uri.query().is_some_and(|query| query.contains("EIO=")) {
-        refusals::refused(Cause::Path, || {
+        rejection_log::refused(Cause::Path, || {
             let from = from(front, peer, request.headers());
-            format!("{} from {}", refusals::shown(uri.path()), from.ip)
+            format!("{} from {}", rejection_log::shown(uri.path()), from.ip)
         });
     }
 }
@@ -207,7 +207,7 @@ fn tell_of_page(from: &From, headers: &HeaderMap) {
         true => Cause::Scheme,
         false => Cause::Origin,
     };
-    refusals::refused(cause, || format!("{page}, from {}", from.ip));
+    rejection_log::refused(cause, || format!("{page}, from {}", from.ip));
 }
 
 /// Lets the control plane answer.

@@ -19,15 +19,15 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 
 use super::{
-    front::Entrance,
-    head::{self, Ahead, First},
-    proxied::{self, Unnamed},
+    first_request::{self, Ahead, First},
+    proxy_protocol::{self, Unnamed},
     public,
+    public_state::Entrance,
     upgrade::{self, Purpose},
 };
 use crate::{
     acme,
-    refusals::{Cause, refused},
+    rejection_log::{Cause, refused},
     shard::{
         command::{OpenStream, Way},
         thread::Shard,
@@ -99,7 +99,7 @@ pub(crate) async fn connection(
         access.proxy_protocol && access.trust.has(address.ip())
     };
     if is_proxied {
-        peer = match proxied::peer(&mut stream, address).await {
+        peer = match proxy_protocol::peer(&mut stream, address).await {
             Ok(named) => named,
             Err(Unnamed::Silent) => return,
             Err(why) => {
@@ -117,7 +117,7 @@ pub(crate) async fn connection(
 
 /// Tells the log of a proxy that names its clients by the PROXY protocol and is not asked to.
 fn look_for_proxy(first: &[u8], peer: Peer) {
-    if proxied::is_header(first) {
+    if proxy_protocol::is_header(first) {
         refused(Cause::ProxyHeader, || peer.address.ip().to_string());
     }
 }
@@ -137,7 +137,7 @@ async fn plain(at: &Entrance, mut stream: TcpStream, peer: Peer) {
         && let Some((answer, purpose)) = public::upgrade(at, peer, &request).await
     {
         if let Some(purpose) = purpose {
-            let answer = head::encode(&answer);
+            let answer = first_request::encode(&answer);
             let answer = match purpose {
                 Purpose::Open { .. } => Some(answer),
                 // The first bytes on a fresh stream; if it does not take them, it is broken.

@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
-use super::head::Ahead;
+use super::first_request::Ahead;
 use crate::{
     handler::Handshake,
     ids::Place,

@@ -18,12 +18,12 @@ use crate::{
     config::{self, Change, Channel, Config, ConfigError, Secret},
     gateway,
     http::{
-        front::Access,
         private::reload::{ReloadRequest, Reloaded},
+        public_state::Access,
     },
     limits::Limits,
-    live::Live,
     node::Node,
+    reloadable::Live,
     tls::{self, TlsError},
 };
 

@@ -13,17 +13,17 @@ use tokio::{
 use super::{
     Emitters,
     commands::{self, Hello, Said},
-    published::{self, Wanted},
+    emitter_message::{self, Wanted},
     resp::{self, Bounds, Passed, Reply, Taken},
 };
 use crate::{
+    accept_limit::Place,
     app::keys::{Scope, Scopes},
     clock::now_ms,
     event::EmitRequest,
-    hub::{EmitError, Local, begin::Begun, order::Order},
-    idle::Place,
+    hub::{EmitError, Local, order::Order, publish::Begun},
     random,
-    relay::backends::Word,
+    relay::linked_servers::Word,
 };
 
 /// How long a client may take to show its password.
@@ -306,7 +306,7 @@ impl Client {
             ..
         } = &*self.emitters;
         let unsent = |why: &str| Outcome::Ready(complaints.add(why));
-        let asked = match published::read(channel, message) {
+        let asked = match emitter_message::read(channel, message) {
             Ok(asked) => asked,
             // Whoever writes pickle is a program of Python's, which shows the error.
             Err(why) if !channel.contains('#') => {

@@ -1,13 +1,13 @@
 //! PURE: Redis' protocol, RESP 2 and 3: commands are read, answers written.
 
-mod passing;
+mod skip;
 
 use std::ops::Range;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-pub(super) use passing::Passed;
-use passing::Passing;
+pub(super) use skip::Passed;
+use skip::Passing;
 
 /// The longest line that is no value.
 const LONGEST_LINE: usize = 64 << 10;

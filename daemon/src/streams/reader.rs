@@ -13,12 +13,12 @@
 //! - A place in the stream is written once all changes up to it were accepted: what a holder did
 //!   and did not write down is done again by the next, with the same ids.
 
-mod holding;
-mod words;
+mod lease;
+mod messages;
 
-pub(crate) use words::{Action, Input, Keep, Lease, Ms, Terms, Version, Written};
+pub(crate) use messages::{Action, Input, Keep, Lease, Ms, Terms, Version, Written};
 
-use holding::{Holding, Stream};
+use lease::{Holding, Stream};
 
 /// One node's part in one stream.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use super::{
     pump::{Pump, StreamContext},
     reader::{Action, Input, Keep, Lease, Ms, Reader, Terms, Version, Written},
 };
-use crate::{hub::Local, ids, shard::plane::Phase};
+use crate::{hub::Local, ids, shard::context::Phase};
 
 /// Answers that may wait for the loop, which takes them at once.
 const ANSWERS: usize = 64;

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use super::{
     decode::{BackupError, Block, Decoder},
     format::{About, Contents},
-    take::{ROSTER, SLOTS},
+    online::{ROSTER, SLOTS},
 };
 use crate::{
     codec::Reader,

@@ -96,8 +96,8 @@ fn again(trees: &Trees, places: Vec<Place>) -> Result<Vec<Piece>, StoreError> {
 fn beside(files: &Files) -> Result<Vec<(&'static str, Vec<u8>)>, StoreError> {
     let mut found = Vec::new();
     for (name, content) in [
-        (super::take::SLOTS, files::SLOTS.read(files)),
-        (super::take::ROSTER, files::ROSTER.read(files)),
+        (super::online::SLOTS, files::SLOTS.read(files)),
+        (super::online::ROSTER, files::ROSTER.read(files)),
     ] {
         match content {
             Ok(content) => found.extend(content.map(|content| (name, content))),

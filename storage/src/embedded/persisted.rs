@@ -15,14 +15,14 @@ use sled::Db;
 use super::{
     digests::Digests,
     kinds::Kind,
-    runs::{self, Change, Runs, Start},
+    row_chunks::{self, Change, Runs, Start},
     table::{Row, Table},
     writer::{Task, WhenWritten, Writer},
 };
 use crate::{
     error::StoreError,
     journal::{Flaw, syncer::Syncer},
-    pulse::Pulse,
+    health::Pulse,
 };
 
 /// sled's tree of runs.
@@ -87,7 +87,7 @@ impl PersistedTables {
                 .as_ref()
                 .filter(|(next, _)| next.first() == Some(number));
             let rows = &mut rows[kind as usize - 1];
-            let read = runs::each(&run, |key, value| {
+            let read = row_chunks::each(&run, |key, value| {
                 if end.is_none_or(|(end, _)| key < &end[1..]) {
                     rows.push(Row::new(key, value));
                     digests.add(kind, key, value);

@@ -15,7 +15,7 @@ use super::{
     opaque::{self, Stay},
     revocations::{self, Revocation},
     sessions::{self, SESSION_KEPT_MS, Session},
-    shared::{self, SharedSession},
+    mongo_sessions::{self, SharedSession},
     trees::Trees,
     users::{self, User},
 };
@@ -23,7 +23,7 @@ use crate::{
     files::{Files, make_folder},
     journal::Leniency,
     open::{lock::freed, settings},
-    pulse::Pulse,
+    health::Pulse,
 };
 
 #[derive(Debug, Clone)]
@@ -329,7 +329,7 @@ proptest! {
         sessions::put(&mut trees, &session);
         assert_eq!(trees.one(Kind::Session, &name).unwrap(), Some(session));
         let session = read(&name, &text, expires_ms);
-        shared::put(&mut trees, &session);
+        mongo_sessions::put(&mut trees, &session);
         assert_eq!(trees.one(Kind::Shared, &name).unwrap(), Some(session));
         opaque::put(&mut trees, Kind::Stay, name.as_bytes(), &value, expires_ms);
         let stay: Stay = (name.clone().into_bytes(), value, expires_ms);
@@ -391,10 +391,10 @@ fn counters(trees: &Trees) -> usize {
 fn the_end_of_a_session_is_kept_before_what_nobody_waits_for() {
     let (dir, files, mut trees) = new();
     trees.persisted.begin(true);
-    shared::put(&mut trees, &read("d", "u", u64::MAX));
+    mongo_sessions::put(&mut trees, &read("d", "u", u64::MAX));
     keep(&mut trees);
     count(&mut trees);
-    shared::delete(&mut trees, "d");
+    mongo_sessions::delete(&mut trees, "d");
     keep(&mut trees);
     // As a kill would leave it.
     let killed = Files {

@@ -21,7 +21,7 @@ use crate::{
         index::{HistoryIndex, Stored},
         syncer::{Syncer, Syncing},
     },
-    pulse::Pulse,
+    health::Pulse,
 };
 
 /// Everything that is open. Only storage threads have it.

@@ -25,11 +25,11 @@ use std::time::{Duration, Instant};
 
 use sled::{Db, Tree};
 
-use super::{meta, runs::Change};
+use super::{meta, row_chunks::Change};
 use crate::{
     error::{StoreError, guarded},
     journal::syncer::{Synced, Syncer},
-    pulse::Pulse,
+    health::Pulse,
 };
 
 /// Between two flushes.
@@ -226,7 +226,7 @@ mod tests {
     use std::sync::atomic::AtomicBool;
 
     use super::*;
-    use crate::embedded::runs::Start;
+    use crate::embedded::row_chunks::Start;
 
     /// Values of so many bytes are written and removed without the rest of the store, so nothing but the rule keeps
     /// sled from standing still; threads that do nothing take its workers their cores.

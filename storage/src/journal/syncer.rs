@@ -12,7 +12,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::{files::sync_folder_of, pulse::Pulse};
+use crate::{files::sync_folder_of, health::Pulse};
 
 /// What a power cut can take.
 const EVERY: Duration = Duration::from_millis(250);

@@ -14,7 +14,7 @@ use super::{
     index::{ENTRIES, HistoryIndex, STATE},
     syncer::{Syncer, Syncing},
 };
-use crate::pulse::Pulse;
+use crate::health::Pulse;
 
 type Map = BTreeMap<(u8, Vec<u8>), Vec<u8>>;
 

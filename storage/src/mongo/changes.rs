@@ -11,7 +11,7 @@ use mongodb::options::FullDocumentType;
 
 use super::{
     Change, ChangesError, Mongo, MongoError, READING_CHANGES, Reply, Step, Token, Watch, filter,
-    plain, primary, within,
+    to_json, primary, within,
 };
 
 /// How long the server waits for a change before it says that there is none.
@@ -272,7 +272,7 @@ impl Row {
     pub fn json(&self, fields: &[String]) -> Option<String> {
         let mut text = String::new();
         if fields.is_empty() {
-            plain::write_document(&self.0, &mut text).ok()?;
+            to_json::write_document(&self.0, &mut text).ok()?;
             return Some(text);
         }
         let mut chosen = RawDocumentBuf::new();
@@ -283,7 +283,7 @@ impl Row {
                 chosen.append(mongodb::bson::raw::CString::try_from(name).ok()?, value);
             }
         }
-        plain::write_document(&chosen, &mut text).ok()?;
+        to_json::write_document(&chosen, &mut text).ok()?;
         Some(text)
     }
 
@@ -294,7 +294,7 @@ impl Row {
         while let Some(step) = steps.next() {
             let value = document.get(step).ok()??;
             match steps.peek() {
-                None => return plain::text(value).filter(|text| !text.is_empty()),
+                None => return to_json::text(value).filter(|text| !text.is_empty()),
                 Some(_) => document = value.as_document()?,
             }
         }

@@ -6,7 +6,7 @@ use futures_util::TryStreamExt;
 use mongodb::bson::{Bson, Document, RawBsonRef, RawDocumentBuf, doc};
 use mongodb::options::ReadConcern;
 
-use super::{Find, FindError, Mongo, MongoError, Reply, plain, primary};
+use super::{Find, FindError, Mongo, MongoError, Reply, to_json, primary};
 
 /// The newest documents, which are looked at for a field. Older ones may be of another form.
 const SAMPLE: i64 = 100;
@@ -62,7 +62,7 @@ impl Mongo {
             let mut bytes = 0;
             for document in &found {
                 let mut text = String::new();
-                plain::write_document(document, &mut text)
+                to_json::write_document(document, &mut text)
                     .map_err(|error| MongoError::from(mongodb::error::Error::from(error)))?;
                 bytes += text.len();
                 if bytes > find.max_bytes {
@@ -85,7 +85,7 @@ impl Mongo {
         Box::pin(async move {
             let mut texts = Vec::new();
             for document in self.find_raw(what, find).await? {
-                plain::collect_texts(RawBsonRef::Document(&document), path, &mut texts);
+                to_json::collect_texts(RawBsonRef::Document(&document), path, &mut texts);
             }
             let mut seen = HashSet::new();
             texts.retain(|text| seen.insert(text.clone()));

@@ -5,18 +5,18 @@
 //! the application's and is not looked at.
 
 mod cipher;
-mod form;
+mod format;
 
 use mongodb::bson::raw::{RawBsonRef, RawDocument};
 use serde::de::IgnoredAny;
 use serde_json::{Value, value::RawValue};
 use sha2::{Digest, Sha256};
 
-use super::plain;
+use super::to_json;
 use crate::json;
 
 pub use cipher::Cipher;
-pub use form::{
+pub use format::{
     DocumentId, FieldPath, FormError, Glimpse, Malformed, SessionFormat, StoredSession,
 };
 
@@ -134,7 +134,7 @@ fn user_in_bson(session: &RawDocument, path: &FieldPath) -> Result<Option<String
         // Beyond this, two users could have one number.
         Some(RawBsonRef::Double(id)) if id.abs() >= 9e15 => return Err(Malformed::User),
         // Doubles too: JavaScript has no other numbers, and its drivers store large ones so.
-        Some(id) => plain::text(id).ok_or(Malformed::User)?,
+        Some(id) => to_json::text(id).ok_or(Malformed::User)?,
     };
     Ok(Some(id).filter(|id| !id.is_empty()))
 }

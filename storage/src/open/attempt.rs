@@ -23,7 +23,7 @@ use crate::{
     error::{OpenError, StoreError, guarded},
     files::Files,
     journal::{Flaw, Leniency},
-    pulse::Pulse,
+    health::Pulse,
 };
 
 /// What sled may keep in memory: rows are kept there already.

@@ -12,8 +12,8 @@
 //! rename the old store is as it was. A program that knows only earlier formats says from then on that it is
 //! too old.
 
-mod first;
-mod second;
+mod v1;
+mod v2;
 #[cfg(test)]
 mod tests;
 
@@ -24,7 +24,7 @@ use super::lock::freed;
 use crate::error::StoreError;
 use crate::files::{Files, free_bytes, make_folder, remove_folder, sync_all_in, sync_folder_of};
 use crate::journal::{Flaw, Leniency};
-pub(super) use second::clear;
+pub(super) use v2::clear;
 
 /// How much room new rows may take on the disk, as a multiple of their own length, while they are written.
 const GROWTH: u64 = 4;
@@ -99,8 +99,8 @@ pub(super) fn upgrade(
         moves,
     };
     let copied = match format {
-        1 => first::copy(&migration),
-        _ => second::copy(&migration),
+        1 => v1::copy(&migration),
+        _ => v2::copy(&migration),
     };
     let copied = copied.and_then(|()| Ok(sync_sled(&unfinished)?));
     drop(old);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::{CWD, Mode, mkfifoat};
 
 use super::*;
-use crate::{embedded::kinds::Kind, pulse::STUCK_AFTER};
+use crate::{embedded::kinds::Kind, health::STUCK_AFTER};
 
 const PUT: Effect = Effect::Put { durable: true };
 

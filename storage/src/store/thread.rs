@@ -13,7 +13,7 @@ use crate::{
         Opened,
         lock::{Lock, freed},
     },
-    pulse::Pulse,
+    health::Pulse,
 };
 
 /// Most calls that share one flush. Bounds how long the first of them waits for the last.

@@ -5,14 +5,14 @@
 pub mod golden;
 mod json;
 mod msgpack;
+mod mutate;
 pub mod sim;
-mod spoilt;
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 pub use json::json;
 pub use msgpack::msgpack;
-pub use spoilt::spoilt;
+pub use mutate::spoilt;
 
 /// What most readers may take however short their input is: for buffers, and messages of errors.
 pub const FREE: usize = 64 << 10;

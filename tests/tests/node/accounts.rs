@@ -8,7 +8,7 @@ use tidings_tests::{
     trader::{Exchange, Trader},
 };
 
-use crate::executor::{becomes, executed, market_with, noticed};
+use crate::trader_orders::{becomes, executed, market_with, noticed};
 
 /// A node, an exchange, and an executor without any account.
 async fn empty() -> (RunningNode, Exchange, Trader) {

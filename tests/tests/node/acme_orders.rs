@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use serde_json::{Value, json};
-use tidings_tests::odd_ca::Asked;
+use tidings_tests::quirky_ca::Asked;
 use tidings_tests::{Node, OddCa, RunningNode, Said, eventually, port};
 
 use crate::acme::{asking, certificate, has_metric, is_trusted, leaf};

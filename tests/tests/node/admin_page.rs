@@ -8,7 +8,7 @@ use serde_json::json;
 use tidings_tests::trader::{Exchange, Trader};
 use tidings_tests::{Cluster, Script, eventually};
 
-use crate::executor::becomes;
+use crate::trader_orders::becomes;
 
 const PASSWORD: &str = "correct horse battery staple";
 

@@ -1,18 +1,18 @@
 //! The private API beyond emits, its edges, and login on the public listener.
 
 mod admin_socket;
-mod edges;
+mod fast_path;
 mod headers;
+mod http_errors;
+mod idempotency;
+mod inspect;
 mod keys;
 mod login;
-mod looking;
-mod order;
-mod plain;
-mod repeats;
+mod ordering;
 mod rooms;
 mod sessions;
 mod streams;
-mod typed;
+mod trading_routes;
 
 use std::time::Duration;
 

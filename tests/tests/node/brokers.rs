@@ -8,7 +8,7 @@ use tidings_tests::{
     trader::{Exchange, Trader},
 };
 
-use crate::executor::{becomes, executed, noticed, told};
+use crate::trader_orders::{becomes, executed, noticed, told};
 
 /// A node, an exchange, the executor with an account for ann, and ann, who listens.
 pub(crate) async fn market(broker: &str) -> (RunningNode, Exchange, Trader, SioClient) {

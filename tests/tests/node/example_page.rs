@@ -10,7 +10,7 @@ use tidings_tests::process::Process;
 use tidings_tests::{Node, Script, port};
 
 use super::docs::{block, root};
-use super::moving::{DEADLINE, listens};
+use super::migration_guide::{DEADLINE, listens};
 
 #[tokio::test]
 async fn a_page_logs_in_and_comes_back_after_a_kill() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tidings_tests::{cases, eventually, trader::Trader};
 
-use crate::{brokers, executor::executed, executor::market_with};
+use crate::{brokers, trader_orders::executed, trader_orders::market_with};
 
 /// The trades of ann's account.
 async fn trades(trader: &Trader) -> Value {

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tidings_tests::{eventually, trader::Trader};
 
-use crate::executor::{executed, market_with, told};
+use crate::trader_orders::{executed, market_with, told};
 
 async fn trades(trader: &Trader) -> Vec<Value> {
     let statement = trader.get("accounts/ann/trades").await;

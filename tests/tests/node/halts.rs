@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tidings_tests::trader::Trader;
 
-use crate::executor::{becomes, market_with};
+use crate::trader_orders::{becomes, market_with};
 
 async fn states(trader: &Trader) -> Vec<Value> {
     let accounts = trader.get("accounts").await;

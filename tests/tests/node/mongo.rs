@@ -1,12 +1,12 @@
 //! MongoDB beside a node, as an application shares it.
 
-mod cost;
-mod kit;
 mod logout;
 mod migrate;
+mod outages;
 mod resume;
 mod sessions;
 mod snapshots;
-mod stored;
+mod stored_lists;
 mod streams;
-mod trouble;
+mod support;
+mod throughput;

@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::{Value, json};
 use tidings_tests::{
     Node, RawHttp, Script, eventually,
-    hooked::Hooked,
+    hook_server::Hooked,
     port,
     trader::{self, Exchange, Trader},
 };

@@ -1,6 +1,6 @@
 //! `tidings-deploy` with the real commands.
 
-use crate::site::Site;
+use crate::installation::Site;
 
 const DEPLOY: [&str; 5] = [
     "tidings-deploy",

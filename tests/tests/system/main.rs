@@ -2,8 +2,8 @@
 //! need of root, so all of it is left to `tests/run --long`, which builds the packages first.
 
 mod deployment;
-mod executor;
+mod installation;
+mod mass_reconnect;
 mod package;
 mod service;
-mod site;
-mod thousand;
+mod trader;

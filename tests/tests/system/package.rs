@@ -2,7 +2,7 @@
 
 use tidings_tests::{Machine, RawHttp, machine};
 
-use crate::site::{FIRST, NEXT, SOON, Site};
+use crate::installation::{FIRST, NEXT, SOON, Site};
 
 /// What of the package's may be on a machine, and what the node has written there.
 const TRACES: &str = "find / -xdev \\( -path /proc -o -path /root -o -path /var/lib/dpkg \
@@ -30,7 +30,10 @@ async fn a_newcomer_has_a_node_by_what_the_package_says() {
     let stat = ["stat", "--format", "%U:%G %a", "/etc/tidings/tidings.toml"];
     assert_eq!(machine.run(&stat).ok().trim(), "root:tidings 640");
 
-    let (public, private) = (crate::site::free_address(), crate::site::free_address());
+    let (public, private) = (
+        crate::installation::free_address(),
+        crate::installation::free_address(),
+    );
     let path = "/etc/tidings/tidings.toml";
     let text = machine.read(path);
     let text = text.replacen("\"0.0.0.0:8080\"", &format!("\"{public}\""), 1);
@@ -38,7 +41,10 @@ async fn a_newcomer_has_a_node_by_what_the_package_says() {
         path,
         &text.replacen("\"127.0.0.1:8081\"", &format!("\"{private}\""), 1),
     );
-    machine.write("/etc/credstore/tidings.auth.api_key", crate::site::KEY);
+    machine.write(
+        "/etc/credstore/tidings.auth.api_key",
+        crate::installation::KEY,
+    );
     machine.run(&["tidings", "check"]).ok();
     machine
         .run(&["systemctl", "enable", "--now", "tidings"])

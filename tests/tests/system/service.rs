@@ -6,7 +6,7 @@ use serde_json::Value;
 use tidings_tests::sio::{Connector, End};
 use tidings_tests::{RawHttp, Script};
 
-use crate::site::{SOON, Site};
+use crate::installation::{SOON, Site};
 
 #[tokio::test]
 #[ignore = "long, and needs root: tests/run --long runs it"]
@@ -90,7 +90,7 @@ async fn secrets_are_handed_over_and_seen_by_nobody_else() {
     site.machine
         .run(&["chmod", "-R", "go=", "/etc/credstore"])
         .ok();
-    let address = crate::site::free_address();
+    let address = crate::installation::free_address();
     site.set("advertise", &address);
     let text = site.machine.read("/etc/tidings/tidings.toml");
     site.machine.write(

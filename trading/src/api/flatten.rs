@@ -9,7 +9,7 @@ use super::{
     Api, ApiFailure, Outcome, body, ensure_connected, lost, missing, refused, unwritten, wrong,
 };
 use crate::{
-    desk::{self, AccountStanding, Desk, Flattening, HaltScope, OrderRefusal},
+    account_worker::{self, AccountStanding, Desk, Flattening, HaltScope, OrderRefusal},
     http::HttpRequest,
 };
 
@@ -104,7 +104,7 @@ impl Api {
             return Err((StatusCode::CONFLICT, "halted", message.into()));
         }
         // It also holds for accounts that are added later.
-        desk::set_halt(&self.data_dir, account.as_deref(), is_halted).map_err(lost)?;
+        account_worker::set_halt(&self.data_dir, account.as_deref(), is_halted).map_err(lost)?;
         desks.iter().for_each(|desk| desk.decide());
         if cancel {
             let wanted = Flatten {

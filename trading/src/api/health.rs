@@ -4,14 +4,14 @@ use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration}
 
 use hyper::StatusCode;
 use serde_json::{Value, json};
-use tidings_base::live::Live;
+use tidings_base::reloadable::Live;
 
 use super::Api;
 use crate::{
-    desk::{AccountStanding, Desk, Notice},
+    account_worker::{AccountStanding, Desk, Notice},
     notifier::Notifier,
-    show,
-    times::now_ms,
+    order_json,
+    timestamp::now_ms,
 };
 
 /// From one report to the node to the next, and the accounts in it.
@@ -79,7 +79,7 @@ impl Api {
             if told.insert(desk.name.clone(), this) == Some(this) {
                 continue;
             }
-            let when = show::moment(ends);
+            let when = order_json::moment(ends);
             desk.notice(Notice {
                 id: format!(
                     "login:{ends}:{}{}",

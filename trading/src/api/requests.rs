@@ -4,10 +4,10 @@ use rust_decimal::Decimal;
 use serde::Deserialize;
 
 use crate::{
-    form::{self, Number, PriceField},
+    json_fields::{self, Number, PriceField},
     order::{Order, Terms, Wish},
     order_types::{Exits, Kind, Side},
-    times::now_ms,
+    timestamp::now_ms,
 };
 
 /// How long an order may wait to be sent, in s, unless it says so itself; and at most.
@@ -63,10 +63,10 @@ impl Change {
         Ok(Terms {
             kind: match kind {
                 Kind::Trail(_) => kind,
-                kind => form::kind(kind.name(), limit, stop)?,
+                kind => json_fields::kind(kind.name(), limit, stop)?,
             },
             quantity: match self.quantity {
-                Some(quantity) => form::quantity("quantity", quantity)?,
+                Some(quantity) => json_fields::quantity("quantity", quantity)?,
                 None => quantity,
             },
             valid_until: valid_until(self.valid_for)?,
@@ -144,7 +144,7 @@ impl Wanted {
         let profit = PriceField::new("takeProfit.limitPrice", profit.limit_price);
         let stop = PriceField::new("stopLoss.stopPrice", loss.stop_price);
         let limit = PriceField::new("stopLoss.limitPrice", loss.limit_price);
-        let exits = form::exits(side, profit, stop, limit)?;
+        let exits = json_fields::exits(side, profit, stop, limit)?;
         is_on_its_side(side, entry, &exits)?;
         Ok(Some(exits))
     }
@@ -173,27 +173,27 @@ impl Wanted {
         let stop = PriceField::new("orStop.stopPrice", exit.stop_price);
         let worst = PriceField::new("orStop.limitPrice", exit.limit_price);
         // It closes what was opened on the other side.
-        let exits = form::exits(side.other(), profit, stop, worst)?;
+        let exits = json_fields::exits(side.other(), profit, stop, worst)?;
         is_on_its_side(side.other(), Kind::Market, &exits)?;
         Ok(Some(exits.loss))
     }
 
     pub(super) fn wish(&self) -> Result<Wish, String> {
         let symbol = self.symbol.to_uppercase();
-        form::symbol(&symbol)?;
+        json_fields::symbol(&symbol)?;
         let prices = (
             PriceField::new("limitPrice", self.limit_price),
             PriceField::new("stopPrice", self.stop_price),
         );
         let valid_until = valid_until(self.valid_for)?;
-        let side = form::side(&self.side)?;
+        let side = json_fields::side(&self.side)?;
         let trail = (
             PriceField::new("trailAmount", self.trail_amount),
             PriceField::new("trailPercent", self.trail_percent),
         );
         let kind = match self.kind.as_str() {
-            "trailing_stop" => form::trail(trail.0, trail.1)?,
-            other => form::kind(other, prices.0, prices.1)
+            "trailing_stop" => json_fields::trail(trail.0, trail.1)?,
+            other => json_fields::kind(other, prices.0, prices.1)
                 .map_err(|why| why.replace(" or stop_limit", ", stop_limit or trailing_stop"))?,
         };
         has_no_other(kind, self.limit_price, self.stop_price)?;
@@ -210,8 +210,8 @@ impl Wanted {
             close_only: self.close_only,
             side,
             kind,
-            holds: form::holds(self.time_in_force.as_deref().unwrap_or("day"))?,
-            quantity: form::quantity("quantity", self.quantity)?,
+            holds: json_fields::holds(self.time_in_force.as_deref().unwrap_or("day"))?,
+            quantity: json_fields::quantity("quantity", self.quantity)?,
             valid_until,
         })
     }

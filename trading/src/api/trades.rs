@@ -6,7 +6,7 @@ use hyper::StatusCode;
 
 use super::{Api, ApiFailure, wrong};
 use crate::{
-    desk::Desk,
+    account_worker::Desk,
     http::{self, HttpRequest, HttpResponse},
 };
 

@@ -20,11 +20,12 @@ use time::OffsetDateTime;
 use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::Message;
 
-use self::read::{
+use self::parse::{
     is_meant, listed, live, position, replaced, restriction, traded, understood, view,
 };
 use super::{
-    Broker, Changed, Credentials, Failure, Funds, PLAY, Position, decimal, limit::Limit, perhaps,
+    Broker, Changed, Credentials, Failure, Funds, PLAY, Position, decimal, perhaps,
+    rate_limit::Limit,
 };
 use crate::{
     client::Client,
@@ -34,14 +35,14 @@ use crate::{
     logins::Login,
     order::{Fills, Listed, Order, Touched, View},
     order_types::{Exits, Kind, Trail},
-    times,
+    timestamp,
 };
 
 mod activities;
 mod fees;
 mod market;
 pub(crate) mod oauth;
-mod read;
+mod parse;
 mod transfers;
 
 /// A stream that is silent for longer is dead: it answers pings.
@@ -339,7 +340,7 @@ impl Broker for Alpaca {
     }
 
     async fn net_deposits_today(&self) -> Result<Decimal, Failure> {
-        self.net_deposits(times::now_ms()).await
+        self.net_deposits(timestamp::now_ms()).await
     }
 
     async fn hours(&self) -> Result<Option<Hours>, Failure> {
@@ -368,7 +369,7 @@ impl Broker for Alpaca {
         let path = match is_open {
             true => "/v2/orders?status=open&limit=500".to_owned(),
             false => {
-                let since = times::written(OffsetDateTime::now_utc() - DAY);
+                let since = timestamp::written(OffsetDateTime::now_utc() - DAY);
                 format!("/v2/orders?status=closed&limit=500&after={since}")
             }
         };

@@ -32,11 +32,11 @@ use tokio::{
 use tokio_tungstenite::tungstenite::Message;
 
 use self::{
-    answers::{OrderAnswer, said},
-    funds::{funds, position, today},
-    link::Link,
+    api_client::Link,
     lookup::{Lists, is_number},
     orders::no_exit,
+    portfolio::{funds, position, today},
+    responses::{OrderAnswer, said},
 };
 use super::{Broker, Changed, Failure, Funds, PLAY, Position, choose, id_text};
 use crate::{
@@ -47,23 +47,23 @@ use crate::{
     limits::Limits,
     order::{Listed, Order, Touched, View},
     order_types::Kind,
-    times::now_ms,
+    timestamp::now_ms,
 };
 
-mod answers;
+mod api_client;
+mod auth;
+mod confirmations;
 mod fees;
 mod fills;
-mod funds;
-mod link;
 mod lookup;
 mod market;
 mod orders;
-mod proof;
-mod questions;
-mod session;
+mod portfolio;
+mod reconcile;
+mod responses;
 mod tickets;
 
-pub(crate) use session::Program;
+pub(crate) use auth::Program;
 
 /// A session ends unless somebody says now and then that it is wanted.
 const TICKLE: Duration = Duration::from_secs(50);
@@ -256,7 +256,7 @@ impl Broker for Ibkr {
         let contract = self.contract(&order.wish.symbol).await?;
         let body = tickets::changed(order, kind, account, contract).map_err(Failure::Rejected)?;
         let path = format!("/iserver/account/{account}/order/{id}");
-        let answered = self.submit(&path, &body, order, answers::changed).await;
+        let answered = self.submit(&path, &body, order, responses::changed).await;
         self.lists.forget().await;
         answered.map(drop)
     }

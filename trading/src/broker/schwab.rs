@@ -21,14 +21,14 @@ use serde_json::Value;
 use tokio::sync::OnceCell;
 
 use self::{
-    link::{Link, unsent},
-    read::{all, funds, id, listed_group, restriction, view},
+    api_client::{Link, unsent},
+    parse::{all, funds, id, listed_group, restriction, view},
     replacements::named,
     search::{AROUND, Search, is_akin, is_like},
     seen_orders::SeenOrders,
     tickets::written,
 };
-use super::{Broker, Changed, Credentials, Failure, Funds, choose, limit::Limit};
+use super::{Broker, Changed, Credentials, Failure, Funds, choose, rate_limit::Limit};
 use crate::{
     client::{Client, ClientResponse},
     fees::Charge,
@@ -37,15 +37,15 @@ use crate::{
     logins::Login,
     order::{Listed, Order, Standing, View},
     order_types::Kind,
-    times,
+    timestamp,
 };
 
+mod api_client;
 mod fees;
 mod fills;
 mod groups;
-mod link;
 mod market;
-mod read;
+mod parse;
 mod replacements;
 mod search;
 mod seen_orders;
@@ -53,7 +53,7 @@ mod stream;
 mod tickets;
 mod transfers;
 
-pub(crate) use link::{accounts, tokens};
+pub(crate) use api_client::{accounts, tokens};
 pub(crate) use tickets::holds;
 
 /// Orders may be open for so long.
@@ -178,7 +178,7 @@ impl Schwab {
 
 /// A time in ms since 1970, as queries have it.
 fn moment(ms: u64) -> String {
-    let text = times::written(times::at(ms / 1_000 * 1_000));
+    let text = timestamp::written(timestamp::at(ms / 1_000 * 1_000));
     // It wants milliseconds.
     text.replace('Z', ".000Z")
 }

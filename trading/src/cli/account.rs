@@ -15,7 +15,7 @@ use tidings_base::{
 
 use super::{
     Config, EX_USAGE, Failed,
-    ask::{ask, encoded, line, text},
+    api_client::{ask, encoded, line, text},
 };
 
 #[derive(Subcommand)]

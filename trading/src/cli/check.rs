@@ -6,7 +6,7 @@ use futures_util::{StreamExt, stream};
 use hyper::{Method, Uri};
 use serde_json::Value;
 
-use super::{Failed, ask::ask};
+use super::{Failed, api_client::ask};
 use crate::{
     account_store::AccountStore,
     broker::Broker,

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 use uuid::Uuid;
 
-use super::{Failed, ask::ask};
+use super::{Failed, api_client::ask};
 use crate::{broker::Funds, client::Client, serve::broker, settings::Settings};
 
 const PATIENCE: Duration = Duration::from_secs(60);

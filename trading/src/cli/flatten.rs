@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{
     Config, Failed,
-    ask::{ask, encoded, line},
+    api_client::{ask, encoded, line},
 };
 
 /// From one look at what is left to the next.

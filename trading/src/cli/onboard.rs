@@ -5,7 +5,7 @@ use std::path::Path;
 use hyper::Method;
 use serde_json::Value;
 
-use super::{Failed, ask::ask};
+use super::{Failed, api_client::ask};
 
 /// Prints a tick for each step that was seen to be done, and what comes next for the others.
 pub(super) async fn onboard(config: &Path, user: &str) -> Result<(), Failed> {

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::{
     Config, Failed,
-    ask::{download, encoded, text},
+    api_client::{download, encoded, text},
 };
 
 #[derive(Args)]

@@ -6,14 +6,14 @@ use std::{collections::BTreeMap, fmt::Write, fs, path::PathBuf, time::Instant};
 use clap::Args;
 use serde::Serialize;
 
-use super::{EX_USAGE, Failed, node, staging};
+use super::{EX_USAGE, Failed, node_check, staging};
 use crate::broker::{Broker, Funds};
 
-mod stop;
-mod tried;
+mod stop_signal;
+mod trial_order;
 
-use stop::Stop;
-use tried::Try;
+use stop_signal::Stop;
+use trial_order::Try;
 
 #[derive(Args)]
 pub(super) struct Validate {
@@ -89,7 +89,7 @@ pub(super) async fn validate(options: Validate) -> Result<(), Failed> {
     if stop.is_asked() {
         say!("stopped: the rest was not tried");
     }
-    for found in node::look(&variables).await {
+    for found in node_check::look(&variables).await {
         let outcome = match found.is_good {
             Some(true) => Outcome::Passed,
             Some(false) => Outcome::Failed,

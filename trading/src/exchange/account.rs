@@ -12,9 +12,9 @@ use uuid::Uuid;
 use super::order::{Late, Order, Part, Quote, Status};
 use crate::order_types::{Kind, Side, TimeInForce};
 
-mod afford;
-mod group;
-mod trade;
+mod buying_power;
+mod matching;
+mod oco;
 
 /// What an order is to be like.
 #[derive(Clone, Debug)]

@@ -20,20 +20,20 @@ use super::{
     account::{ExchangeRefusal, Wish},
     carry_out,
     faults::Fault,
-    floor::{Floor, Member, Room},
     market::Market,
+    venue::{Floor, Member, Room},
 };
 use crate::{
     http::{self, HttpRequest, HttpResponse},
     order_types::{Kind, Side, TimeInForce},
-    times,
+    timestamp,
 };
 
 mod activities;
 mod list;
 pub(super) mod oauth;
-mod read;
-mod show;
+mod parse;
+mod render;
 mod updates;
 
 pub(super) use updates::stream;
@@ -108,7 +108,7 @@ fn enter(floor: &Floor, asked: &HttpRequest) -> Result<(Option<Fault>, Option<Ro
 }
 
 fn say(outcome: Outcome, room: Option<Room>) -> HttpResponse {
-    let (status, body) = outcome.unwrap_or_else(|failure| show::failure(&failure));
+    let (status, body) = outcome.unwrap_or_else(|failure| render::failure(&failure));
     let mut answer = match body {
         Value::Null => http::nothing(status),
         body => http::json(status, &body),
@@ -117,7 +117,7 @@ fn say(outcome: Outcome, room: Option<Room>) -> HttpResponse {
         for (name, value) in [
             ("x-ratelimit-limit", u64::from(room.limit)),
             ("x-ratelimit-remaining", u64::from(room.left)),
-            ("x-ratelimit-reset", times::ms(room.more_at) / 1_000 + 1),
+            ("x-ratelimit-reset", timestamp::ms(room.more_at) / 1_000 + 1),
         ] {
             answer.headers_mut().insert(name, HeaderValue::from(value));
         }
@@ -137,7 +137,7 @@ fn act(floor: &Floor, asked: &HttpRequest) -> Outcome {
         return Err(Failure::NoRoute);
     };
     let outcome = match (asked.method.as_str(), path) {
-        ("GET", ["account"]) => Ok((StatusCode::OK, show::account(&member.account, market))),
+        ("GET", ["account"]) => Ok((StatusCode::OK, render::account(&member.account, market))),
         ("GET", ["clock"]) => Ok((StatusCode::OK, market.hours.clock(now.into()))),
         ("GET", ["account", "activities", kind @ ..]) => {
             let wanted = activities::ActivityQuery::read(asked, kind)?;
@@ -148,12 +148,12 @@ fn act(floor: &Floor, asked: &HttpRequest) -> Outcome {
             let symbols: String = asked.query("symbols")?.unwrap_or_default();
             let symbols = symbols.split(',').filter(|symbol| !symbol.is_empty());
             let quotes =
-                symbols.map(|symbol| (symbol.to_owned(), show::quote(market.quote(symbol), now)));
+                symbols.map(|symbol| (symbol.to_owned(), render::quote(market.quote(symbol), now)));
             let quotes: serde_json::Map<String, Value> = quotes.collect();
             Ok((StatusCode::OK, json!({ "quotes": quotes })))
         }
         ("GET", ["stocks", symbol, "quotes", "latest"]) => {
-            let quote = show::quote(market.quote(symbol), now);
+            let quote = render::quote(market.quote(symbol), now);
             Ok((StatusCode::OK, json!({"symbol": symbol, "quote": quote})))
         }
         (method, ["positions", rest @ ..]) => positions(method, rest, market, member),
@@ -170,7 +170,7 @@ fn positions(method: &str, path: &[&str], market: &mut Market, member: &mut Memb
     let account = &mut member.account;
     let [symbol] = path else {
         let all = account.shown(SystemTime::now()).iter();
-        let all = all.map(|(symbol, held)| show::position(symbol, *held, market.quote(symbol)));
+        let all = all.map(|(symbol, held)| render::position(symbol, *held, market.quote(symbol)));
         return match (method, path) {
             ("GET", []) => Ok((StatusCode::OK, all.collect())),
             _ => Err(Failure::NoRoute),
@@ -179,7 +179,7 @@ fn positions(method: &str, path: &[&str], market: &mut Market, member: &mut Memb
     let held = *account.positions.get(*symbol).ok_or(Failure::NoPosition)?;
     let quote = market.quote(symbol);
     match method {
-        "GET" => Ok((StatusCode::OK, show::position(symbol, held, quote))),
+        "GET" => Ok((StatusCode::OK, render::position(symbol, held, quote))),
         "DELETE" => {
             let closes = Wish {
                 client_id: None,
@@ -195,7 +195,7 @@ fn positions(method: &str, path: &[&str], market: &mut Market, member: &mut Memb
                 or_stop: None,
             };
             let id = account.place(closes, quote, SystemTime::now())?;
-            Ok((StatusCode::OK, show::order(account, id)))
+            Ok((StatusCode::OK, render::order(account, id)))
         }
         _ => Err(Failure::NoRoute),
     }
@@ -219,7 +219,7 @@ fn orders(
             return Ok((StatusCode::OK, asked.of(account)));
         }
         ("POST", ["orders"]) => {
-            let order: read::Order = asked.json()?;
+            let order: parse::Order = asked.json()?;
             let quote = market.quote(order.symbol());
             account.place(order.wish(quote)?, quote, now)?
         }
@@ -247,7 +247,7 @@ fn orders(
         }
         ("GET", ["orders", id]) => named(id)?,
         ("PATCH", ["orders", id]) => {
-            let change: read::Change = asked.json()?;
+            let change: parse::Change = asked.json()?;
             let id = named(id)?;
             if account
                 .order(id)
@@ -265,7 +265,7 @@ fn orders(
         _ => return Err(Failure::NoRoute),
     };
     match account.order(id) {
-        Some(_) => Ok((StatusCode::OK, show::order(account, id))),
+        Some(_) => Ok((StatusCode::OK, render::order(account, id))),
         None => Err(ExchangeRefusal::Unknown(id.to_string()).into()),
     }
 }

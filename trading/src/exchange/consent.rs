@@ -11,7 +11,7 @@ use hyper::{
 };
 use serde_json::json;
 
-use super::floor::Floor;
+use super::venue::Floor;
 use crate::http::{self, HttpRequest, HttpResponse};
 
 const CODE_LIFETIME: Duration = Duration::from_secs(30);

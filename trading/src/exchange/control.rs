@@ -10,10 +10,10 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use super::{
     alpaca,
+    external::{AppOrder, Transfer},
     faults::{Fault, FaultKind, Faults},
-    floor::Floor,
     hours::Hours,
-    outside::{AppOrder, Transfer},
+    venue::Floor,
 };
 use crate::http::{self, HttpRequest, HttpResponse};
 

@@ -93,10 +93,10 @@ pub(super) fn up(fee: Decimal) -> Decimal {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::times;
+    use crate::timestamp;
 
     fn at(text: &str) -> SystemTime {
-        times::read(text).unwrap().into()
+        timestamp::read(text).unwrap().into()
     }
 
     #[test]

@@ -6,7 +6,7 @@ use time::{Date, Duration, OffsetDateTime, Time};
 
 use crate::{
     hours::{in_new_york, new_york},
-    times,
+    timestamp,
 };
 
 /// Days that a schedule has.
@@ -40,20 +40,20 @@ impl Hours {
         let midnight = now.replace_time(Time::MIDNIGHT) + Duration::days(1);
         let opens = self.opens(now);
         json!({
-            "timestamp": times::written(now),
+            "timestamp": timestamp::written(now),
             "is_open": opens.is_none(),
-            "next_open": times::written(opens.unwrap_or(midnight)),
-            "next_close": times::written(opens.map_or(midnight, |opens| opens + Duration::hours(6))),
+            "next_open": timestamp::written(opens.unwrap_or(midnight)),
+            "next_close": timestamp::written(opens.map_or(midnight, |opens| opens + Duration::hours(6))),
         })
     }
 
     /// Schwab's hours of a day.
     pub(super) fn markets(self, day: Option<&str>, now: OffsetDateTime) -> Value {
         // Without a day, or with one that nobody knows, it is today.
-        let noon = day.and_then(|day| times::read(&format!("{day}T12:00:00Z")));
+        let noon = day.and_then(|day| timestamp::read(&format!("{day}T12:00:00Z")));
         let date = noon.unwrap_or_else(|| in_new_york(now)).date();
         let session = self.session(date, now).map(|(opens, closes)| {
-            let text = |time| times::written(in_new_york(new_york(date, time)));
+            let text = |time| timestamp::written(in_new_york(new_york(date, time)));
             json!({"regularMarket": [{"start": text(opens), "end": text(closes)}]})
         });
         json!({"equity": {"EQ": {
@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn it_is_open_unless_somebody_has_closed_it() {
-        let at = |text| times::read(text).unwrap();
+        let at = |text| timestamp::read(text).unwrap();
         let (now, opens) = (at("2026-12-25T18:00:00Z"), at("2026-12-28T14:30:00Z"));
         let (open, closed) = (Hours::default(), Hours(Some(opens)));
         assert_eq!(open.clock(now)["is_open"], true);

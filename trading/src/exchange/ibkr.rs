@@ -18,18 +18,18 @@ use super::{
     account::{Account, ExchangeRefusal, Wish},
     carry_out,
     faults::FaultKind,
-    floor::{Floor, Member, State},
     market::Market,
     order::{Order, Part},
+    venue::{Floor, Member, State},
 };
 use crate::{
-    form,
     http::{self, HttpRequest, HttpResponse},
+    json_fields,
 };
 
-mod read;
+mod parse;
+mod render;
 mod sessions;
-mod show;
 mod streamer;
 mod trades;
 
@@ -97,7 +97,7 @@ pub(super) async fn answer(floor: &Floor, asked: &HttpRequest) -> Option<HttpRes
         // That alone is answered, and with status 200.
         let is_status = asked.path.contains("/iserver/auth/");
         return Some(say(if is_status {
-            Ok(show::status(true))
+            Ok(render::status(true))
         } else {
             nobody()
         }));
@@ -119,7 +119,7 @@ fn act(state: &mut State, login: &Login, asked: &HttpRequest) -> Outcome {
         let (_, member) = state
             .enter(&login.0, &login.1)
             .ok_or_else(|| wrong("no bridge"))?;
-        show::number(&member.account)
+        render::number(&member.account)
     };
     let is_mine = |named: &str| match named == number {
         true => Ok(()),
@@ -127,8 +127,8 @@ fn act(state: &mut State, login: &Login, asked: &HttpRequest) -> Outcome {
     };
     match (method, &path[..]) {
         ("POST", ["iserver", "auth", "ssodh", "init"] | ["iserver", "auth", "status"])
-        | ("GET", ["iserver", "auth", "status"]) => return Ok(show::status(false)),
-        ("POST" | "GET", ["tickle"]) => return Ok(show::tickle(login)),
+        | ("GET", ["iserver", "auth", "status"]) => return Ok(render::status(false)),
+        ("POST" | "GET", ["tickle"]) => return Ok(render::tickle(login)),
         ("POST", ["logout"]) => {
             let entered = state.enter(&login.0, &login.1);
             let orders = entered.map_or(0, |(_, member)| member.account.orders().len());
@@ -137,7 +137,7 @@ fn act(state: &mut State, login: &Login, asked: &HttpRequest) -> Outcome {
         }
         ("GET", ["iserver", "accounts"]) => {
             state.ibkr.has_asked(&login.0);
-            return Ok(show::accounts(&number));
+            return Ok(render::accounts(&number));
         }
         ("POST", ["iserver", "questions", "suppress"]) => {
             let said: Value = asked.json().map_err(wrong)?;
@@ -158,13 +158,13 @@ fn act(state: &mut State, login: &Login, asked: &HttpRequest) -> Outcome {
         }
         ("POST", ["iserver", "account", named, "orders"]) => {
             is_mine(named)?;
-            let orders: read::Orders = asked.json().map_err(wrong)?;
-            let placed = read::Submission::New(orders.placed().map_err(wrong)?);
+            let orders: parse::Orders = asked.json().map_err(wrong)?;
+            let placed = parse::Submission::New(orders.placed().map_err(wrong)?);
             return Ok(ask_back(state, login, placed));
         }
         ("POST", ["iserver", "account", named, "order", id]) => {
             is_mine(named)?;
-            let change: read::Change = asked.json().map_err(wrong)?;
+            let change: parse::Change = asked.json().map_err(wrong)?;
             return Ok(ask_back(state, login, change.of(id).map_err(wrong)?));
         }
         ("GET", ["portfolio", named, "positions", page]) => {
@@ -173,7 +173,7 @@ fn act(state: &mut State, login: &Login, asked: &HttpRequest) -> Outcome {
             let (market, member) = state
                 .enter(&login.0, &login.1)
                 .ok_or_else(|| wrong("no bridge"))?;
-            let held = show::positions(&member.account, market);
+            let held = render::positions(&member.account, market);
             let mut pages = state.ibkr.held(&login.0, || held).chunks(PAGE);
             let rows = pages.nth(page);
             return Ok(rows.unwrap_or_default().iter().cloned().collect());
@@ -203,7 +203,7 @@ fn act(state: &mut State, login: &Login, asked: &HttpRequest) -> Outcome {
         }
         ("GET", ["iserver", "account", "order", "status", id]) => {
             let before = state.ibkr.before(&login.0);
-            if show::index(id).is_some_and(|at| at < before) {
+            if render::index(id).is_some_and(|at| at < before) {
                 let why = "Service Unavailable";
                 return Err((StatusCode::SERVICE_UNAVAILABLE, why.into()));
             }
@@ -220,29 +220,29 @@ fn act(state: &mut State, login: &Login, asked: &HttpRequest) -> Outcome {
 /// Requests that need the account alone.
 fn look(market: &mut Market, member: &mut Member, asked: &HttpRequest, path: &[&str]) -> Outcome {
     let (account, now) = (&mut member.account, SystemTime::now());
-    let number = show::number(account);
+    let number = render::number(account);
     match (asked.method.as_str(), path) {
         ("GET", ["iserver", "account", "orders"]) => {
             let orders = account.orders().iter().rev();
-            let orders = orders.map(|order| show::live(account, order));
+            let orders = orders.map(|order| render::live(account, order));
             Ok(json!({"orders": orders.collect::<Vec<_>>(), "snapshot": true}))
         }
         ("GET", ["iserver", "account", "order", "status", id]) => {
-            let order = show::found(account, id);
+            let order = render::found(account, id);
             let missing = || {
                 (
                     StatusCode::SERVICE_UNAVAILABLE,
                     "Order not found".to_owned(),
                 )
             };
-            Ok(show::standing(account, order.ok_or_else(missing)?))
+            Ok(render::standing(account, order.ok_or_else(missing)?))
         }
         ("GET", ["iserver", "account", "trades"]) => {
             let days = asked.query("days").map_err(wrong)?;
             Ok(trades::list(account, &market.charging, days, now))
         }
         ("DELETE", ["iserver", "account", named, "order", id]) if *named == number => {
-            let order = show::found(account, id).map(|order| order.id);
+            let order = render::found(account, id).map(|order| order.id);
             let Some(order) = order else {
                 return Ok(json!({"error": format!("OrderID {id} doesn't exist")}));
             };
@@ -251,52 +251,52 @@ fn look(market: &mut Market, member: &mut Member, asked: &HttpRequest, path: &[&
                     let id: u64 = id.parse().unwrap_or_default();
                     json!({"msg": "Request was submitted", "order_id": id, "conid": -1, "account": null})
                 }
-                Err(refusal) => json!({"error": show::refusal(&refusal)}),
+                Err(refusal) => json!({"error": render::refusal(&refusal)}),
             })
         }
         ("GET", ["trsrv", "secdef", "schedule"]) => Ok(market.hours.schedule(now.into())),
         ("GET", ["portfolio", named, "summary"]) if *named == number => {
-            let power = form::shown(account.buying_power());
+            let power = json_fields::shown(account.buying_power());
             Ok(json!({"buyingpower": {"amount": power, "currency": "USD", "isNull": false}}))
         }
         ("GET", ["trsrv", "stocks"]) => {
             let symbols: String = asked.query("symbols").map_err(wrong)?.unwrap_or_default();
             let found = symbols
                 .split(',')
-                .map(|symbol| (symbol.to_owned(), show::stock(symbol)));
+                .map(|symbol| (symbol.to_owned(), render::stock(symbol)));
             Ok(Value::Object(found.collect()))
         }
         ("GET", ["iserver", "marketdata", "snapshot"]) => {
             let conids: String = asked.query("conids").map_err(wrong)?.unwrap_or_default();
             let conids = conids.split(',').filter_map(|conid| conid.parse().ok());
-            Ok(conids.map(|conid| show::quote(conid, market)).collect())
+            Ok(conids.map(|conid| render::quote(conid, market)).collect())
         }
-        ("GET", ["portfolio", "accounts"]) => Ok(json!([show::portfolio_account(&number)])),
+        ("GET", ["portfolio", "accounts"]) => Ok(json!([render::portfolio_account(&number)])),
         ("GET", ["portfolio", named, "ledger"]) if *named == number => {
-            Ok(show::ledger(account, market))
+            Ok(render::ledger(account, market))
         }
         ("GET", ["portfolio2", named, "positions"]) if *named == number => {
-            Ok(show::fresh_positions(account, market))
+            Ok(render::fresh_positions(account, market))
         }
         _ => Err((StatusCode::NOT_FOUND, "Not found".into())),
     }
 }
 
 /// Asks back before it obeys, if there is something to ask. Another order makes an open question void.
-fn ask_back(state: &mut State, login: &Login, wanted: read::Submission) -> Value {
+fn ask_back(state: &mut State, login: &Login, wanted: parse::Submission) -> Value {
     match state.ibkr.question(&login.0, &wanted) {
         Some(question) => question,
         None => obey(state, login, wanted),
     }
 }
 
-fn obey(state: &mut State, login: &Login, wanted: read::Submission) -> Value {
+fn obey(state: &mut State, login: &Login, wanted: parse::Submission) -> Value {
     let Some((market, member)) = state.enter(&login.0, &login.1) else {
         return json!({"error": "no bridge"});
     };
     let done = match wanted {
-        read::Submission::New(wish) => place(market, member, wish),
-        read::Submission::Changed(id, wish) => change(market, member, &id, &wish),
+        parse::Submission::New(wish) => place(market, member, wish),
+        parse::Submission::Changed(id, wish) => change(market, member, &id, &wish),
     };
     member.tell();
     done
@@ -305,7 +305,7 @@ fn obey(state: &mut State, login: &Login, wanted: read::Submission) -> Value {
 /// Changes an order: it keeps its number, and its place in a group.
 fn change(market: &mut Market, member: &mut Member, id: &str, wish: &Wish) -> Value {
     let account = &mut member.account;
-    let Some(old) = show::found(account, id).cloned() else {
+    let Some(old) = render::found(account, id).cloned() else {
         return json!({"error": format!("OrderID {id} doesn't exist")});
     };
     let is_same =
@@ -316,7 +316,7 @@ fn change(market: &mut Market, member: &mut Member, id: &str, wish: &Wish) -> Va
     let (quote, now) = (market.quote(&wish.symbol), SystemTime::now());
     match account.change(old.id, wish.kind, wish.quantity, quote, now) {
         Ok(()) => json!([{"order_id": id, "order_status": "PreSubmitted", "encrypt_message": "1"}]),
-        Err(refusal) => json!({"error": show::refusal(&refusal)}),
+        Err(refusal) => json!({"error": render::refusal(&refusal)}),
     }
 }
 
@@ -342,7 +342,7 @@ fn place(market: &mut Market, member: &mut Member, mut wish: Wish) -> Value {
             let name = name.unwrap_or_default();
             json!({"error": format!("Order couldn't be submitted: Local order ID={name} is already registered")})
         }
-        Err(refusal) => json!({"error": show::refusal(&refusal)}),
+        Err(refusal) => json!({"error": render::refusal(&refusal)}),
     }
 }
 
@@ -351,7 +351,7 @@ fn group(account: &Account, id: Uuid) -> Value {
     let both = account.exits_with(id).into_iter().flatten().rev();
     let both = both.filter_map(|id| account.order(id));
     let row = |order: &Order| {
-        let number = show::order_number(account, order.id).to_string();
+        let number = render::order_number(account, order.id).to_string();
         json!({"order_id": number, "order_status": "Submitted", "encrypt_message": "1",
                "local_order_id": order.client_id, "oca_group_id": format!("oco-{number}")})
     };
@@ -366,12 +366,12 @@ fn answers(account: &Account, id: Uuid, lost: usize) -> Value {
         Some(Part::Exit { .. }) => return group(account, id),
         _ => vec![],
     };
-    let parent = show::order_number(account, id).to_string();
+    let parent = render::order_number(account, id).to_string();
     let row = |number: &str, name: &str, value: Value| json!({"order_id": number, "order_status": "PreSubmitted", "encrypt_message": "1", name: value});
     let refused = json!({"order_id": "-1", "order_status": "Failed", "text": "Invalid price", "encrypt_message": "1"});
     let mut rows = vec![refused; lost];
     rows.extend(exits.iter().map(|exit| {
-        let number = show::order_number(account, *exit).to_string();
+        let number = render::order_number(account, *exit).to_string();
         row(&number, "parent_order_id", json!(parent))
     }));
     let name = entry.map(|entry| &entry.client_id);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use fastrand::Rng;
 use rust_decimal::{Decimal, prelude::ToPrimitive};
 
-use super::{fees::Charging, hours::Hours, listing::multiplier, order::Quote};
+use super::{fees::Charging, hours::Hours, instrument::multiplier, order::Quote};
 
 /// Half of what lies between the prices of sellers and buyers.
 const HALF_SPREAD: Decimal = Decimal::from_parts(1, 0, 0, false, 2);

@@ -22,9 +22,9 @@ use uuid::Uuid;
 use super::{
     account::{Account, ExchangeRefusal, Wish},
     carry_out,
-    floor::{Floor, Member},
     market::Market,
     order::{Order, Part},
+    venue::{Floor, Member},
 };
 use crate::{
     http::{self, HttpRequest, HttpResponse},
@@ -32,15 +32,15 @@ use crate::{
 };
 
 mod logins;
-mod manners;
-mod read;
-mod show;
+mod parse;
+mod quirks;
+mod render;
 mod streamer;
 mod transactions;
 
 pub(super) use logins::Logins;
-pub(super) use manners::Manners;
-use manners::Names;
+pub(super) use quirks::Manners;
+use quirks::Names;
 pub(super) use streamer::stream;
 
 /// Where the broker says that its orders are, wherever it is itself: its clients look for that.
@@ -98,11 +98,11 @@ pub(super) async fn answer(floor: &Floor, asked: &HttpRequest) -> Option<HttpRes
             let Some((_, member)) = state.enter(&one, &secret) else {
                 return say(Err(missing()));
             };
-            let hash = show::hash(&member.account);
+            let hash = render::hash(&member.account);
             if asked.path.split('/').any(|part| part == hash) {
                 its = one;
             }
-            all.push(json!({"accountNumber": show::number(&member.account), "hashValue": hash}));
+            all.push(json!({"accountNumber": render::number(&member.account), "hashValue": hash}));
         }
         let Some((market, member)) = state.enter(&its, &secret) else {
             return say(Err(missing()));
@@ -117,7 +117,7 @@ pub(super) async fn answer(floor: &Floor, asked: &HttpRequest) -> Option<HttpRes
     let fail = |status| say(Err((status, "it was to fail".into())));
     let mut answer = carry_out(fault, act, fail).await?;
     if manners.clock != 0 {
-        let date = show::date(manners.theirs(SystemTime::now()));
+        let date = render::date(manners.theirs(SystemTime::now()));
         if let Ok(date) = HeaderValue::try_from(date) {
             answer.headers_mut().insert(DATE, date);
         }
@@ -172,7 +172,7 @@ fn act(
     // «live until one of the orders receives a partial or complete execution. When this occurs, a request to cancel the
     // other order is sent» (help of StreetSmart Central, Advanced Order Types)
     account.ends_on_part = true;
-    let hash = show::hash(account);
+    let hash = render::hash(account);
     match (asked.method.as_str(), &path[..]) {
         ("GET", ["marketdata", "v1", "quotes"]) => {
             let symbols: String = asked.query("symbols").map_err(wrong)?.unwrap_or_default();
@@ -192,13 +192,13 @@ fn act(
         }
         ("GET", ["trader", "v1", "userPreference"]) => {
             let host = asked.header("host").unwrap_or_default();
-            good(show::preferences(account, host))
+            good(render::preferences(account, host))
         }
         ("GET", ["trader", "v1", "accounts"]) => {
-            good(json!([show::account(account, market, manners)]))
+            good(json!([render::account(account, market, manners)]))
         }
         ("GET", ["trader", "v1", "accounts", named]) if *named == hash => {
-            good(show::account(account, market, manners))
+            good(render::account(account, market, manners))
         }
         ("GET", ["trader", "v1", "accounts", named, "transactions"]) if *named == hash => {
             let now = SystemTime::now();
@@ -213,7 +213,7 @@ fn act(
 }
 
 fn quotes<'a>(market: &mut Market, symbols: impl Iterator<Item = &'a str>) -> Value {
-    let quotes = symbols.map(|symbol| (symbol.to_owned(), show::quote(symbol, market)));
+    let quotes = symbols.map(|symbol| (symbol.to_owned(), render::quote(symbol, market)));
     Value::Object(quotes.collect())
 }
 
@@ -229,16 +229,21 @@ fn orders(
     let new = |account: &Account, id: Uuid| {
         let its = account.exits_with(id).map_or(id, |[_, last]| last);
         let number = match manners.names {
-            Names::It => Some(show::order_number(account, its)),
+            Names::It => Some(render::order_number(account, its)),
             Names::Another => Some(FIRST + 1),
             Names::Nothing => None,
         };
-        let place = |number| format!("{ORIGIN}/accounts/{}/orders/{number}", show::hash(account));
+        let place = |number| {
+            format!(
+                "{ORIGIN}/accounts/{}/orders/{number}",
+                render::hash(account)
+            )
+        };
         Ok((StatusCode::CREATED, Value::Null, number.map(place)))
     };
     match (method, path) {
         ("POST", []) => {
-            let wish = asked.json::<read::Order>().and_then(read::Order::wish);
+            let wish = asked.json::<parse::Order>().and_then(parse::Order::wish);
             let wish = wish.map_err(wrong)?;
             // What it refuses, it says later.
             let id = match manners.closing_only && !is_closing(account, &wish) {
@@ -250,7 +255,7 @@ fn orders(
                     let quote = market.quote(&wish.symbol);
                     let placed = account.place(wish.clone(), quote, now);
                     placed.unwrap_or_else(|refusal| {
-                        account.reject(&wish, show::refusal(&refusal), now)
+                        account.reject(&wish, render::refusal(&refusal), now)
                     })
                 }
             };
@@ -276,8 +281,8 @@ fn orders(
             good(
                 orders
                     .map(|order| match account.exits_with(order.id) {
-                        Some(both) => show::pair(account, both, manners),
-                        None => show::order(account, order, manners),
+                        Some(both) => render::pair(account, both, manners),
+                        None => render::order(account, order, manners),
                     })
                     .collect(),
             )
@@ -290,27 +295,27 @@ fn orders(
             match method {
                 // What holds it and another one together has the same number.
                 "GET" => good(match account.exits_with(order.id) {
-                    Some(both) if both[1] == order.id => show::pair(account, both, manners),
-                    _ => show::order(account, &order, manners),
+                    Some(both) if both[1] == order.id => render::pair(account, both, manners),
+                    _ => render::order(account, &order, manners),
                 }),
                 "DELETE" => match account.cancel(order.id, now) {
                     Ok(()) => good(Value::Null),
-                    Err(refusal) => Err(wrong(show::refusal(&refusal))),
+                    Err(refusal) => Err(wrong(render::refusal(&refusal))),
                 },
                 "PUT" if !matches!(order.part, Part::Alone) => {
-                    let wish = asked.json::<read::Order>().and_then(read::Order::wish);
+                    let wish = asked.json::<parse::Order>().and_then(parse::Order::wish);
                     let wish = wish.map_err(wrong)?;
                     let id = replace(account, &order, wish, market).map_err(wrong)?;
                     new(account, id)
                 }
                 "PUT" => {
-                    let wish = asked.json::<read::Order>().and_then(read::Order::change);
+                    let wish = asked.json::<parse::Order>().and_then(parse::Order::change);
                     let change = wish.map_err(wrong)?;
                     let quote = |symbol: &str| market.quote(symbol);
                     let id = account.replace(order.id, change, quote, now);
                     new(
                         account,
-                        id.map_err(|refusal: ExchangeRefusal| wrong(show::refusal(&refusal)))?,
+                        id.map_err(|refusal: ExchangeRefusal| wrong(render::refusal(&refusal)))?,
                     )
                 }
                 _ => Err(missing()),
@@ -337,9 +342,9 @@ fn replace(
     match account.replace_all(&old, wish.clone(), quote, now) {
         Err(refusal @ (ExchangeRefusal::Money { .. } | ExchangeRefusal::Shares { .. })) => {
             // What it refuses, it says later; the old ones stay.
-            Ok(account.reject(&wish, show::refusal(&refusal), now))
+            Ok(account.reject(&wish, render::refusal(&refusal), now))
         }
-        placed => placed.map_err(|refusal| show::refusal(&refusal)),
+        placed => placed.map_err(|refusal| render::refusal(&refusal)),
     }
 }
 

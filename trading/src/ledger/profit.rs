@@ -6,7 +6,7 @@ use rust_decimal::Decimal;
 
 use super::{
     Entry, NoProfit, Trade,
-    basis::{Discrepancy, Holdings, discrepancies},
+    cost_basis::{Discrepancy, Holdings, discrepancies},
 };
 use crate::order_types::Side;
 

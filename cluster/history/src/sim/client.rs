@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-use super::truth::Truth;
+use super::oracle::Truth;
 use crate::slots::{Cursor, Position, Room, SlotNo};
 use tidings_bounds::sim::Random;
 

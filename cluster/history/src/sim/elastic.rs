@@ -3,7 +3,7 @@
 //! Besides all other failures, nodes join with empty disks, drain, are destroyed and replaced,
 //! return after their removal, are cloned, and are forgotten. Links also fail in one direction.
 
-use super::courses::takes;
+use super::scenarios::takes;
 use super::world::{Kind, Odds, SeenElastic, World};
 use crate::slots::{Message, Rule, Rules};
 use tidings_bounds::sim::{Random, run_all, seeds};

@@ -1,31 +1,31 @@
 //! The simulated cluster: nodes, the network between them, and the queue of what happens when.
 
-mod acts;
 mod check;
 mod clients;
-mod course;
-mod edge;
+mod convergence;
+mod driver;
 mod elastic;
+mod fault_rates;
 mod gateway;
 mod host;
-mod odds;
-mod quiet;
-mod recovering;
+mod operations;
+mod recovery;
 mod roster;
-mod seen;
+mod script;
 mod sockets;
+mod stats;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::client::Client;
-use super::truth::Truth;
+use super::oracle::Truth;
 use crate::slots::{
     AgreedRoster, Limits, LimitsOf, Message, NodeId, Position, Room, RoomLimits, Rules, Settings,
     SlotNo, Token,
 };
+pub(super) use fault_rates::Odds;
 use host::Host;
-pub(super) use odds::Odds;
-pub(super) use seen::{Seen, elastic::Seen as SeenElastic};
+pub(super) use stats::{Seen, elastic::Seen as SeenElastic};
 use tidings_bounds::sim::Random;
 
 /// How long things go wrong.
@@ -130,7 +130,7 @@ pub(super) struct World {
     /// How many of a hundred strokes of bad luck happen.
     bad_luck: u64,
     /// Messages that a course holds up.
-    held: course::HeldMessages,
+    held: script::HeldMessages,
     /// Hosts whose disks write nothing through, and those that do not hear gossip.
     stuck: BTreeSet<usize>,
     deaf: BTreeSet<usize>,
@@ -175,7 +175,7 @@ impl World {
             count: 0,
             delay_ms: *random.pick(&[2, 20, 100]),
             bad_luck: *random.pick(&[100, 40, 10]),
-            held: course::HeldMessages::default(),
+            held: script::HeldMessages::default(),
             stuck: BTreeSet::new(),
             deaf: BTreeSet::new(),
             is_quiet: false,

@@ -3,9 +3,9 @@
 
 use std::collections::VecDeque;
 
+use super::chunk::Piece;
 use super::context::Context;
-use super::machine::Machine;
-use super::piece::Piece;
+use super::replica::Machine;
 use super::{Chain, Message, NodeId};
 
 /// How long one node is waited for.

@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::machine::Machine;
+use super::replica::Machine;
 use super::rules::{Rule, Rules};
 use super::{
     Action, Eid, Membership, Message, NodeId, Now, RosterId, Settings, SlotNo, Token, Write,
 };
-use tidings_cluster::mix::next;
+use tidings_cluster::hash::next;
 
 /// What a node takes the cluster for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::chunk::Piece;
 use super::context::Context;
 use super::log::{Invalid, Log};
-use super::machine::{Machine, Role};
-use super::piece::Piece;
+use super::replica::{Machine, Role};
 use super::rules::Rule;
 use super::{Body, Eid, Entry, Message, NodeId, Position, Room, SlotNo};
 

@@ -6,7 +6,7 @@ use super::backfill::Backfill;
 use super::context::{Context, Then};
 use super::fetch::{Fetched, FetchedPiece, Fetching};
 use super::log::Basis;
-use super::machine::{Machine, Role};
+use super::replica::{Machine, Role};
 use super::rules::Rule;
 use super::{Body, Eid, Entry, KeptRecord, Message, NodeId, Write};
 

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::context::Context;
-use super::machine::{Machine, Role};
 use super::message::{HeldSlot, HoldingsReport};
+use super::replica::{Machine, Role};
 use super::rules::Rule;
 use super::{Message, NodeId, SlotNo, Slots};
 

@@ -3,7 +3,7 @@
 use sha2::{Digest, Sha256};
 
 use super::{NodeId, SlotNo};
-use tidings_cluster::mix::{finish, hash};
+use tidings_cluster::hash::{finish, hash};
 
 /// The part of a room's name that decides its slot: what follows the first colon, else all of it.
 fn tag(room: &str) -> &str {

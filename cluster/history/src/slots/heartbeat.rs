@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::machine::Role;
+use super::replica::Role;
 use super::{Eid, Message, NodeId, SlotNo, Slots};
 
 /// How often.

@@ -5,8 +5,8 @@
 //! and as one piece.
 
 mod adopt;
-mod basis;
-mod copies;
+mod catch_up;
+mod multi_room;
 mod rooms;
 mod stored;
 mod trim;
@@ -14,7 +14,7 @@ mod trim;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-pub(crate) use basis::{After, Basis, Rest};
+pub(crate) use catch_up::{After, Basis, Rest};
 pub use rooms::{LimitsOf, RoomLimits};
 pub(crate) use stored::{Stored, Write};
 pub use trim::Limits;

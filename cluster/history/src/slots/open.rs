@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::context::{Context, Then};
 use super::fetch::{Fetched, FetchedPiece, Fetching};
 use super::log::{Basis, Rest};
-use super::machine::{Machine, Role};
+use super::replica::{Machine, Role};
 use super::rules::Rule;
 use super::{Action, Eid, Message, NodeId, Sealed};
 use base::Choice;

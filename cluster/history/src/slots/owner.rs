@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::ahead::ToldAhead;
 use super::context::{Context, Then};
-use super::copying::Copying;
+use super::early_notify::ToldAhead;
 use super::entry::{MAX_EVENT, MAX_NAME};
 use super::feed::Feeder;
 use super::follow::put_record;
-use super::machine::{Machine, Role};
+use super::replica::{Machine, Role};
+use super::replication::Copying;
 use super::rules::{Rule, Rules};
 use super::{
     Body, Eid, Home, Message, NodeId, Pid, Position, Record, Request, Room, SlotAnswer, SlotNo,

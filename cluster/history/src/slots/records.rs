@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use super::context::Context;
 use super::entry::{MAX_EVENT, MAX_NAME};
-use super::machine::{Machine, Role};
 use super::owner::{Asker, Outcome};
+use super::replica::{Machine, Role};
 use super::rules::Rule;
 use super::{Body, Home, Pid, Position, Record, Request, SlotAnswer};
 

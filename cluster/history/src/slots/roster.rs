@@ -16,7 +16,7 @@ mod reset;
 
 use std::collections::BTreeSet;
 
-use super::machine::Role;
+use super::replica::Role;
 use super::{Action, Eid, NodeId, Slots};
 pub(super) use agreement::Proposer;
 pub(super) use policy::Autopilot;

@@ -1,6 +1,6 @@
 //! A slot's state for status and metrics.
 
-use super::machine::Role;
+use super::replica::Role;
 use super::{Eid, NodeId, Position, SlotNo, Slots};
 
 /// A slot as this node sees it.

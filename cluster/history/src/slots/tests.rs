@@ -1,13 +1,13 @@
 //! Tests of a cluster of one: it runs the same code, and sends nothing.
 
-mod ahead;
-mod copies;
+mod bench;
+mod chunking;
+mod cluster;
+mod early_notify;
 mod epochs;
-mod group;
-mod history;
-mod pieces;
-mod speed;
-mod waiting;
+mod failover;
+mod multi_room;
+mod read_room;
 
 use bytes::Bytes;
 
@@ -24,7 +24,7 @@ pub(super) fn settings_of(fetch_entries: usize) -> Settings {
 fn settings() -> Settings {
     Settings {
         slots: 256,
-        ..group::settings()
+        ..cluster::settings()
     }
 }
 

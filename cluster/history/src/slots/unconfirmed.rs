@@ -10,10 +10,10 @@ use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::chunk::Piece;
 use super::context::Context;
 use super::entry::GAP_PREFIX;
-use super::machine::{Machine, Role};
-use super::piece::Piece;
+use super::replica::{Machine, Role};
 use super::rules::Rule;
 use super::{Action, Body, Chain, Eid, Entry, Message, NodeId, Position, Room, Write};
 

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use super::kit::{Node, Three, bytes, text};
+use super::harness::{Node, Three, bytes, text};
 use crate::slots::slot_of;
 use crate::{Done, HistoryEvent};
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::parts::{self, Part, Until};
 use super::table::Table;
-use crate::mix::hash;
+use crate::hash::hash;
 
 #[derive(Debug)]
 pub(super) struct Owned {

@@ -1,5 +1,5 @@
 use super::*;
-use crate::proto::samples::at;
+use crate::proto::fixtures::at;
 
 fn due(dialer: &mut Dialer, now_ms: u64, linked: &[&str], peers: &[u16]) -> Vec<u16> {
     let is_linked = |name: &str| linked.contains(&name);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::own::Own;
+use super::local::Own;
 use crate::proto::{Frame, RoomKey};
 
 /// A snapshot, then changes; pulled, so a slow link is told more at once.
@@ -92,7 +92,7 @@ impl Feed {
 mod tests {
     use super::*;
     use crate::proto::Change;
-    use crate::proto::interest::own::Sizes;
+    use crate::proto::interest::local::Sizes;
     use crate::proto::rules::Rules;
 
     fn own(rooms: u64) -> Own {

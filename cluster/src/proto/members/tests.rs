@@ -1,12 +1,12 @@
 use super::*;
-use crate::proto::samples;
+use crate::proto::fixtures;
 
 const NOBODY: &str = "me";
 
 fn seen(name: &str, generation: u64, port: u16, alive: bool) -> Gossiped {
     Gossiped {
         alive,
-        ..samples::seen(name, generation, port, Lifecycle::Ready)
+        ..fixtures::seen(name, generation, port, Lifecycle::Ready)
     }
 }
 

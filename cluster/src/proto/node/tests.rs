@@ -2,7 +2,7 @@ use proptest::prelude::{ProptestConfig, any, proptest};
 use proptest::{collection, prop_assert, prop_assert_eq};
 
 use super::*;
-use crate::proto::samples::{at, hello, seen, settings};
+use crate::proto::fixtures::{at, hello, seen, settings};
 use crate::proto::{Change, Frame, LinkId, Refused};
 
 /// Node `a`, to which `b` is alive and ready, without links.

@@ -1,7 +1,7 @@
 //! The certificate that clients are shown, for as long as the node lives.
 
 use super::{Figures, Shown};
-use crate::{clock::now_ms, live::Live};
+use crate::{clock::now_ms, reloadable::Live};
 
 /// What clients are shown, if the node speaks TLS, and what operators see of it.
 pub struct Certificate {

@@ -1,7 +1,9 @@
 //! Channels that contradict each other: offered nowhere, open where others are private, of two classes.
 
 use super::quoted;
-use crate::{Channel, Class, Config, RoomTemplate, kind, problem::Problems, room::USER_VARIABLE};
+use crate::{
+    Channel, Class, Config, RoomTemplate, problem::Problems, room::USER_VARIABLE, value_type,
+};
 
 pub(super) fn check(config: &Config, problems: &mut Problems) {
     for (at, (name, channel)) in config.channels.iter().enumerate() {
@@ -92,7 +94,7 @@ fn class_text(channel: &Channel) -> String {
         Class::Conflated => {
             format!(
                 "conflated every {}",
-                kind::units::duration_text(channel.interval)
+                value_type::units::duration_text(channel.interval)
             )
         }
         class => class.name().to_owned(),

@@ -5,8 +5,8 @@ use tidings_base::shell_syntax::{self, Finding};
 use super::super::channels::{CHANNEL_KEYS, PARAM_KEYS};
 use super::super::keys::SECTIONS;
 use super::super::problem::{Problem, nearest};
-use super::super::{Namespace, Secret, Snapshot, Stored, defaults, kind};
-use super::handed::{self, Odd};
+use super::super::{Namespace, Secret, Snapshot, Stored, defaults, value_type};
+use super::raw_values::{self, Odd};
 use super::service_links::is_service_link;
 use super::{Loader, Place, Raw, Source, assign};
 
@@ -35,7 +35,7 @@ impl Loader {
         }
         let is_ours = name.starts_with(PREFIX) && !is_service_link(name, value);
         let is_ours = is_ours || ["PORT", "SESSION_SECRET"].contains(&name);
-        let is_ours = is_ours || name == "DATABASE_URL" && is_of_mongodb(handed::meant(value));
+        let is_ours = is_ours || name == "DATABASE_URL" && is_of_mongodb(raw_values::meant(value));
         if let Some(odd) = Odd::find(value).filter(|_| is_ours) {
             let what = match (name, odd) {
                 (_, Odd::Comment) => "it counts as part of the value",
@@ -50,7 +50,7 @@ impl Loader {
             "SESSION_SECRET" => value,
             // No header can carry the end of a line.
             _ if is_shared_secret(name) => value.trim_end_matches(['\r', '\n']),
-            _ => handed::meant(value),
+            _ => raw_values::meant(value),
         };
         match name {
             FILE_VARIABLE => {}
@@ -102,13 +102,13 @@ impl Loader {
         self.config.names_namespaces = true;
         self.config.namespaces.clear();
         for name in Raw::Env(value).list().unwrap_or_default() {
-            match (kind::NAMESPACE.read)(Raw::Env(&name)) {
+            match (value_type::NAMESPACE.read)(Raw::Env(&name)) {
                 Ok(name) => self.config.namespaces.push(Namespace {
                     name,
                     linked: false,
                 }),
                 Err(_) => {
-                    let what = format!("must be {}", kind::NAMESPACE.allowed);
+                    let what = format!("must be {}", value_type::NAMESPACE.allowed);
                     let place = at("namespaces", "name", variable);
                     self.problems
                         .add(place.problem(Some(Raw::Env(&name).to_string()), what));
@@ -198,11 +198,13 @@ impl Loader {
         }
         let mut read = Vec::new();
         // The application may have the same text from another reader of the same file.
-        if let Ok(Some(secret)) = (kind::OPTIONAL_SECRET.read)(Raw::Env(handed::meant(value))) {
+        if let Ok(Some(secret)) =
+            (value_type::OPTIONAL_SECRET.read)(Raw::Env(raw_values::meant(value)))
+        {
             read.push(secret);
         }
         let place = at("auth", "secrets", "SESSION_SECRET");
-        match (kind::OPTIONAL_SECRET.read)(Raw::Env(value)) {
+        match (value_type::OPTIONAL_SECRET.read)(Raw::Env(value)) {
             Ok(Some(secret)) if !read.contains(&secret) => read.insert(0, secret),
             Ok(_) => {}
             Err(_) => {

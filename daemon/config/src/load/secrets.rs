@@ -6,8 +6,8 @@ use tidings_base::secret::{SecretFile, warning};
 use tidings_base::shell_syntax::{self, Finding};
 use tidings_base::text_file::redact_path;
 
-use super::super::kind::{self, Kind};
 use super::super::problem::{Problem, Problems};
+use super::super::value_type::{self, Kind};
 use super::super::{Config, Secret};
 use super::Raw;
 
@@ -15,19 +15,25 @@ use super::Raw;
 pub(super) fn read_files(config: &mut Config, problems: &mut Problems) {
     let mongodb = &mut config.mongodb;
     let (key, file) = ("mongodb.uri", mongodb.uri_file.as_deref());
-    read(key, file, &mut mongodb.uri, &kind::OPTIONAL_URI, problems);
+    read(
+        key,
+        file,
+        &mut mongodb.uri,
+        &value_type::OPTIONAL_URI,
+        problems,
+    );
     let session = &mut config.session;
     let (key, file) = ("session.secret", session.secret_file.as_deref());
-    let passphrase = &kind::OPTIONAL_PASSPHRASE;
+    let passphrase = &value_type::OPTIONAL_PASSPHRASE;
     read(key, file, &mut session.secret, passphrase, problems);
     let admin_ui = &mut config.admin_ui;
     let key = "admin_ui.password_hash";
     let file = admin_ui.password_hash_file.as_deref();
-    let hash = &kind::OPTIONAL_PASSWORD_HASH;
+    let hash = &value_type::OPTIONAL_PASSWORD_HASH;
     read(key, file, &mut admin_ui.password_hash, hash, problems);
     for hook in &mut config.hooks {
         let (key, file) = ("hooks.secret", hook.secret_file.as_deref());
-        let secret = &kind::OPTIONAL_SECRET;
+        let secret = &value_type::OPTIONAL_SECRET;
         read(key, file, &mut hook.secret, secret, problems);
     }
 }

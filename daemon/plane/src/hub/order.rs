@@ -21,9 +21,9 @@ use super::Hub;
 use crate::{
     cursor::room,
     event::{EmitRequest, NamespaceId, room_names},
-    peers::{Peers, frame::Place, just_kept::FRESH},
-    recovery::desk::Keeping,
-    shard::plane::Plane,
+    peers::{Peers, frame::Place, recent_commits::FRESH},
+    recovery::service::Keeping,
+    shard::context::Plane,
 };
 
 /// How long an emit waits for those before it. An append takes some milliseconds, unless its owner

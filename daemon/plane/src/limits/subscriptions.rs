@@ -4,7 +4,7 @@
 //! any. Which rooms they are is not told: one that a user is in on two nodes counts twice.
 
 use super::{
-    exchange::{Told, heard},
+    sync::{Told, heard},
     window::{Elsewhere, elsewhere},
 };
 use crate::locks::{Stripes, lock};

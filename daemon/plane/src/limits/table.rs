@@ -1,7 +1,7 @@
 //! Windows by key, in stripes that are locked one at a time, never more than [`MAX_KEYS`] of them.
 
 use super::{
-    exchange::{Told, heard},
+    sync::{Told, heard},
     window::{Elsewhere, SlidingWindow, elsewhere},
 };
 use crate::locks::{Stripes, lock};

@@ -12,8 +12,8 @@ use serde::{
 use serde_json::value::RawValue;
 
 use crate::{
-    backends::word::{self, Opened, ToBackend},
     ids::is_stranger,
+    linked_servers::message::{self, Opened, ToBackend},
 };
 
 /// The newest protocol that is spoken here. All before it are, too.
@@ -148,11 +148,11 @@ impl Serialize for Bin<'_> {
 }
 
 /// A packet: its text, then its attachments.
-struct Parts<'a>(&'a word::Packet);
+struct Parts<'a>(&'a message::Packet);
 
 impl Serialize for Parts<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let word::Packet { text, attachments } = self.0;
+        let message::Packet { text, attachments } = self.0;
         let mut parts = serializer.serialize_seq(Some(1 + attachments.len()))?;
         parts.serialize_element(text)?;
         for attachment in attachments {
@@ -230,7 +230,7 @@ pub(super) enum BackendRequest {
     Packet {
         c: u64,
         #[serde(deserialize_with = "packet")]
-        p: word::Packet,
+        p: message::Packet,
         #[serde(default)]
         volatile: bool,
     },
@@ -312,7 +312,7 @@ pub(super) struct Emit {
     #[serde(default)]
     pub(super) volatile: bool,
     #[serde(deserialize_with = "packet")]
-    pub(super) p: word::Packet,
+    pub(super) p: message::Packet,
     /// For this node's clients only.
     #[serde(default)]
     pub(super) near: bool,
@@ -342,17 +342,17 @@ fn names_of<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D
     Ok(names.map(|Name(name)| name).collect())
 }
 
-fn packet<'de, D: Deserializer<'de>>(deserializer: D) -> Result<word::Packet, D::Error> {
+fn packet<'de, D: Deserializer<'de>>(deserializer: D) -> Result<message::Packet, D::Error> {
     struct Parts;
 
     impl<'de> Visitor<'de> for Parts {
-        type Value = word::Packet;
+        type Value = message::Packet;
 
         fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
             f.write_str("a list of a text and attachments")
         }
 
-        fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<word::Packet, A::Error> {
+        fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<message::Packet, A::Error> {
             let Some(Part::Text(text)) = parts.next_element()? else {
                 return Err(serde::de::Error::invalid_length(0, &self));
             };
@@ -360,7 +360,7 @@ fn packet<'de, D: Deserializer<'de>>(deserializer: D) -> Result<word::Packet, D:
             while let Some(part) = parts.next_element::<Part>()? {
                 attachments.push(Bytes::from(part));
             }
-            Ok(word::Packet { text, attachments })
+            Ok(message::Packet { text, attachments })
         }
     }
 
@@ -493,7 +493,7 @@ mod tests {
             { "bye": {} },
         ]));
         let words = read(&bytes).unwrap();
-        let text = |text: &str| word::Packet {
+        let text = |text: &str| message::Packet {
             text: text.to_owned(),
             attachments: Vec::new(),
         };
@@ -574,7 +574,7 @@ mod tests {
             attachments in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..9), 0..3),
         ) {
             let attachments = attachments.into_iter().map(Bytes::from).collect();
-            let packet = word::Packet { text, attachments };
+            let packet = message::Packet { text, attachments };
             let told = [Arc::new(ToBackend::Packet(7, packet.clone()))];
             // A backend may say the same.
             let read = read(&words(&told, 100)[0]).unwrap();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::{
-    event::parts::{put, put_list, take, take_text, take_texts},
+    event::length_prefixed::{put, put_list, take, take_text, take_texts},
     event::{EmitRequest, Event},
 };
 

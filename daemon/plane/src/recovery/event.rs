@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::{
     event::Event,
-    event::parts::{put_list, take_texts},
+    event::length_prefixed::{put_list, take_texts},
 };
 
 /// An event of the log.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tidings_cluster::Peer;
 
-use super::{Relay, backends::Word};
+use super::{Relay, linked_servers::Word};
 use crate::peers::frame::{self, Forwarded};
 
 impl Relay {

@@ -12,13 +12,13 @@ use serde_json::{json, value::to_raw_value};
 
 use super::{
     Relay,
-    question::{Question, ask_some},
+    rpc::{Question, ask_some},
 };
 use crate::{
-    board::{Heard, Page, Person, Presence, Told},
     event::{EmitRequest, Event},
     hub::Local,
     random,
+    room_index::{Heard, Page, Person, Presence, Told},
 };
 
 /// How often a peer is asked what it knows though nothing has changed: it may have taken this node for dead.

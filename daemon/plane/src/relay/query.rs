@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 
 use super::{
     Relay,
-    question::{Question, add_rooms, ask_every},
+    rpc::{Question, add_rooms, ask_every},
 };
 use crate::{
     hub::Local,

@@ -15,7 +15,7 @@ use tokio::{sync::watch, task::JoinSet};
 
 use super::{
     Relay,
-    question::{Question, encode},
+    rpc::{Question, encode},
 };
 use crate::{clock::now_ms, hub::Local, locks::lock};
 

@@ -6,10 +6,10 @@
 use serde_json::value::RawValue;
 use tidings_storage::json;
 
-use super::plane::Plane;
+use super::context::Plane;
 use crate::{
     handler::{Admission, ConnectRequest, Refusal},
-    recovery::following::Opened,
+    recovery::socket_state::Opened,
 };
 
 /// Decides over a CONNECT.

@@ -14,14 +14,14 @@ use std::{
 use bytes::Bytes;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::{loan::Loan, state::State};
+use super::{inline_delivery::Loan, state::State};
 use crate::{
-    backends::word::{ClientNumber, FromBackend},
     event::Emit,
     handler::{BoxFuture, Effect},
     histogram::Histogram,
+    linked_servers::message::{ClientNumber, FromBackend},
     protocol::{
-        answer::{PollAnswer, PostAnswer},
+        poll_response::{PollAnswer, PostAnswer},
         reason::Reason,
     },
     transport::websocket::Detached,

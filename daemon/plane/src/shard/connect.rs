@@ -16,21 +16,21 @@ use tokio::sync::oneshot;
 
 use super::{
     admit,
+    app_admission::Standing,
     command::{Connected, ConnectionKey, SocketKey},
     connection::Terms,
-    decision::Standing,
-    linked::Linked,
-    registering::Then,
+    interest_barrier::Then,
+    linked_clients::Linked,
     rooms::SocketIndex,
-    shared::Shared,
     state::{HeldBack, Socket, State},
+    state_cell::Shared,
 };
 use crate::{
     event::EVERYBODY,
     handler::{Admission, ConnectRequest, Refusal},
     protocol::{reason::Reason, socket},
-    recovery::following::{Following, HeldRecord, Opened, Returning},
-    refusals::{self, Cause},
+    recovery::socket_state::{Following, HeldRecord, Opened, Returning},
+    rejection_log::{self, Cause},
     transport::outbox::Keep,
 };
 
@@ -171,8 +171,8 @@ impl State {
         if plane.handler.namespace(&namespace).is_none() {
             self.load.asked(Connected::Refused);
             if let Some(connection) = self.connection(key) {
-                let (name, ip) = (refusals::shown(&namespace), connection.handshake.ip);
-                refusals::refused(Cause::Namespace, || format!("{name} from {ip}"));
+                let (name, ip) = (rejection_log::shown(&namespace), connection.handshake.ip);
+                rejection_log::refused(Cause::Namespace, || format!("{name} from {ip}"));
             }
             let refusal = socket::connect_error(&namespace, "Invalid namespace", None);
             return self.send(key, &[refusal], Keep::Always);

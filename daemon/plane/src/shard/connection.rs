@@ -5,14 +5,16 @@ use std::{sync::Arc, time::Instant};
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::{linked::Line, machine::Machine, pause::Pause, rooms::SocketIndex};
+use super::{
+    backpressure::Pause, linked_clients::Line, rooms::SocketIndex, state_machine::Machine,
+};
 use crate::{
-    backends::word::Opened,
     event::NamespaceId,
     handler::Handshake,
+    linked_servers::message::Opened,
     protocol::{
-        answer::{PollAnswer, Unwritten},
         engine,
+        poll_response::{PollAnswer, Unwritten},
         reason::Reason,
     },
     transport::{

@@ -5,7 +5,7 @@ use serde_json::value::RawValue;
 
 use super::{
     command::{Command, ConnectionKey, Job, SocketKey, Waiting},
-    registering::Then,
+    interest_barrier::Then,
     state::{State, connection_of},
 };
 use crate::{

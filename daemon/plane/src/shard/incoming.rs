@@ -12,24 +12,24 @@ use tokio::sync::oneshot;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use super::{
+    backpressure::{Post, Unread},
     command::ConnectionKey,
-    machine::{Incoming, Via},
-    pause::{Post, Unread},
     rooms::SocketIndex,
     state::{State, connection_of},
+    state_machine::{Incoming, Via},
 };
 use crate::{
     event::AckReport,
     handler::{ClientEvent, SocketContext, SocketView},
     protocol::{
         DecodeError,
-        answer::{PollAnswer, PostAnswer, Rejection},
         engine::{self, Raw},
         frame::Frame,
+        poll_response::{PollAnswer, PostAnswer, Rejection},
         reason::{Reason, Transport},
         socket,
     },
-    refusals::{Cause, refused},
+    rejection_log::{Cause, refused},
     transport::{
         outbox::{Keep, Outbox},
         reader::{Readers, Received, TOO_BIG},

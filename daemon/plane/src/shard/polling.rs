@@ -5,10 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::{command::Command, plane::Plane};
+use super::{command::Command, context::Plane};
 use crate::{
     ids::Place,
-    protocol::answer::{PollAnswer, PostAnswer, Rejection},
+    protocol::poll_response::{PollAnswer, PostAnswer, Rejection},
 };
 
 impl Plane {

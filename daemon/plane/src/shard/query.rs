@@ -21,7 +21,7 @@ use crate::{
     event::{EVERYBODY, NamespaceId},
     handler::Effect,
     protocol::reason::Reason,
-    recovery::following::{Following, HeldRecord},
+    recovery::socket_state::{Following, HeldRecord},
 };
 
 impl State {

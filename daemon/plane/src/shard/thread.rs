@@ -27,10 +27,10 @@ use tokio::{
 
 use super::{
     command::{Command, ConnectionKey, Load, MAILBOX_CAPACITY, Way},
-    loan::Loan,
-    plane::Plane,
-    shared::Shared,
+    context::Plane,
+    inline_delivery::Loan,
     state::State,
+    state_cell::Shared,
 };
 use crate::{clock::now_ms, protocol::reason::Reason, random, transport::websocket::Detached};
 

@@ -1,5 +1,5 @@
 use super::{AuthRefusal, Authenticator, Credentials, FinalCode, Login};
-use crate::{app::cookie::Keyring, cases::cases, live::Live};
+use crate::{app::cookie::Keyring, reloadable::Live, test_table::cases};
 use proptest::prelude::{any, prop_assert, proptest};
 use tempfile::TempDir;
 use tidings_storage::{Session, Store, StoreConfig};

@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use tidings_base::id;
 
-use super::answer::raw;
+use super::reply::raw;
 use crate::{
     config::{Channel, USER_VARIABLE},
     event::RoomName,

@@ -2,8 +2,8 @@
 
 use super::{
     Channels,
-    answer::{Subscribed, error_event, raw, refused},
     params::{Failure, naming, wanted},
+    reply::{Subscribed, error_event, raw, refused},
     subscribe::{Outcome, gone, user_of},
 };
 use crate::{

@@ -7,9 +7,9 @@ use serde_json::value::RawValue;
 
 use super::{
     Channels,
-    answer::{Subscribed, Unsubscribed, raw, refused, with_member},
-    ledger::Ledger,
+    counted::Ledger,
     params::{Chosen, Failure, Rejected, Wanted, names_none, parameters, wanted},
+    reply::{Subscribed, Unsubscribed, raw, refused, with_member},
     snapshot::Taken,
     stored::Told,
 };

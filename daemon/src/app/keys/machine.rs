@@ -13,7 +13,7 @@ use percent_encoding::{AsciiSet, percent_encode};
 
 use super::{Caller, Fingerprint, Keys, PREFIX, SECRET_LEN, Scope, fingerprint, same};
 use crate::{
-    app::console::ESCAPED,
+    app::admin_rpc::ESCAPED,
     files::{self, if_there},
     random,
 };

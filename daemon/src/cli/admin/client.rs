@@ -15,7 +15,7 @@ use serde_json::Value;
 use tokio::net::UnixStream;
 
 use super::AdminError;
-use crate::{app::console::AdminCall, cli::backup::put};
+use crate::{app::admin_rpc::AdminCall, cli::backup::put};
 
 /// Far above what a page of sessions or all users of a large node take.
 const LARGEST_ANSWER: usize = 256 << 20;

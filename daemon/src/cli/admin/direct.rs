@@ -11,7 +11,7 @@ use super::AdminError;
 use crate::{
     app::{
         accounts::{AccountError, AccountOptions, Accounts},
-        console::{AdminCall, perform},
+        admin_rpc::{AdminCall, perform},
     },
     backup,
     cli::backup::put,

@@ -110,7 +110,7 @@ pub(super) fn hash(seed: u64, name: &str) -> u64 {
 
 /// A number in which every bit of another moves every bit.
 pub(super) fn mix(mut value: u64) -> u64 {
-    tidings_cluster::mix::next(&mut value)
+    tidings_cluster::hash::next(&mut value)
 }
 
 /// The hash as a number in 0..1.

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tidings_cluster::{Cluster, beat};
+use tidings_cluster::{Cluster, aligned_timer};
 
 use super::GRACE_PERIOD;
 use crate::node::{Node, Phase};
@@ -18,7 +18,7 @@ pub(crate) async fn run(node: Arc<Node>, cluster: Option<Cluster>) {
     let (history, health) = (node.recovery.history(), &node.cluster_health);
     let (mut not_keeping, mut unlinked) = (Debounce::default(), Debounce::default());
     let mut before = history.counts();
-    let mut ticks = beat::every(INTERVAL);
+    let mut ticks = aligned_timer::every(INTERVAL);
     let mut is_logged = false;
     loop {
         let (roster, counts) = (history.roster().await, history.counts());

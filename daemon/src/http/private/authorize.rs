@@ -12,7 +12,7 @@ use hyper::{
     http::request::Parts,
 };
 
-use super::{Api, ApiRefusal, answer::Response, routes::Route};
+use super::{Api, ApiRefusal, response::Response, routes::Route};
 use crate::{app::admins::Signed, clock::now_ms, cookies};
 
 /// The header with the proof.

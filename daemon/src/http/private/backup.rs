@@ -8,8 +8,8 @@ use tokio::sync::mpsc;
 
 use super::{
     Api,
-    answer::{self, Response},
-    refusal::ApiRefusal,
+    error::ApiRefusal,
+    response::{self, Response},
 };
 use crate::{backup, clock::now_ms};
 
@@ -35,7 +35,7 @@ pub(in crate::http) async fn answer(api: &Api) -> Result<Response, ApiRefusal> {
     })?;
     let (out, pieces) = mpsc::channel(PIECES);
     tokio::spawn(run(backup, first, out));
-    Ok(answer::bytes(pieces))
+    Ok(response::bytes(pieces))
 }
 
 async fn others(folder: &Path) -> Result<Vec<(String, Vec<u8>)>, ApiRefusal> {

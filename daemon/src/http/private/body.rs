@@ -11,8 +11,8 @@ use hyper::{
     header::{CONTENT_ENCODING, EXPECT},
 };
 
-use super::refusal::ApiRefusal;
-use crate::http::bodies::{Bodies, Taken};
+use super::error::ApiRefusal;
+use crate::http::body_budget::{Bodies, Taken};
 
 /// How long a body may take to arrive.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::{acme::Acme, app::accounts::rfc3339, node::Node, scrape::Page, tls::Lifetime};
+use crate::{acme::Acme, app::accounts::rfc3339, node::Node, prometheus::Page, tls::Lifetime};
 
 /// The certificate, and how the next one comes; null if the node speaks no TLS.
 pub(super) fn view(node: &Node) -> Value {

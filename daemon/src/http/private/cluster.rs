@@ -5,11 +5,11 @@ use tidings_cluster::{PeerStatus, Status, Totals};
 
 use super::{
     Api,
-    answer::JsonAnswer,
     emit::Outcome,
-    figures::{self, Figure, figures},
+    metrics::{self, Figure, figures},
+    response::JsonAnswer,
 };
-use crate::{node::Node, relay::ReplicationMetrics, scrape::Page};
+use crate::{node::Node, prometheus::Page, relay::ReplicationMetrics};
 
 /// Every node, its links, and whether it is in step.
 pub(super) async fn show(api: &Api) -> Outcome {
@@ -106,8 +106,8 @@ const PEERS: [Figure<PeerStatus>; 6] = figures! {
 
 /// The figures of a node that is not alone.
 pub(super) fn expose(node: &Node, status: &Status, page: &mut Page) {
-    figures::expose(&status.totals, &TOTALS, page);
-    figures::expose(&node.relay().replication_metrics(), &REPLICATION, page);
+    metrics::expose(&status.totals, &TOTALS, page);
+    metrics::expose(&node.relay().replication_metrics(), &REPLICATION, page);
     let name = "cluster_unacknowledged_total";
     let help = "Clients answered before a slow peer knew of their rooms.";
     page.one(name, help, node.peers.unknown() as f64);

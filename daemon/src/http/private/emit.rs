@@ -10,17 +10,17 @@ use tokio::time::Instant;
 
 use super::{
     Api,
-    answer::JsonAnswer,
-    command::Command,
+    emit_command::Command,
+    error::ApiRefusal,
     fields,
-    refusal::ApiRefusal,
-    repeats::{Claim, Ticket, Waiter},
-    typed,
+    idempotency::{Claim, Ticket, Waiter},
+    response::JsonAnswer,
+    trading_routes,
 };
 use crate::{
     event::shown,
     handler::BoxFuture,
-    hub::{Accepted, Responses, begin::Begun, order::Order},
+    hub::{Accepted, Responses, order::Order, publish::Begun},
     relay::AskedAll,
 };
 
@@ -131,7 +131,7 @@ pub(super) async fn begin(
 }
 
 async fn take_in(api: &Api, order: &mut Order, key: Option<String>, body: &[u8]) -> Stage {
-    let by_path = |path: &str, body: &[u8]| typed::by_path(api, path, body);
+    let by_path = |path: &str, body: &[u8]| trading_routes::by_path(api, path, body);
     match Command::parse(body, by_path) {
         Ok(mut command) => {
             command.request.id = command.request.id.or(key);

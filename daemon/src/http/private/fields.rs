@@ -7,8 +7,8 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use tidings_base::id;
 
-use super::refusal::ApiRefusal;
-use crate::object::{Object, kind};
+use super::error::ApiRefusal;
+use crate::json_object::{Object, kind};
 
 /// The fields in which an integer counts as its digits.
 const IDS: [&str; 8] = [

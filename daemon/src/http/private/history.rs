@@ -7,7 +7,7 @@ use tidings_history::{
     slots::{Body, Entry, MANY},
 };
 
-use super::{Api, answer::JsonAnswer, emit::Outcome, query::Query, refusal::ApiRefusal};
+use super::{Api, emit::Outcome, error::ApiRefusal, query::Query, response::JsonAnswer};
 use crate::{
     cursor::{
         room,

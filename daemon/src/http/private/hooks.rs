@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use serde_json::{Value, json};
 
 use super::Api;
-use crate::{histogram::Counted, scrape::Page};
+use crate::{histogram::Counted, prometheus::Page};
 
 /// Each with what keeps it from answering; nothing if there is none.
 pub(super) fn view(api: &Api) -> Value {

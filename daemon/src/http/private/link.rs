@@ -6,7 +6,7 @@ use hyper::{HeaderMap, Request, header::HeaderValue, http::request::Parts};
 use tokio::net::TcpStream;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
-use super::{Api, answer::Response, authorize::Origin, listen, refusal::ApiRefusal};
+use super::{Api, authorize::Origin, error::ApiRefusal, listener, response::Response};
 use crate::{
     app::keys::Scope,
     http::upgrade,
@@ -36,7 +36,7 @@ pub(super) fn answer(
         let Ok(upgraded) = hyper::upgrade::on(Request::from_parts(head, ())).await else {
             return;
         };
-        let Some((stream, ahead)) = listen::taken_over(upgraded) else {
+        let Some((stream, ahead)) = listener::taken_over(upgraded) else {
             return;
         };
         let node = &api.node;
@@ -51,7 +51,7 @@ pub(super) fn answer(
                 revoked(&api, &headers).await;
             })),
         };
-        match listen::as_tcp(stream).map(TcpStream::into_std) {
+        match listener::as_tcp(stream).map(TcpStream::into_std) {
             Ok(Ok(stream)) => link.serve_on_shard(stream).await,
             Ok(Err(_)) => {}
             Err(stream) => link.serve(stream).await,

@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 
 use super::{
     Api, ApiRefusal,
-    answer::{JsonAnswer, Response},
     authorize::{self, Origin},
     fields::Fields,
+    response::{JsonAnswer, Response},
     routes::Call,
 };
 use crate::{

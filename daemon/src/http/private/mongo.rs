@@ -5,14 +5,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use serde_json::{Value, json};
 use tidings_storage::mongo::MongoHealth;
 
-use super::figures::{self, Figure, figures};
+use super::metrics::{self, Figure, figures};
 use crate::{
     app::{
         accounts::rfc3339,
-        shared::{self, Watching},
+        mongo_sessions::{self, Watching},
     },
     node::Node,
-    scrape::Page,
+    prometheus::Page,
     streams::StreamFigures,
 };
 
@@ -83,7 +83,7 @@ const STREAMS: [Figure<StreamFigures, u64>; 6] = figures! {
 };
 
 /// A figure of the logins that an application keeps there.
-const SESSIONS: [Figure<shared::Figures>; 4] = figures! {
+const SESSIONS: [Figure<mongo_sessions::Figures>; 4] = figures! {
     "mongodb_sessions_malformed_total" = |it| it.malformed.load(Relaxed) as f64,
         "Documents of sessions that could not be read.";
     "mongodb_sessions_ended_total" = |it| it.ended.load(Relaxed) as f64,
@@ -134,7 +134,7 @@ pub(super) fn expose(node: &Node, page: &mut Page) {
     }
 }
 
-fn sessions(figures: &shared::Figures, page: &mut Page) {
+fn sessions(figures: &mongo_sessions::Figures, page: &mut Page) {
     let sources = [
         ("cached", &figures.cached),
         ("read", &figures.read),
@@ -145,5 +145,5 @@ fn sessions(figures: &shared::Figures, page: &mut Page) {
     let help = "Logins looked up in MongoDB. While it fails, they are stale (known from before) or \
                 unavailable.";
     page.family("mongodb_sessions_total", help, ["source"], sources);
-    figures::expose(figures, &SESSIONS, page);
+    metrics::expose(figures, &SESSIONS, page);
 }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tidings_storage::Store;
 
 use super::{
-    Api, answer::JsonAnswer, backends, cluster, emit::Outcome, hooks, mongo, slots, status,
+    Api, cluster, emit::Outcome, hooks, linked_servers, mongo, response::JsonAnswer, slots, status,
 };
 use crate::{
     clock::now_ms,
@@ -17,7 +17,7 @@ use crate::{
     protocol::reason::Reason,
     shard::{
         command::{Connected, Load},
-        plane::Phase,
+        context::Phase,
     },
 };
 
@@ -41,7 +41,7 @@ pub(super) async fn show(api: &Api) -> Outcome {
         "storage": storage(node.recovery.store()),
         "recovery": recovery(node).await,
         "mongodb": mongo::view(node),
-        "backends": backends::view(api),
+        "backends": linked_servers::view(api),
         "hooks": hooks::view(api),
         "executors": api.executors.count(),
         "cluster": cluster::view(node).await,

@@ -3,7 +3,7 @@
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
-use super::{fields::quoted, refusal::ApiRefusal};
+use super::{error::ApiRefusal, fields::quoted};
 
 /// Items on a page if the caller does not say.
 const PAGE: usize = 100;

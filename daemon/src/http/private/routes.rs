@@ -7,7 +7,7 @@ use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::{query::Query, refusal::ApiRefusal};
+use super::{error::ApiRefusal, query::Query};
 use crate::app::keys::Scope;
 
 /// What is done at a route.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Api, answer::JsonAnswer, emit::Outcome, fields::Fields};
+use super::{Api, emit::Outcome, fields::Fields, response::JsonAnswer};
 use crate::{app::accounts::SessionView, clock::now_ms};
 
 const FIELDS: [&str; 3] = ["userId", "ttl", "sessionID"];

@@ -6,12 +6,12 @@ use tidings_history::{CountedNode, Counts, SlotStatus, slots::NodeId};
 
 use super::{
     Api,
-    answer::JsonAnswer,
     emit::Outcome,
-    figures::{self, Figure, figures},
-    refusal::ApiRefusal,
+    error::ApiRefusal,
+    metrics::{self, Figure, figures},
+    response::JsonAnswer,
 };
-use crate::{node::Node, scrape::Page};
+use crate::{node::Node, prometheus::Page};
 
 /// Every slot as this node knows it.
 pub(super) async fn show(api: &Api) -> Outcome {
@@ -133,7 +133,7 @@ const FIGURES: [Figure<Counts>; 15] = figures! {
 /// The figures of recoverable rooms, with what [`held`] gives.
 pub(super) fn expose(node: &Node, (entries, bytes): (usize, u64), page: &mut Page) {
     let counts = node.recovery.history().counts();
-    figures::expose(&counts, &FIGURES, page);
+    metrics::expose(&counts, &FIGURES, page);
     let help = "Events that can be replayed, of the slots that this node owns.";
     page.one("recovery_entries", help, entries as f64);
     let help = "Memory of the history, with copies for other owners.";

@@ -11,17 +11,17 @@ use tidings_storage::{Health, Store};
 
 use super::{
     Api,
-    answer::JsonAnswer,
     emit::Outcome,
-    figures::{Figure, figures},
+    metrics::{Figure, figures},
+    response::JsonAnswer,
 };
 use crate::{
     histogram::Counted,
     http::health,
     limits::LimitKind,
     node::Node,
+    prometheus::{self, Page},
     protocol::reason::Reason,
-    scrape::{self, Page},
     shard::command::{Connected, Load},
 };
 
@@ -138,7 +138,7 @@ pub(in crate::http) async fn view(api: &Api) -> (Value, health::Status) {
         },
         "certificate": super::certificate::view(node),
         "mongodb": super::mongo::view(node),
-        "backends": super::backends::view(api),
+        "backends": super::linked_servers::view(api),
         "hooks": super::hooks::view(api),
         "openFiles": open_files().await,
     });
@@ -153,7 +153,7 @@ pub(super) async fn metrics(api: &Arc<Api>) -> JsonAnswer {
         None => None,
     };
     let api = api.clone();
-    let text = scrape::page("tidings_", move |page| {
+    let text = prometheus::page("tidings_", move |page| {
         let node = &api.node;
         expose_shards(node, page);
         expose_clients(node, page);
@@ -166,7 +166,7 @@ pub(super) async fn metrics(api: &Arc<Api>) -> JsonAnswer {
             super::cluster::expose(node, &status, page);
         }
         super::mongo::expose(node, page);
-        super::backends::expose(&api, page);
+        super::linked_servers::expose(&api, page);
         super::hooks::expose(&api, page);
     });
     JsonAnswer::new(StatusCode::OK, text.await)

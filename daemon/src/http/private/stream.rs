@@ -19,8 +19,8 @@ use tokio_util::sync::CancellationToken;
 use super::{
     Api,
     emit::{self, Outcome},
+    error::ApiRefusal,
     lines::{Line, LineReader},
-    refusal::ApiRefusal,
 };
 use crate::{app::keys::Scope, handler::BoxFuture, hub::order::Order};
 

@@ -12,7 +12,7 @@ use crate::embedded::{kinds::Kind, tables::TableName};
 use crate::files::{Files, State};
 use crate::journal::{Journal, Place, Rows, Write, index::ENTRIES, syncer::Syncer};
 use crate::open::{StoreConfig, open, settings};
-use crate::pulse::Pulse;
+use crate::health::Pulse;
 
 /// What a store holds, by table and key.
 type All = BTreeMap<(TableName, Vec<u8>), Vec<u8>>;

@@ -24,7 +24,7 @@ use tidings::{
         query::{Act, SocketInfo, Target},
     },
     node::Node,
-    shard::machine::Reason,
+    shard::state_machine::Reason,
 };
 
 const CONTROL: &str = "/__kit/";

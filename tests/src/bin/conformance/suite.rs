@@ -7,7 +7,7 @@ use tidings::{
         Admission, BoxFuture, ClientEvent, ConnectRequest, Effect, Handler, NamespaceRules,
         Refusal, SocketContext,
     },
-    shard::machine::Raw,
+    shard::state_machine::Raw,
 };
 
 /// The test handler.

@@ -10,7 +10,7 @@ use tidings_tests::node::SessionCreds;
 use tidings_tests::sio::{End, Failure};
 use tidings_tests::{Express, Mongod, RunningNode, SILENCE, SioClient, assert_within, eventually};
 
-use super::kit::{
+use super::support::{
     alice_and_bob, beside, delete, figure, mongodb, noticed_by, of_its_own, refusal, seen, shared,
     store, store_for, with_sessions_from_before,
 };

@@ -10,7 +10,7 @@ use serde_json::Value;
 use tidings_tests::mongod::Fail;
 use tidings_tests::{Mongod, Node, RunningNode, eventually_within};
 
-use super::kit::{mongodb, write};
+use super::support::{mongodb, write};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 

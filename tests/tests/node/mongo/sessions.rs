@@ -8,7 +8,7 @@ use serde_json::json;
 use tidings_tests::express::{CRYPTO, SECRETS};
 use tidings_tests::{Express, Mongod, Node};
 
-use super::kit::{beside, figure, noticed_by, put, refusal, shared, store, store_for};
+use super::support::{beside, figure, noticed_by, put, refusal, shared, store, store_for};
 
 const READ: &str = "tidings_mongodb_sessions_total{source=\"read\"}";
 

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tidings_tests::mongod::Fail;
 use tidings_tests::{EngineWs, Mongod, Node, SILENCE};
 
-use super::kit::{seen, write};
+use super::support::{seen, write};
 
 /// A node that limits nobody.
 fn node(uri: &str) -> Node {

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tidings_tests::mongod::Fail;
 use tidings_tests::{Mongod, Node, RunningNode, SILENCE, SioClient, eventually};
 
-use super::kit::{mongodb, seen, status, write};
+use super::support::{mongodb, seen, status, write};
 
 const STREAMS: &str = r#"
 [[mongodb.streams]]

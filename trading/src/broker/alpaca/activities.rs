@@ -11,7 +11,7 @@ use crate::{
     fill::{Fill, FillPage},
     instrument::{AssetClass, Instrument, US_OPTION_MULTIPLIER, option_right},
     order_types::Side,
-    times,
+    timestamp,
 };
 
 /// Maximum number of activities in a response.
@@ -27,7 +27,7 @@ impl Alpaca {
         page: Option<&str>,
     ) -> Result<(Vec<Value>, Option<String>), Failure> {
         // The documents give whole seconds, and do not say whether the bound is exclusive.
-        let after = times::written(times::at(since_ms.saturating_sub(1) / 1_000 * 1_000));
+        let after = timestamp::written(timestamp::at(since_ms.saturating_sub(1) / 1_000 * 1_000));
         let query = form_urlencoded::Serializer::new(String::new())
             .append_pair("activity_types", types)
             .append_pair("after", &after)
@@ -66,7 +66,7 @@ fn fill(row: &Value) -> Option<Fill> {
         id: text("id")?.to_owned(),
         order: text("order_id")?.to_owned(),
         client_id: None,
-        at: times::ms(times::read(text("transaction_time")?)?),
+        at: timestamp::ms(timestamp::read(text("transaction_time")?)?),
         symbol: symbol.to_owned(),
         instrument: instrument(symbol),
         side: Side::from_broker(text("side")?)?,

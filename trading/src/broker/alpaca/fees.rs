@@ -8,7 +8,7 @@ use super::Alpaca;
 use crate::{
     broker::{Failure, decimal, perhaps},
     fees::{Charge, Reason},
-    times,
+    timestamp,
 };
 
 impl Alpaca {
@@ -30,7 +30,7 @@ fn charge(row: &Value) -> Option<Charge> {
     let text = |name: &str| row[name].as_str();
     // A date, or midnight of it.
     let date = text("date").or_else(|| text("created_at"))?.get(..10)?;
-    let noon = times::read(&format!("{date}T12:00:00Z"))?;
+    let noon = timestamp::read(&format!("{date}T12:00:00Z"))?;
     let paid = -perhaps(&row["net_amount"])?;
     let fee = match text("status") {
         Some("canceled") => Decimal::ZERO,
@@ -43,7 +43,7 @@ fn charge(row: &Value) -> Option<Charge> {
     let kind = text("activity_sub_type").or(said.map(|(kind, _)| kind));
     Some(Charge {
         id: text("id")?.to_owned(),
-        at: times::ms(noon),
+        at: timestamp::ms(noon),
         fee: Some(fee.normalize()),
         reason: Reason::Account {
             kind: kind.or(text("activity_type"))?.to_owned(),

@@ -5,7 +5,7 @@ use rust_decimal::Decimal;
 use serde_json::Value;
 
 use super::{Alpaca, decimal};
-use crate::{broker::Failure, hours::Hours, times};
+use crate::{broker::Failure, hours::Hours, timestamp};
 
 /// Where the data is for accounts at the broker; an exchange has it where the rest is.
 const DATA: (&str, &str) = (".alpaca.markets", "https://data.alpaca.markets");
@@ -36,7 +36,7 @@ impl Alpaca {
 
 /// Holidays and half days are in it.
 fn clocked(clock: &Value) -> Option<Hours> {
-    let moment = |name: &str| clock[name].as_str().and_then(times::read);
+    let moment = |name: &str| clock[name].as_str().and_then(timestamp::read);
     match clock["is_open"].as_bool()? {
         true => Some(Hours::Open(moment("next_close"))),
         false => moment("next_open").map(Hours::Closed),
@@ -69,7 +69,7 @@ mod tests {
                 "next_open": "2026-12-28T09:30:00-05:00", "next_close": "2026-12-28T16:00:00-05:00",
             }))
         };
-        let at = |text| times::read(text).unwrap();
+        let at = |text| timestamp::read(text).unwrap();
         let (opens, closes) = (at("2026-12-28T14:30:00Z"), at("2026-12-28T21:00:00Z"));
         assert_eq!(clock(false), Some(Hours::Closed(opens)));
         assert_eq!(clock(true), Some(Hours::Open(Some(closes))));

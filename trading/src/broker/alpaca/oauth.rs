@@ -3,7 +3,7 @@
 
 use hyper::Method;
 
-use super::read::understood;
+use super::parse::understood;
 use crate::{
     broker::{Credentials, Failure, NoTokens},
     client::Client,

@@ -9,7 +9,7 @@ use super::Alpaca;
 use crate::{
     broker::{Failure, perhaps},
     hours::in_new_york,
-    times,
+    timestamp,
 };
 
 /// The newest cash deposits, withdrawals, journal entries and account transfers.
@@ -21,7 +21,7 @@ impl Alpaca {
         self.limit.ready().await;
         let activities = self.ask(Method::GET, PATH, None).await?;
         let unreadable = || Failure::Unclear("the response is no list of transfers".into());
-        net_amount(&activities, in_new_york(times::at(now_ms)).date()).ok_or_else(unreadable)
+        net_amount(&activities, in_new_york(timestamp::at(now_ms)).date()).ok_or_else(unreadable)
     }
 }
 

@@ -4,13 +4,13 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 
-use super::{Ibkr, fees::lasting, funds::instrument};
+use super::{Ibkr, fees::lasting, portfolio::instrument};
 use crate::{
     broker::{Failure, id_text, perhaps},
     fill::Fill,
     instrument::AssetClass,
     order_types::Side,
-    times::now_ms,
+    timestamp::now_ms,
 };
 
 /// How long a fill waits for its symbol's contract before it counts as that of another listing.

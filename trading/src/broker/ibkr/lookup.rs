@@ -10,15 +10,15 @@ use serde_json::Value;
 
 use super::{
     Ibkr,
-    link::Rare,
+    api_client::Rare,
     orders::{Orders, known_id, unlisted, view},
-    proof::{Proof, Verdict},
+    reconcile::{Proof, Verdict},
 };
 use crate::{
     broker::Failure,
     locks::lock,
     order::{LATE, Order, View},
-    times::now_ms,
+    timestamp::now_ms,
 };
 
 /// A list is asked for again after this.

@@ -279,7 +279,7 @@ pub(super) fn traded(trades: &Value, order: &Order) -> Option<View> {
 
 fn listed(order: &Value) -> Result<Listed, Failure> {
     let text = |name: &str| order[name].as_str().unwrap_or_default().to_owned();
-    let instrument = super::funds::instrument(order);
+    let instrument = super::portfolio::instrument(order);
     let (limit, stop) = prices(order);
     Ok(Listed {
         name: text("order_ref"),

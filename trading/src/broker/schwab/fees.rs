@@ -3,7 +3,7 @@
 use rust_decimal::Decimal;
 use serde_json::Value;
 
-use super::{Schwab, read};
+use super::{Schwab, parse};
 use crate::{
     broker::{Failure, decimal},
     fees::{Charge, Reason},
@@ -38,7 +38,7 @@ fn charge(transaction: &Value) -> Option<Charge> {
     };
     Some(Charge {
         id: name("activityId")?,
-        at: read::moment(&transaction["time"])?,
+        at: parse::moment(&transaction["time"])?,
         fee: is_final.then(|| fees.into_iter().map(cost).sum()),
         reason: Reason::Shares {
             order: Some(name("orderId")?),

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{Schwab, moment, read};
+use super::{Schwab, moment, parse};
 use crate::{
     broker::{Failure, id_text, perhaps},
     fill::{Fill, FillPage},
@@ -76,9 +76,9 @@ fn fill(row: &Value) -> Option<Fill> {
         id: id_text(&row["activityId"])?,
         order: id_text(&row["orderId"])?,
         client_id: None,
-        at: read::moment(&row["time"])?,
-        symbol: read::ours(item["instrument"]["symbol"].as_str()?),
-        instrument: read::instrument(&item["instrument"]),
+        at: parse::moment(&row["time"])?,
+        symbol: parse::ours(item["instrument"]["symbol"].as_str()?),
+        instrument: parse::instrument(&item["instrument"]),
         side: match amount.is_sign_negative() {
             true => Side::Sell,
             false => Side::Buy,

@@ -11,7 +11,7 @@ use rust_decimal::Decimal;
 use serde_json::{Value, json};
 
 use super::{
-    read::{all, front, id, is_pair, moment, ours, view},
+    parse::{all, front, id, is_pair, moment, ours, view},
     search::is_at,
 };
 use crate::{

@@ -8,7 +8,7 @@ use super::{Schwab, tickets::theirs};
 use crate::{
     broker::{Failure, decimal},
     hours::{Hours, Session},
-    times,
+    timestamp,
 };
 
 /// The market is not closed for longer.
@@ -50,7 +50,7 @@ fn sessions(found: &Value) -> Vec<Session> {
     let products = found["equity"].as_object().into_iter().flatten();
     let open = products.filter(|(_, product)| product["isOpen"] == true);
     let regular = open.filter_map(|(_, it)| it["sessionHours"]["regularMarket"].as_array());
-    let moment = |value: &Value| value.as_str().and_then(times::read);
+    let moment = |value: &Value| value.as_str().and_then(timestamp::read);
     let session = |it: &Value| moment(&it["start"]).zip(moment(&it["end"]));
     regular.flatten().filter_map(session).collect()
 }
@@ -78,7 +78,7 @@ mod tests {
                 },
             }}})
         };
-        let at = |text| times::read(text).unwrap();
+        let at = |text| timestamp::read(text).unwrap();
         let session = (at("2026-12-24T14:30:00Z"), at("2026-12-24T18:00:00Z"));
         assert_eq!(sessions(&day(true)), [session]);
         assert_eq!(sessions(&day(false)), []);

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::{
     OPEN, Schwab,
     groups::{GroupChange, Replaced, changed, group, numbered, pair_of},
-    read::{all, id, moment, view},
+    parse::{all, id, moment, view},
 };
 use crate::{
     broker::{Broker, Failure},

@@ -9,7 +9,7 @@ use rust_decimal::Decimal;
 use serde_json::{Value, json};
 
 use super::{
-    read::{front, id, is_pair, moment, ours, parts},
+    parse::{front, id, is_pair, moment, ours, parts},
     seen_orders::Before,
 };
 use crate::{

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::Message;
 
-use super::{Failure, link::Link, seen_orders::SeenOrders};
+use super::{Failure, api_client::Link, seen_orders::SeenOrders};
 use crate::{broker::Changed, order::Touched};
 
 /// A stream that is silent for longer is dead: its heart beats every ten seconds.

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::{
-    form::shown,
+    json_fields::shown,
     order::{Order, Wish},
     order_types::{Kind, Side, TimeInForce, Trail},
 };

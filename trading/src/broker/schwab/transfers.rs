@@ -7,7 +7,7 @@ use super::{Schwab, moment};
 use crate::{
     broker::{Failure, perhaps},
     hours::in_new_york,
-    times,
+    timestamp,
 };
 
 /// The types of transactions that move cash into or out of an account, from `TransactionType` in the Trader API.
@@ -18,8 +18,8 @@ impl Schwab {
         self.link.limit.ready().await;
         let account = self.account().await?;
         let now_ms = self.link.clock.now();
-        let midnight = in_new_york(times::at(now_ms)).replace_time(Time::MIDNIGHT);
-        let (from, to) = (moment(times::ms(midnight)), moment(now_ms + 1_000));
+        let midnight = in_new_york(timestamp::at(now_ms)).replace_time(Time::MIDNIGHT);
+        let (from, to) = (moment(timestamp::ms(midnight)), moment(now_ms + 1_000));
         let path = format!("{account}/transactions?startDate={from}&endDate={to}&types={TYPES}");
         let found = self.link.json(&path).await?;
         let net_amount = found.as_array().and_then(|rows| {

@@ -17,7 +17,7 @@ use super::{
     },
     Failure,
 };
-use crate::{hours::in_new_york, http, order_types::Side, times::written};
+use crate::{hours::in_new_york, http, order_types::Side, timestamp::written};
 
 /// Most that one answer lists.
 const MOST: usize = 100;

@@ -10,7 +10,7 @@ use super::{
         moment,
         order::{Order, Part},
     },
-    show,
+    render,
 };
 use crate::{http, order_types::Side};
 
@@ -65,8 +65,8 @@ impl OrderQuery {
     pub(super) fn of(&self, account: &Account) -> Value {
         let orders = account.orders().iter().filter(|order| self.wants(order));
         let show = |order: &Order| match self.is_nested {
-            true => show::order(account, order.id),
-            false => show::alone(order),
+            true => render::order(account, order.id),
+            false => render::alone(order),
         };
         match self.is_oldest_first {
             true => orders.take(self.limit).map(show).collect(),

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::super::{
     consent::{self, random_text},
-    floor::Floor,
+    venue::Floor,
 };
 use crate::http::{self, HttpRequest, HttpResponse};
 

@@ -12,10 +12,10 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use super::{
     super::{
         account::Happened,
-        floor::{Floor, next},
         socket::{self, Socket},
+        venue::{Floor, next},
     },
-    show,
+    render,
 };
 use crate::http::HttpResponse;
 
@@ -72,7 +72,7 @@ async fn serve(floor: &Floor, mut socket: Socket) -> Result<(), Error> {
                 Some(_) => continue,
             },
             happened = next(listener.account.as_mut().filter(|_| listener.wants_updates)) => {
-                json!({"stream": UPDATES, "data": show::update(&happened)})
+                json!({"stream": UPDATES, "data": render::update(&happened)})
             }
         };
         // Binary, as the broker itself sends its JSON.

@@ -10,7 +10,7 @@ use hyper::StatusCode;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use super::{super::floor::Floor, Login, read::Submission};
+use super::{super::venue::Floor, Login, parse::Submission};
 use crate::{
     http::{self, HttpRequest, HttpResponse},
     order_types::Kind,

@@ -10,12 +10,12 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use super::{
     super::{
         account::Happened,
-        floor::{Floor, next},
         socket::{self, Socket},
+        venue::{Floor, next},
     },
-    Login, show,
+    Login, render,
 };
-use crate::{http::HttpResponse, times::now_ms};
+use crate::{http::HttpResponse, timestamp::now_ms};
 
 const HEARTBEAT: Duration = Duration::from_secs(10);
 /// How often it says what was won.
@@ -47,7 +47,7 @@ async fn serve(floor: &Floor, mut socket: Socket, login: &Login) -> Result<(), E
     };
     let begin = [
         json!({"topic": "system", "success": login.0, "isFT": false, "isPaper": true}),
-        json!({"topic": "sts", "args": show::status(false)}),
+        json!({"topic": "sts", "args": render::status(false)}),
     ];
     for said in begin {
         socket.send(Message::text(said.to_string())).await?;
@@ -86,13 +86,13 @@ async fn serve(floor: &Floor, mut socket: Socket, login: &Login) -> Result<(), E
 fn profit(floor: &Floor, login: &Login) -> Value {
     let mut state = floor.lock();
     let member = state.enter(&login.0, &login.1);
-    let shown = member.map(|(market, member)| show::profit(&member.account, market));
+    let shown = member.map(|(market, member)| render::profit(&member.account, market));
     shown.unwrap_or_default()
 }
 
 fn order(floor: &Floor, login: &Login, happened: &Happened) -> Value {
     let mut state = floor.lock();
     let member = state.enter(&login.0, &login.1);
-    let shown = member.map(|(_, member)| show::live(&member.account, &happened.order));
+    let shown = member.map(|(_, member)| render::live(&member.account, &happened.order));
     json!({"topic": "sor", "args": [shown]})
 }

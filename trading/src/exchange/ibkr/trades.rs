@@ -9,11 +9,11 @@ use super::{
     super::{
         account::{Account, Trade},
         fees::{Charging, commission},
-        listing::ticker,
+        instrument::ticker,
     },
-    show::{conid, name, number, order_number, security_type},
+    render::{conid, name, number, order_number, security_type},
 };
-use crate::{form::shown, order_types::Side, times};
+use crate::{json_fields::shown, order_types::Side, timestamp};
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 /// Trades of so many days are known.
@@ -50,7 +50,7 @@ fn show(account: &Account, at: usize, trade: &Trade, is_charged: bool) -> Option
         "side": side,
         "order_description": format!("{sold} {quantity} @ {price} on ISLAND"),
         "trade_time": format!("{}-{hour:02}:{minute:02}:{second:02}", date.to_string().replace('-', "")),
-        "trade_time_r": times::ms(trade.at),
+        "trade_time_r": timestamp::ms(trade.at),
         "size": shown(quantity),
         "price": price.to_string(),
         "order_ref": name(order),

@@ -12,9 +12,9 @@ use serde_json::json;
 use super::{
     super::{
         consent::{self, Codes, Login, random_text},
-        floor::{Floor, State},
+        venue::{Floor, State},
     },
-    manners::Manners,
+    quirks::Manners,
 };
 use crate::http::{self, HttpRequest, HttpResponse};
 

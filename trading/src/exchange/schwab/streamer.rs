@@ -11,12 +11,12 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use super::{
     super::{
         account::Happened,
-        floor::{Floor, next},
         socket::{self, Socket},
+        venue::{Floor, next},
     },
-    show,
+    render,
 };
-use crate::{http::HttpResponse, times::now_ms};
+use crate::{http::HttpResponse, timestamp::now_ms};
 
 const ACTIVITY: &str = "ACCT_ACTIVITY";
 const HEARTBEAT: Duration = Duration::from_secs(10);
@@ -56,11 +56,11 @@ async fn serve(floor: &Floor, mut socket: Socket) -> Result<(), Error> {
                     let login = listener.account.as_ref().map(|(login, _)| login);
                     let member = login.and_then(|login| state.enter(&login.0, &login.1));
                     let Some((_, member)) = member else { continue };
-                    let id = show::order_number(&member.account, order.id);
-                    (show::number(&member.account), id.to_string())
+                    let id = render::order_number(&member.account, order.id);
+                    (render::number(&member.account), id.to_string())
                 };
                 let body = json!({"SchwabOrderID": id, "AccountNumber": number}).to_string();
-                let event = show::event(order.side, order.status);
+                let event = render::event(order.side, order.status);
                 let key = listener.key.clone();
                 let content = json!({"seq": 1, "key": key, "1": number, "2": event, "3": body});
                 json!({"data": [{"service": ACTIVITY, "timestamp": now_ms(), "command": "SUBS",

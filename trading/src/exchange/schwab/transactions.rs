@@ -9,13 +9,13 @@ use super::{
     super::{
         account::{Account, Trade},
         fees::{Charging, activity, section_31},
-        listing::multiplier,
+        instrument::multiplier,
         moment,
     },
-    manners::Manners,
-    show::{instrument, moment_of, number, order_number},
+    quirks::Manners,
+    render::{instrument, moment_of, number, order_number},
 };
-use crate::{form::shown, http, order_types::Side};
+use crate::{http, json_fields::shown, order_types::Side};
 
 /// "Maximum number of transactions in response is 3000. Maximum date range is 1 year."
 const MOST: (usize, Duration) = (3_000, Duration::from_secs(366 * 24 * 3_600));

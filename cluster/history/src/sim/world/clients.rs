@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::acts::{ROOMS, room};
 use super::gateway::names;
+use super::operations::{ROOMS, room};
 use super::{Checked, Event, World};
 use crate::slots::{Pid, Position, Room, SlotNo};
 

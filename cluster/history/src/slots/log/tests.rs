@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::slots::piece::Piece;
+use crate::slots::chunk::Piece;
 use crate::slots::rows::{Changes, Table, memory::Rows};
 use crate::slots::{Home, Record};
 

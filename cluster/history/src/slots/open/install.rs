@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::super::context::Context;
-use super::super::machine::{Machine, Role};
 use super::super::owner::Ownership;
+use super::super::replica::{Machine, Role};
 use super::super::rules::Rule;
 use super::super::{Action, Eid, Message, NodeId, QuorumBasis, Reign, Sealed};
 use super::{Stage, base};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::NodeId;
 use super::super::context::Context;
-use super::super::machine::Machine;
+use super::super::replica::Machine;
 use super::super::rules::Rule;
 
 /// Time for which a node must be ready before it becomes a voter.

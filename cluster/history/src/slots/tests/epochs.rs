@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::group::{Group, home, place, settings};
+use super::cluster::{Group, home, place, settings};
 use crate::slots::*;
 
 const TURNS: u64 = MAX_EPOCHS as u64 + 60;

@@ -4,7 +4,7 @@ use proptest::{collection, prop_assert, prop_assert_eq};
 use super::*;
 use crate::proto::Frame;
 use crate::proto::interest::feed::Feed;
-use crate::proto::interest::own::{Own, Sizes};
+use crate::proto::interest::local::{Own, Sizes};
 
 fn view() -> View {
     View::new(0, Rules::default())

@@ -8,7 +8,7 @@ use crate::{
     clock::now_ms,
     relay::{
         Relay,
-        question::{Question, encode},
+        rpc::{Question, encode},
     },
 };
 

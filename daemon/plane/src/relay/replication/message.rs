@@ -10,7 +10,7 @@ use tidings_storage::{Digest, Record, RecordPage, ReplicatedTable, Scan, StoreEr
 use super::pull::Depth;
 use crate::relay::{
     Relay,
-    question::{Question, encode},
+    rpc::{Question, encode},
 };
 
 /// Timeout of a request.

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use tidings_cluster::beat;
+use tidings_cluster::aligned_timer;
 use tidings_storage::{
     Digest, Merged, Record, RecordPage, ReplicatedTable, Scan, group_of, window_of,
 };
@@ -73,7 +73,7 @@ impl Relay {
     /// Pulls from a peer at once, on each signal and periodically. Never returns.
     pub(super) async fn keep_pulling(&self, peer: &Arc<str>, signals: &Signals) {
         let (mut depth, mut backoff) = (Depth::Full, MIN_BACKOFF);
-        let mut checks = beat::every(CHECK_INTERVAL);
+        let mut checks = aligned_timer::every(CHECK_INTERVAL);
         let mut is_failing = false;
         loop {
             let progress = match self.pull(peer, &mut depth).await {

@@ -1,0 +1,271 @@
+//! A backend's HTTP connection: kept alive and pipelined, so that a slow answer delays no emit.
+
+use std::{
+    collections::VecDeque,
+    io::{self, Read, Write},
+    net::TcpStream,
+    os::fd::{AsFd, BorrowedFd},
+    time::Duration,
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use httparse::{EMPTY_HEADER, Response, Status};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+use crate::{clock, stats::Times};
+
+/// An answer that takes longer counts as a failure of the server.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+/// Bytes read at once.
+const READ: usize = 64 * 1024;
+/// What stands in an answer if one of several emits was refused.
+const ERROR: &[u8] = b"\"error\"";
+
+/// A connection that posts to one URL: a request for each body, or one that does not end, whose lines are answered line
+/// by line.
+pub(crate) struct Poster {
+    stream: TcpStream,
+    /// Request line and headers up to the value of Content-Length; none in a stream.
+    head: Option<String>,
+    /// Whether the head of a stream's answer was seen.
+    is_open: bool,
+    /// What was put together and has not left.
+    unsent: Vec<u8>,
+    /// For each answer that is due, from when on it is waited for and how many emits it stands for.
+    waiting: VecDeque<(u64, u64)>,
+    /// Emits that were sent and are not answered.
+    pub(crate) unanswered: u64,
+    /// What was read of answers that are not whole.
+    partial: Vec<u8>,
+    /// How long answers took.
+    pub(crate) took: Times,
+}
+
+impl AsFd for Poster {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.stream.as_fd()
+    }
+}
+
+impl Poster {
+    /// Connects to `http://IP:PORT/PATH`; names are not resolved. `headers` are whole lines.
+    pub(crate) fn connect(url: &str, headers: &[String], is_stream: bool) -> Result<Self> {
+        let place = url
+            .strip_prefix("http://")
+            .and_then(|rest| rest.split_once('/'));
+        let (address, path) = place.context("emits go to http://IP:PORT/PATH")?;
+        let stream = TcpStream::connect_timeout(&address.parse()?, PATIENCE)
+            .context("connecting to emit")?;
+        stream.set_nodelay(true)?;
+        stream.set_nonblocking(true)?;
+        let own: String = headers.iter().map(|line| format!("{line}\r\n")).collect();
+        let head = format!(
+            "POST /{path} HTTP/1.1\r\nHost: {address}\r\nContent-Type: application/json\r\n{own}"
+        );
+        let (head, unsent) = match is_stream {
+            true => (
+                None,
+                format!("{head}Transfer-Encoding: chunked\r\n\r\n").into(),
+            ),
+            false => (Some(format!("{head}Content-Length: ")), Vec::new()),
+        };
+        Ok(Self {
+            stream,
+            head,
+            is_open: false,
+            unsent,
+            waiting: VecDeque::new(),
+            unanswered: 0,
+            partial: Vec::new(),
+            took: Times::default(),
+        })
+    }
+
+    /// Sends a body with so many emits in it without waiting for its answer, which counts from
+    /// `since`. Where the server does not read, answers are taken meanwhile.
+    pub(crate) fn send(&mut self, body: &str, emits: u64, since: u64) -> Result<()> {
+        let length = body.len();
+        self.unanswered += emits;
+        match &self.head {
+            Some(head) => {
+                self.waiting.push_back((since, emits));
+                write!(self.unsent, "{head}{length}\r\n\r\n{body}")?;
+            }
+            None => {
+                self.waiting.extend((0..emits).map(|_| (since, 1)));
+                write!(self.unsent, "{length:x}\r\n{body}\r\n")?;
+            }
+        }
+        while !self.write()? {
+            let ready = self.wait(PollFlags::IN | PollFlags::OUT, PATIENCE)?;
+            ensure!(!ready.is_empty(), "the server takes no more emits");
+            if ready.intersects(PollFlags::IN) {
+                self.read()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes what the socket takes; whether that was all.
+    fn write(&mut self) -> Result<bool> {
+        while !self.unsent.is_empty() {
+            match self.stream.write(&self.unsent) {
+                Ok(count) => drop(self.unsent.drain(..count)),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
+                Err(error) => return Err(error).context("sending an emit"),
+            }
+        }
+        Ok(true)
+    }
+
+    /// Poll's time limit is exact enough for pacing.
+    fn wait(&self, flags: PollFlags, time: Duration) -> Result<PollFlags> {
+        let mut polled = [PollFd::new(&self.stream, flags)];
+        poll(&mut polled, Some(&Timespec::try_from(time)?))?;
+        Ok(polled[0].revents())
+    }
+
+    /// Reads once, and counts the answers that are whole by then. Each must be 2xx and hold no error.
+    pub(crate) fn read(&mut self) -> Result<()> {
+        let kept = self.partial.len();
+        self.partial.resize(kept + READ, 0);
+        let count = match self.stream.read(&mut self.partial[kept..]) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
+            Ok(0) => bail!("the server has closed the connection for emits"),
+            other => other.context("reading an emit's answer")?,
+        };
+        self.partial.truncate(kept + count);
+        let (now, mut used) = (clock::now(), 0);
+        while let Some(length) = self.answer(&self.partial[used..])? {
+            let answer = &self.partial[used..used + length];
+            used += length;
+            if self.head.is_none() && !self.is_open {
+                self.is_open = true;
+                continue;
+            }
+            let refused = answer.windows(ERROR.len()).any(|bytes| bytes == ERROR);
+            ensure!(!refused, "emit refused: {}", text(answer));
+            let (since, emits) = self.waiting.pop_front().context("an answer to nothing")?;
+            self.took.record(now.saturating_sub(since));
+            self.unanswered -= emits;
+        }
+        self.partial.drain(..used);
+        Ok(())
+    }
+
+    /// Length of the answer that `input` starts with, or none until all of it is there.
+    fn answer(&self, input: &[u8]) -> Result<Option<usize>> {
+        if self.is_open {
+            // The sizes of chunks end in \r\n, as the chunks do; the lines in them end in \n alone.
+            let ends = |at: &usize| input[*at] == b'\n' && (*at == 0 || input[at - 1] != b'\r');
+            return Ok((0..input.len()).find(ends).map(|at| at + 1));
+        }
+        let mut headers = [EMPTY_HEADER; 32];
+        let mut response = Response::new(&mut headers);
+        let Status::Complete(head) = response.parse(input)? else {
+            return Ok(None);
+        };
+        ensure!(
+            matches!(response.code, Some(200..300)),
+            "emit refused: {}",
+            text(input)
+        );
+        if self.head.is_none() {
+            return Ok(Some(head));
+        }
+        let length = response
+            .headers
+            .iter()
+            .find(|header| header.name.eq_ignore_ascii_case("content-length"));
+        let length: usize =
+            std::str::from_utf8(length.context("an answer of unknown length")?.value)?.parse()?;
+        Ok(Some(head + length).filter(|end| *end <= input.len()))
+    }
+}
+
+/// Enough of an answer to recognise it in a message.
+fn text(answer: &[u8]) -> String {
+    String::from_utf8_lossy(&answer[..answer.len().min(400)]).replace("\r\n", " ")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{net::TcpListener, thread};
+
+    use super::*;
+
+    /// What becomes of two emits when the server answers so, in pieces of any size.
+    fn told(answers: &str, is_stream: bool) -> Result<u64, String> {
+        let outcomes: Vec<_> = [1, 7, 999]
+            .map(|piece| told_by(answers, is_stream, piece))
+            .into();
+        assert!(
+            outcomes.iter().all(|outcome| *outcome == outcomes[0]),
+            "{outcomes:?}"
+        );
+        outcomes[0].clone()
+    }
+
+    fn told_by(answers: &str, is_stream: bool, piece: usize) -> Result<u64, String> {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}/emit", listener.local_addr().unwrap());
+        let answers = answers.to_owned();
+        thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            stream.set_nodelay(true).unwrap();
+            let _ = stream.read(&mut [0; 4096]);
+            for bytes in answers.as_bytes().chunks(piece) {
+                let _ = stream.write_all(bytes);
+                thread::sleep(Duration::from_micros(100));
+            }
+            // Not closed before it was read.
+            let _ = stream.set_read_timeout(Some(Duration::from_millis(200)));
+            let _ = io::copy(&mut stream, &mut io::sink());
+        });
+        let mut poster = Poster::connect(&url, &[], is_stream).unwrap();
+        let mut emit = || -> Result<u64> {
+            poster.send("{}", 1, 0)?;
+            poster.send("{}", 1, 0)?;
+            while !poster.waiting.is_empty() {
+                poster.wait(PollFlags::IN, PATIENCE)?;
+                poster.read()?;
+            }
+            assert_eq!(poster.unanswered, 0);
+            Ok(poster.took.count())
+        };
+        emit().map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn answers_are_taken_apart() {
+        let one = "HTTP/1.1 202 Accepted\r\ncontent-length: 2\r\n\r\n{}";
+        assert_eq!(told(&format!("{one}{one}"), false), Ok(2));
+        let open = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
+        assert_eq!(
+            told(&format!("{open}3\r\n{{}}\n\r\n3\r\n{{}}\n\r\n"), true),
+            Ok(2)
+        );
+        assert_eq!(
+            told(&format!("{open}5\r\n{{}}\n{{}}\r\n1\r\n\n\r\n"), true),
+            Ok(2)
+        );
+    }
+
+    #[test]
+    fn refusals_are_told() {
+        let refused = "HTTP/1.1 500 No\r\nContent-Length: 0\r\n\r\n";
+        let error = "HTTP/1.1 200 OK\r\nContent-Length: 11\r\n\r\n{\"error\":1}";
+        let line = "HTTP/1.1 200 OK\r\n\r\nc\r\n{\"error\":1}\n\r\n";
+        for (answers, is_stream) in [
+            (refused, false),
+            (refused, true),
+            (error, false),
+            (line, true),
+        ] {
+            let error = told(answers, is_stream).unwrap_err();
+            assert!(error.starts_with("emit refused: "), "{error}");
+        }
+        let unknown = told("HTTP/1.1 200 OK\r\n\r\n", false).unwrap_err();
+        assert_eq!(unknown, "an answer of unknown length");
+    }
+}

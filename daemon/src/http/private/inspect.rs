@@ -1,0 +1,162 @@
+//! Rooms, sockets and users as they are now.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use serde_json::{Value, json};
+
+use super::{
+    Api,
+    emit::Outcome,
+    error::ApiRefusal,
+    query::{Page, Query},
+    response::{JsonAnswer, with_silent},
+};
+use crate::{
+    app::accounts::rfc3339,
+    shard::target::{SocketInfo, Target},
+};
+
+/// The rooms of a namespace: by name, or those with the most sockets first.
+pub(super) async fn rooms(api: &Api, query: &Query) -> Outcome {
+    let (page, largest) = (query.page()?, by_size(query)?);
+    let contains = query.value("contains").unwrap_or_default();
+    let found = api.node.relay().rooms(&api.node, &namespace(query)).await;
+    let all = found.value.into_iter();
+    let mut rooms: Vec<(Arc<str>, usize)> =
+        all.filter(|(room, _)| room.contains(&contains)).collect();
+    let count = rooms.len();
+    if largest {
+        rooms.sort_by(|a, b| (b.1, &a.0).cmp(&(a.1, &b.0)));
+        rooms.truncate(page.limit);
+    }
+    let show = |(room, sockets): &(_, usize)| json!({ "room": room, "sockets": sockets });
+    let (rooms, next) = page.cut(rooms.into_iter(), |(room, _)| room, show);
+    let body = json!({ "rooms": rooms, "count": count, "next": next });
+    Ok(JsonAnswer::ok(&with_silent(body, &found.silent)))
+}
+
+/// The sockets in a room.
+pub(super) async fn room(api: &Api, room: &str, query: &Query) -> Outcome {
+    let page = query.page()?;
+    let namespace = namespace(query);
+    let head = |_| json!({ "room": room, "namespace": namespace });
+    Ok(sockets_page(api, members(room, &namespace), &page, head).await)
+}
+
+/// The users in a room, each with their connections.
+pub(super) async fn presence(api: &Api, room: &str, query: &Query) -> Outcome {
+    let (page, namespace) = (query.page()?, namespace(query));
+    let target = members(room, &namespace);
+    let found = api.node.relay().sockets(&api.node, target).await;
+    let mut users: BTreeMap<Arc<str>, Vec<Value>> = BTreeMap::new();
+    for socket in found.value {
+        if let Some(user) = socket.user {
+            users.entry(user).or_default().push(json!({
+                "id": socket.id,
+                "node": socket.node,
+                "transport": socket.transport,
+                "since": (socket.since_ms > 0).then(|| rfc3339(socket.since_ms)),
+            }));
+        }
+    }
+    let count = users.len();
+    let show = |(user, connections): &(_, _)| json!({ "userId": user, "connections": connections });
+    let (users, next) = page.cut(users.into_iter(), |(user, _)| user, show);
+    let body = json!({
+        "room": room, "namespace": namespace, "count": count, "users": users, "next": next,
+    });
+    Ok(JsonAnswer::ok(&with_silent(body, &found.silent)))
+}
+
+/// All sockets, or those of a namespace.
+pub(super) async fn sockets(api: &Api, query: &Query) -> Outcome {
+    let page = query.page()?;
+    let target = Target {
+        namespace: query.value("namespace"),
+        ..Target::all()
+    };
+    Ok(sockets_page(api, target, &page, |_| json!({})).await)
+}
+
+/// One socket.
+pub(super) async fn socket(api: &Api, id: &str) -> Outcome {
+    let found = api
+        .node
+        .relay()
+        .sockets(&api.node, Target::socket(id))
+        .await;
+    // A room may have the id's form; only the socket itself is meant.
+    let found = found.value.iter().find(|socket| *socket.id == *id);
+    let found = found.ok_or_else(|| ApiRefusal::not_found("there is no such socket"))?;
+    Ok(JsonAnswer::ok(&view(found)))
+}
+
+/// A user and its sockets.
+pub(super) async fn user(api: &Api, user: &str, query: &Query) -> Outcome {
+    let page = query.page()?;
+    let target = Target {
+        namespace: query.value("namespace"),
+        ..Target::user(user)
+    };
+    let head = |count| json!({ "userId": user, "connected": count > 0 });
+    Ok(sockets_page(api, target, &page, head).await)
+}
+
+/// Whether the largest are to come first; then there is one page only.
+fn by_size(query: &Query) -> Result<bool, ApiRefusal> {
+    match query.value("order").as_deref() {
+        None | Some("name") => Ok(false),
+        Some("sockets") if query.value("after").is_none() => Ok(true),
+        Some("sockets") => Err(ApiRefusal::params("`after` goes with `order=name` only")),
+        Some(_) => Err(ApiRefusal::params("`order` must be `name` or `sockets`")),
+    }
+}
+
+fn namespace(query: &Query) -> String {
+    query.value("namespace").unwrap_or_else(|| "/".to_owned())
+}
+
+fn members(room: &str, namespace: &str) -> Target {
+    Target {
+        namespace: Some(namespace.to_owned()),
+        rooms: vec![room.to_owned()],
+        ..Target::default()
+    }
+}
+
+/// Behind what `head` makes of their number: how many sockets there are, the page, and where the next one
+/// begins.
+async fn sockets_page(
+    api: &Api,
+    target: Target,
+    page: &Page,
+    head: impl Fn(usize) -> Value,
+) -> JsonAnswer {
+    let (after, limit) = (page.after.clone(), page.limit);
+    let relay = api.node.relay();
+    // One more tells whether there is another page.
+    let found = relay
+        .sockets_page(&api.node, target, after, limit + 1)
+        .await;
+    let (count, all) = found.value;
+    let (sockets, next) = page.cut(all.iter(), |socket| &socket.id, |socket| view(socket));
+    let mut body = head(count);
+    body["count"] = json!(count);
+    body["sockets"] = json!(sockets);
+    body["next"] = next;
+    JsonAnswer::ok(&with_silent(body, &found.silent))
+}
+
+fn view(socket: &SocketInfo) -> Value {
+    json!({
+        "id": socket.id,
+        "namespace": socket.namespace,
+        "userId": socket.user,
+        "rooms": socket.rooms,
+        "transport": socket.transport,
+        "recovered": socket.recovered,
+        "ip": socket.ip,
+        "since": (socket.since_ms > 0).then(|| rfc3339(socket.since_ms)),
+        "node": socket.node,
+    })
+}

@@ -1,0 +1,115 @@
+//! PURE: what the log is to tell. Settings name modules by the whole house, as `tidings::shard`; the log
+//! knows them by the crates that they are in.
+
+use tracing_subscriber::filter::{LevelFilter, Targets};
+
+/// The crates below, with their modules.
+const BELOW: [(&str, &str); 2] = [
+    (
+        "tidings_base",
+        "clock cookies dial histogram id live locks object passwords pem protocol random recurring \
+         refusals scrape secret shell_syntax text_file tls",
+    ),
+    (
+        "tidings_plane",
+        "backends board cursor event handler hub ids limits link notes peers recovery relay shard \
+         transport",
+    ),
+];
+
+/// What a setting lets through. Spans, which other logs can name in brackets, are not told apart.
+pub(super) fn filter(level: &str) -> Targets {
+    let level = for_log(level);
+    let directives = level.split(',').map(str::trim);
+    directives.fold(Targets::new(), |targets, directive| {
+        let (target, level) = directive.rsplit_once('=').unwrap_or(("", directive));
+        let level = level.parse().unwrap_or(LevelFilter::INFO);
+        match target.split('[').next() {
+            None | Some("") => targets.with_default(level),
+            Some(target) => targets.with_target(target, level),
+        }
+    })
+}
+
+/// The directives of a setting, as the log knows them.
+fn for_log(level: &str) -> String {
+    let known = level.split(',').map(|directive| {
+        // Its recoverable rooms are in a crate of their own.
+        if let Some(level) = directive.trim().strip_prefix("tidings_cluster=") {
+            return format!("{directive},tidings_history={level}");
+        }
+        let path = directive.trim().strip_prefix("tidings::");
+        let module = path.and_then(|path| path.split([':', '=', '[']).next());
+        let below = BELOW
+            .iter()
+            .find(|(_, modules)| modules.split(' ').any(|it| module == Some(it)));
+        match (below, path) {
+            (Some((name, _)), Some(path)) => format!("{name}::{path}"),
+            _ => directive.to_owned(),
+        }
+    });
+    known.collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, path::Path};
+
+    use tracing::Level;
+
+    use super::*;
+    use crate::test_table::cases;
+
+    #[test]
+    fn modules_are_known_wherever_they_are() {
+        for (setting, expected) in cases(
+            "
+            info,tidings::shard=debug => info,tidings_plane::shard=debug
+            tidings::relay::carry => tidings_plane::relay::carry
+            tidings::http=trace, tidings=debug => tidings::http=trace, tidings=debug
+            warn => warn
+            tidings_cluster=info => tidings_cluster=info,tidings_history=info
+            ",
+        ) {
+            assert_eq!(for_log(setting), expected);
+        }
+    }
+
+    #[test]
+    fn each_module_tells_what_it_is_to_tell() {
+        let filter = filter("warn, tidings::shard=debug,quinn[drive]=off");
+        for (target, level, expected) in [
+            ("tidings::http", Level::WARN, true),
+            ("tidings::http", Level::INFO, false),
+            ("tidings_plane::shard::socket", Level::DEBUG, true),
+            ("tidings_plane::shard", Level::TRACE, false),
+            ("quinn::endpoint", Level::ERROR, false),
+        ] {
+            assert_eq!(
+                filter.would_enable(target, &level),
+                expected,
+                "{target} {level}"
+            );
+        }
+    }
+
+    #[test]
+    fn every_module_below_is_there() {
+        for (name, modules) in BELOW {
+            let folder = name.trim_start_matches("tidings_");
+            let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
+                .join(folder)
+                .join("src");
+            let files = fs::read_dir(folder)
+                .unwrap()
+                .map(|file| file.unwrap().path());
+            let files = files.filter(|path| path.is_file());
+            let mut found: Vec<String> = files
+                .map(|path| path.file_stem().unwrap().to_str().unwrap().to_owned())
+                .filter(|module| module != "lib")
+                .collect();
+            found.sort();
+            assert_eq!(found.join(" "), modules, "{name}");
+        }
+    }
+}

@@ -1,0 +1,444 @@
+//! PURE: from what an emitter publishes to what is to be done. `docs/emitters.md` lists the emitters.
+
+use std::marker::PhantomData;
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use bytes::Bytes;
+use serde::{
+    Deserialize, Deserializer,
+    de::{Error, IgnoredAny, MapAccess, SeqAccess, Visitor},
+};
+use serde_json::value::RawValue;
+
+use super::message_pack::{self, Data, Map, Members, Names, Word};
+use crate::{
+    event::{EmitRequest, Event},
+    protocol::socket::check_placeholders,
+    shard::target::{Act, Target},
+};
+
+/// What is to be done.
+#[derive(Debug)]
+pub(super) enum Wanted {
+    /// An event for clients.
+    Emit(EmitRequest),
+    /// Something with their sockets.
+    Act(Target, Act),
+    /// An event for the servers that are linked: its namespace, name and arguments.
+    ServerEvent(String, Vec<Box<RawValue>>),
+}
+
+/// Understands a message on a channel, or says why not.
+pub(super) fn read(channel: &str, message: &Bytes) -> Result<Wanted, String> {
+    // PREFIX#NAMESPACE#, and perhaps ROOM#; requests are on PREFIX-request#NAMESPACE#.
+    match channel.split_once('#') {
+        Some((prefix, rest)) if prefix.ends_with("-request") => {
+            request(rest.trim_end_matches('#'), message)
+        }
+        Some((_, rest)) => {
+            let (namespace, room) = rest.split_once('#').unwrap_or((rest, ""));
+            let room = room.strip_suffix('#').filter(|room| !room.is_empty());
+            emit(namespace, room, message)
+        }
+        None => python(message),
+    }
+}
+
+/// `[uid, packet, {rooms, except, flags}]`.
+fn emit(namespace: &str, room: Option<&str>, message: &Bytes) -> Result<Wanted, String> {
+    let Message(packet, options) = message_pack::read(message, PhantomData)?;
+    // The channel of some has no namespace.
+    let named = packet.nsp.filter(|name| !name.is_empty());
+    let namespace = named.as_deref().unwrap_or(namespace);
+    let data = packet.data.ok_or("the packet has no data")?;
+    let event = Event {
+        name: data.name.ok_or("the event has no name")?,
+        args: data.args,
+        attachments: data.attachments,
+    };
+    let (mut rooms, mut except) = (options.rooms, options.except);
+    // Some publish for each room, and name all of them each time: the first that a client is in counts.
+    if let Some(room) = room
+        && let Some(at) = rooms.iter().position(|other| other == room)
+    {
+        let mut earlier = rooms;
+        earlier.truncate(at);
+        except.extend(earlier);
+        rooms = vec![room.to_owned()];
+    }
+    Ok(Wanted::Emit(EmitRequest {
+        volatile: options.flags.volatile,
+        ..to(namespace, rooms, except, event)
+    }))
+}
+
+/// What an emitter publishes, but for its first part, which says who it is.
+struct Message(Packet, Options);
+
+/// The event and its namespace.
+#[derive(Default)]
+struct Packet {
+    nsp: Option<String>,
+    data: Option<Data>,
+}
+
+/// To whom it goes.
+#[derive(Default)]
+struct Options {
+    rooms: Vec<String>,
+    except: Vec<String>,
+    flags: Flags,
+}
+
+/// How it is sent.
+#[derive(Default)]
+struct Flags {
+    volatile: bool,
+}
+
+impl<'de> Deserialize<'de> for Message {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct Parts;
+
+        impl<'de> Visitor<'de> for Parts {
+            type Value = Message;
+
+            fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.write_str("a list of three parts: who, what, and to whom")
+            }
+
+            fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<Message, A::Error> {
+                let missing = || A::Error::invalid_length(0, &self);
+                parts.next_element::<IgnoredAny>()?.ok_or_else(missing)?;
+                let Map(packet) = parts.next_element()?.ok_or_else(missing)?;
+                let Map(options) = parts.next_element()?.ok_or_else(missing)?;
+                Ok(Message(packet, options))
+            }
+        }
+
+        deserializer.deserialize_any(Parts)
+    }
+}
+
+impl Members for Packet {
+    fn take<'de, A: MapAccess<'de>>(&mut self, name: &str, map: &mut A) -> Result<bool, A::Error> {
+        match name {
+            "nsp" => self.nsp = map.next_value::<Word>()?.text(),
+            "data" => self.data = Some(map.next_value()?),
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+}
+
+impl Members for Options {
+    fn take<'de, A: MapAccess<'de>>(&mut self, name: &str, map: &mut A) -> Result<bool, A::Error> {
+        match name {
+            "rooms" => self.rooms = map.next_value::<Names>()?.0,
+            "except" => self.except = map.next_value::<Names>()?.0,
+            "flags" => self.flags = map.next_value::<Map<Flags>>()?.0,
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+}
+
+impl Members for Flags {
+    fn take<'de, A: MapAccess<'de>>(&mut self, name: &str, map: &mut A) -> Result<bool, A::Error> {
+        let is_known = name == "volatile";
+        if is_known {
+            self.volatile = map.next_value::<Word>()? == Word::Bool(true);
+        }
+        Ok(is_known)
+    }
+}
+
+/// An event as the HTTP API would take it.
+fn to(namespace: &str, rooms: Vec<String>, except: Vec<String>, event: Event) -> EmitRequest {
+    let namespace = match namespace {
+        "" => "/",
+        name => name,
+    };
+    EmitRequest {
+        namespace: namespace.to_owned(),
+        rooms,
+        except,
+        event,
+        volatile: false,
+        id: None,
+        local: false,
+    }
+}
+
+/// What servers ask of one another.
+fn request(namespace: &str, message: &[u8]) -> Result<Wanted, String> {
+    #[derive(Default, Deserialize)]
+    struct Options {
+        #[serde(default)]
+        rooms: Texts,
+        #[serde(default)]
+        except: Texts,
+    }
+    #[derive(Deserialize)]
+    struct Request {
+        #[serde(rename = "type")]
+        kind: u8,
+        #[serde(default)]
+        opts: Options,
+        #[serde(default)]
+        rooms: Texts,
+        #[serde(default)]
+        close: bool,
+        #[serde(default)]
+        data: Vec<Box<RawValue>>,
+    }
+    let request: Request = serde_json::from_slice(message).map_err(|error| error.to_string())?;
+    check_depth(&request.data)?;
+    let (whom, rooms) = (request.opts.rooms.list(), request.rooms.list());
+    let target = Target {
+        namespace: Some(namespace.to_owned()),
+        everybody: whom.is_empty(),
+        rooms: whom,
+        users: Vec::new(),
+        except: request.opts.except.list(),
+    };
+    Ok(match request.kind {
+        2 => Wanted::Act(target, Act::Join(rooms)),
+        3 => Wanted::Act(target, Act::Leave(rooms)),
+        4 => Wanted::Act(
+            target,
+            Act::Disconnect {
+                close: request.close,
+            },
+        ),
+        6 => Wanted::ServerEvent(namespace.to_owned(), request.data),
+        other => return Err(format!("requests of type {other} are for servers only")),
+    })
+}
+
+/// One name, some, or none. Some are numbers.
+#[derive(Default, Deserialize)]
+#[serde(untagged)]
+enum Texts {
+    One(Name),
+    Some(Vec<Name>),
+    #[default]
+    None,
+}
+
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Name {
+    Text(String),
+    Number(i64),
+}
+
+impl Texts {
+    fn list(self) -> Vec<String> {
+        let names = match self {
+            Self::One(name) => vec![name],
+            Self::Some(names) => names,
+            Self::None => Vec::new(),
+        };
+        let names = names.into_iter();
+        names
+            .map(|name| match name {
+                Name::Text(text) => text,
+                Name::Number(number) => number.to_string(),
+            })
+            .collect()
+    }
+}
+
+/// What python-socketio publishes: JSON, and pickle before 5.14.
+fn python(message: &[u8]) -> Result<Wanted, String> {
+    #[derive(Deserialize)]
+    struct Message {
+        method: String,
+        #[serde(default)]
+        event: String,
+        #[serde(default)]
+        data: Vec<Box<RawValue>>,
+        #[serde(default)]
+        binary: bool,
+        #[serde(default)]
+        namespace: Option<String>,
+        #[serde(default)]
+        room: Texts,
+        #[serde(default)]
+        skip_sid: Texts,
+        #[serde(default)]
+        sid: Option<String>,
+    }
+    if message.first() == Some(&0x80) {
+        return Err(
+            "this is pickle, which only Python reads: python-socketio 5.14 and later write JSON"
+                .into(),
+        );
+    }
+    let message: Message = serde_json::from_slice(message)
+        .map_err(|error| format!("no emitter of Socket.IO is known that writes this: {error}"))?;
+    check_depth(&message.data)?;
+    let namespace = message.namespace.unwrap_or_else(|| "/".to_owned());
+    let of_client = |sid: Option<String>| Target {
+        namespace: Some(namespace.clone()),
+        rooms: sid.into_iter().collect(),
+        ..Target::default()
+    };
+    let rooms = message.room.list();
+    Ok(match &*message.method {
+        "emit" => {
+            let (args, attachments) = match message.binary {
+                true => attached(message.data)?,
+                false => (message.data, Vec::new()),
+            };
+            let event = Event {
+                name: message.event,
+                args,
+                attachments,
+            };
+            Wanted::Emit(to(&namespace, rooms, message.skip_sid.list(), event))
+        }
+        "enter_room" => Wanted::Act(of_client(message.sid), Act::Join(rooms)),
+        "leave_room" => Wanted::Act(of_client(message.sid), Act::Leave(rooms)),
+        "close_room" => {
+            let members = Target {
+                namespace: Some(namespace),
+                rooms: rooms.clone(),
+                ..Target::default()
+            };
+            Wanted::Act(members, Act::Leave(rooms))
+        }
+        "disconnect" => Wanted::Act(of_client(message.sid), Act::Disconnect { close: false }),
+        other => return Err(format!("the method {other:?} is for servers only")),
+    })
+}
+
+/// Clients need not read what they could not send.
+fn check_depth(args: &[Box<RawValue>]) -> Result<(), String> {
+    let mut args = args.iter();
+    args.try_for_each(|arg| check_placeholders(arg.get(), 0))
+        .map_err(|error| error.to_string())
+}
+
+/// The arguments with placeholders, and what these stand for, in base64.
+fn attached(data: Vec<Box<RawValue>>) -> Result<(Vec<Box<RawValue>>, Vec<Bytes>), String> {
+    let mut data = data.into_iter();
+    let args = data.next().ok_or("the event has no data")?;
+    let args = serde_json::from_str(args.get()).map_err(|error| error.to_string())?;
+    let attachments = data.map(|text| {
+        let text: String = serde_json::from_str(text.get()).map_err(|error| error.to_string())?;
+        let bytes = BASE64_STANDARD.decode(text);
+        bytes.map(Bytes::from).map_err(|error| error.to_string())
+    });
+    Ok((args, attachments.collect::<Result<_, _>>()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::{any, proptest};
+    use serde_json::{Value as Json, json};
+    use tidings_bounds::{json, msgpack, within};
+
+    use super::*;
+
+    fn emitted(channel: &str, message: &Json) -> EmitRequest {
+        let message = rmp_serde::to_vec_named(message).unwrap();
+        match read(channel, &message.into()) {
+            Ok(Wanted::Emit(request)) => request,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn a_message_for_each_room_reaches_each_client_once() {
+        let message = json!(["emitter", {"type": 2, "nsp": "/a", "data": ["e", 1]},
+            {"rooms": ["r", "s", "t"], "flags": {"volatile": true}}]);
+        let request = emitted("socket.io#/a#s#", &message);
+        assert_eq!((&*request.namespace, request.volatile), ("/a", true));
+        assert_eq!(
+            (&request.rooms, &request.except),
+            (&vec!["s".into()], &vec!["r".into()])
+        );
+        let request = emitted("socket.io#/a#", &message);
+        assert_eq!((request.rooms.len(), request.except.len()), (3, 0));
+    }
+
+    #[test]
+    fn emitters_that_leave_out_or_write_otherwise_are_understood() {
+        let message = json!(["x", {"nsp": "/b", "data": ["e"]}, {"rooms": "", "flags": []}]);
+        let request = emitted("socket.io#", &message);
+        assert_eq!((&*request.namespace, request.rooms.len()), ("/b", 0));
+        let message = json!(["x", {"data": ["e"]}, {"rooms": ["a#b"]}]);
+        let request = emitted("app#/#a#b#", &message);
+        assert_eq!(
+            (&*request.namespace, &request.rooms[..]),
+            ("/", &["a#b".to_owned()][..])
+        );
+    }
+
+    #[test]
+    fn what_is_for_one_room_never_goes_to_all() {
+        let message = |rooms: Json| json!(["x", {"data": ["e"]}, {"rooms": rooms}]);
+        let numbers = emitted("socket.io#/#", &message(json!([42, "a"])));
+        assert_eq!(numbers.rooms, ["42", "a"]);
+        for rooms in [json!([null]), json!([{}]), json!({"0": "a"}), json!([[1]])] {
+            let message = rmp_serde::to_vec_named(&message(rooms)).unwrap();
+            assert!(read("socket.io#/#", &message.into()).is_err());
+        }
+    }
+
+    #[test]
+    fn python_is_understood_since_it_writes_json() {
+        let message = json!({"method": "emit", "event": "e", "binary": true, "room": "r",
+            "data": [[{"_placeholder": true, "num": 0}, 2], "AQI="], "namespace": "/",
+            "skip_sid": ["s"], "callback": null, "host_id": "h"});
+        let Ok(Wanted::Emit(request)) = read("socketio", &message.to_string().into()) else {
+            panic!("{message}");
+        };
+        assert_eq!(request.event.args.len(), 2);
+        assert_eq!(request.event.attachments, [&b"\x01\x02"[..]]);
+        assert_eq!(
+            (request.rooms, request.except),
+            (vec!["r".into()], vec!["s".into()])
+        );
+        let old = read("socketio", &Bytes::from_static(b"\x80\x04}."));
+        assert!(old.unwrap_err().contains("5.14"));
+    }
+
+    proptest! {
+        /// Whoever publishes: MessagePack of Node's emitters, JSON of servers and of Python's.
+        #[test]
+        fn whatever_comes_takes_little_memory(
+            parts in [msgpack(), msgpack(), msgpack()],
+            json in json(&["type", "opts", "rooms", "except", "data", "method", "event", "room", "binary"]),
+            is_event: bool,
+        ) {
+            let [who, data, rooms] = parts;
+            let packet = [&b"\x82\xa3nsp\xa1/\xa4data"[..], &data].concat();
+            let options = [&b"\x82\xa5rooms"[..], &rooms, b"\xa5flags\x90"].concat();
+            let parts = match is_event {
+                true => [&b"\x93"[..], &who, &packet, &options].concat(),
+                false => [&b"\x93"[..], &packet, &options, &who].concat(),
+            };
+            for (channel, message) in [("s#/#", parts), ("s-request#/#", json.clone().into()), ("s", json.into())] {
+                let message = Bytes::from(message);
+                within(100, &message, || read(channel, &message).is_ok());
+            }
+        }
+
+        #[test]
+        fn nothing_makes_it_panic(channel in "(socket.io(-request)?)?#?/?#?r?#?",
+            message in proptest::collection::vec(any::<u8>(), 0..100))
+        {
+            let _ = read(&channel, &message.into());
+        }
+
+        #[test]
+        fn no_json_makes_it_panic(channel in "a(-request#/#)?",
+            message in r#"\{"(method|type)":("emit"|"close_room"|[0-9]),"(data|rooms)":(\[\]|\[1\]|7)\}"#)
+        {
+            let _ = read(&channel, &message.into());
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! The chat of `docs/moving.md`, with its files as they stand there, in a browser.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::json;
+use tempfile::TempDir;
+use tidings_tests::node::API_KEY;
+use tidings_tests::process::Process;
+use tidings_tests::{Node, RunningNode, Script, eventually, port, tools};
+use tokio::net::TcpStream;
+
+use super::docs::{block, root};
+
+/// A browser on a busy machine takes its time.
+pub(super) const DEADLINE: Duration = Duration::from_secs(240);
+
+/// A folder whose name has no point, as Express serves nothing from those that begin with one.
+fn home() -> TempDir {
+    let folder = tempfile::Builder::new().prefix("chat").tempdir();
+    folder.expect("a temporary folder can be made")
+}
+
+/// Starts the chat's application.
+async fn application(home: &TempDir, node: &RunningNode) -> (Process, u16) {
+    let port = port::free();
+    let write = |file: &str, text: &str| {
+        fs::write(home.path().join(file), text).expect("the test's folder can be written");
+    };
+    let server = block("test", "chat-server").text;
+    write("index.js", &server.replace("3000", &port.to_string()));
+    write("index.html", &block("test", "chat-page").text);
+    let modules = home.path().join("node_modules");
+    fs::create_dir(&modules).expect("the test's folder can be written");
+    for (name, from) in [
+        ("@tidings", "target/npm/node_modules"),
+        ("express", "tests/node_modules"),
+    ] {
+        symlink(root().join(from).join(name), modules.join(name)).expect("the folder is new");
+    }
+    let mut command = Command::new("node");
+    command
+        .arg("index.js")
+        .current_dir(home.path())
+        .env("TIDINGS_URL", node.private_url())
+        .env("TIDINGS_API_KEY", API_KEY);
+    let process = Process::spawn("the chat", command, &home.path().join("log"));
+    listens(port).await;
+    (process, port)
+}
+
+pub(super) async fn listens(port: u16) {
+    eventually("a server takes connections", async || {
+        TcpStream::connect(("127.0.0.1", port)).await.is_ok()
+    })
+    .await;
+}
+
+/// Two people talk, each in a window.
+async fn talk(port: u16) {
+    let url = format!("http://127.0.0.1:{port}/");
+    Script::node("browser/chat.mjs")
+        .arg(url)
+        .deadline(DEADLINE)
+        .run()
+        .await;
+}
+
+#[tokio::test]
+async fn a_chat_runs_as_it_stands_there() {
+    let home = home();
+    let node = Node::new().start().await;
+    let (mut application, port) = application(&home, &node).await;
+    talk(port).await;
+    application.kill9();
+}
+
+#[tokio::test]
+async fn behind_nginx_its_clients_go_to_the_node() {
+    let home = home();
+    let trusted = json!(["127.0.0.1", "::1"]);
+    let node = Node::new().config("http.trusted_proxies", trusted);
+    let node = node.start().await;
+    let (mut application, port) = application(&home, &node).await;
+    let public = port::free();
+    let server = block("test", "chat-nginx").text;
+    let server = server
+        .replace("listen 80;", &format!("listen 127.0.0.1:{public};"))
+        .replace("127.0.0.1:3000", &format!("127.0.0.1:{port}"))
+        .replace("127.0.0.1:8080", node.public());
+    let path = home.path().display();
+    let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+        .map(|kind| format!("{kind}_temp_path {path}/{kind};"))
+        .join("\n");
+    let settings = format!(
+        "daemon off;\npid {path}/pid;\nevents {{}}\nhttp {{\n\
+         log_format way '$uri $upstream_addr';\naccess_log {path}/access way;\n{temporary}\n{server}}}\n"
+    );
+    let file = home.path().join("nginx.conf");
+    fs::write(&file, settings).expect("the test's folder can be written");
+    let mut command = Command::new(unpacked("nginx"));
+    command.arg("-c").arg(&file);
+    let _nginx = Process::spawn("nginx", command, &home.path().join("nginx.log"));
+    listens(public).await;
+    talk(public).await;
+    let ways = fs::read_to_string(home.path().join("access")).expect("nginx writes it");
+    let went = |path: &str, to: &str| ways.lines().any(|way| way == format!("{path} {to}"));
+    let application_at = format!("127.0.0.1:{port}");
+    assert!(went("/socket.io/", node.public()), "{ways}");
+    assert!(!went("/socket.io/", &application_at), "{ways}");
+    assert!(went("/socket.io/socket.io.js", &application_at), "{ways}");
+    application.kill9();
+}

@@ -1,0 +1,164 @@
+use fastrand::Rng;
+
+use super::*;
+use crate::order::View;
+
+const START_MS: u64 = 1_800_000_000_000;
+
+fn listed(order: &str, filled: u32, filled_at: Option<u64>) -> Listed {
+    Listed {
+        symbol: "AAPL".into(),
+        side: "SELL".into(),
+        view: View {
+            id: order.into(),
+            filled: filled.into(),
+            cost: (filled * 150).into(),
+            filled_at,
+            ..View::default()
+        },
+        ..Listed::default()
+    }
+}
+
+fn fill(id: usize, order: &str, quantity: u32) -> Fill {
+    Fill {
+        id: id.to_string(),
+        order: order.into(),
+        at: START_MS + id as u64,
+        symbol: "AAPL".into(),
+        side: Side::Sell,
+        quantity: quantity.into(),
+        price: 150.into(),
+        ..Fill::default()
+    }
+}
+
+fn notify_all(log: &mut FillLog) -> Vec<ExternalTrade> {
+    let next = || {
+        let trade = log.next_unnotified()?.clone();
+        log.mark_notified().unwrap();
+        Some(trade)
+    };
+    std::iter::from_fn(next).collect()
+}
+
+/// Fills reach the lists of orders and the record of fills at any delay, and the process crashes at
+/// any point, also between two of its writes.
+#[test]
+fn each_share_is_reported_once_whichever_source_has_it_first() {
+    for seed in 0..20 {
+        let mut random = Rng::with_seed(seed);
+        let folder = tempfile::tempdir().unwrap();
+        let paths = Paths::new(folder.path(), "ann");
+        let open = || FillLog::open(paths.clone(), START_MS).unwrap();
+        let mut log = open();
+        // Two shares were filled before the account was added.
+        let mut totals = BTreeMap::from([("a", 2), ("b", 0)]);
+        log.begin(&[listed("a", 2, None)], START_MS).unwrap();
+        let (mut fills, mut notified) = (Vec::new(), Vec::new());
+        let read = |log: &mut FillLog, fills: &[Fill]| {
+            let new = fills.iter().filter(|fill| log.is_new(fill));
+            let new: Vec<_> = new.map(|fill| (fill.clone(), true)).collect();
+            log.add_fills(&new).unwrap();
+        };
+        for _ in 0..30 {
+            let order = ["a", "b"][random.usize(0..2)];
+            match random.u8(0..7) {
+                0 | 1 => {
+                    let quantity = random.u32(1..10);
+                    *totals.get_mut(order).unwrap() += quantity;
+                    fills.push(fill(fills.len(), order, quantity));
+                }
+                2 => {
+                    let orders = [listed(order, totals[order], None)];
+                    log.add_orders(&orders, START_MS, true).unwrap();
+                }
+                3 => read(&mut log, &fills[..random.usize(0..=fills.len())]),
+                4 => {
+                    let before = files::read(&paths.fills).unwrap().unwrap_or_default();
+                    read(&mut log, &fills);
+                    fs::write(&paths.fills, before).unwrap();
+                    log = open();
+                }
+                5 => notified.extend(notify_all(&mut log)),
+                _ => log = open(),
+            }
+        }
+        read(&mut log, &fills);
+        notified.extend(notify_all(&mut log));
+        let filled: Decimal = fills.iter().map(|fill| fill.quantity).sum();
+        let quantity: Decimal = notified.iter().map(|trade| trade.quantity).sum();
+        let cost: Decimal = notified.iter().map(|trade| trade.cost).sum();
+        let expected = (filled, filled * Decimal::from(150));
+        assert_eq!((quantity, cost), expected, "seed {seed}");
+        assert_eq!(paths.external_trades().unwrap().len(), notified.len());
+    }
+}
+
+#[test]
+fn orders_report_trades_by_the_brokers_time_and_spreads_report_none() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut log = FillLog::open(Paths::new(folder.path(), "ann"), START_MS).unwrap();
+    let spread = Listed {
+        is_spread: true,
+        ..listed("spread", 1, Some(START_MS + 3))
+    };
+    let orders = [
+        listed("first", 1, Some(START_MS + 1)),
+        listed("second", 1, Some(START_MS + 2)),
+        listed("before", 1, Some(START_MS - 1)),
+        spread,
+    ];
+    log.begin(&orders, START_MS).unwrap();
+    log.add_orders(&orders, START_MS + 1_000, true).unwrap();
+    let times: Vec<u64> = notify_all(&mut log).iter().map(|it| it.at).collect();
+    assert_eq!(times, [START_MS + 1, START_MS + 2]);
+}
+
+/// The two files are as d454573 wrote them after it had reported 4 shares of an order.
+#[test]
+fn trades_that_an_earlier_release_reported_are_not_reported_again() {
+    let folder = tempfile::tempdir().unwrap();
+    let paths = Paths::new(folder.path(), "ann");
+    let now_ms = timestamp::now_ms() + 1_000;
+    let baseline = format!(r#"{{"a":{{"at":{now_ms},"filled":"4","cost":"600"}}}}"#);
+    let trade = format!(
+        r#"{{"id":"a","symbol":"AAPL","side":"sell","quantity":"4","cost":"600","filled":"4","at":{now_ms}}}"#
+    );
+    fs::write(&paths.baseline, baseline).unwrap();
+    fs::write(&paths.trades, format!("\n{trade}\n{trade}")).unwrap();
+    let mut log = FillLog::open(paths.clone(), now_ms).unwrap();
+    log.add_orders(&[listed("a", 4, None)], now_ms, true)
+        .unwrap();
+    log.add_fills(&[(fill(1, "a", 6), true)]).unwrap();
+    let mut log = FillLog::open(paths.clone(), now_ms).unwrap();
+    let ids: Vec<String> = (notify_all(&mut log).iter().map(ExternalTrade::trade_id)).collect();
+    assert_eq!(ids, ["elsewhere:a:10"]);
+    assert_eq!(paths.external_trades().unwrap().len(), 2);
+}
+
+#[test]
+fn a_total_that_may_be_of_several_days_waits_for_the_fills() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut log = FillLog::open(Paths::new(folder.path(), "ann"), START_MS).unwrap();
+    log.begin(&[], START_MS).unwrap();
+    log.add_orders(&[listed("a", 1, None)], START_MS, false)
+        .unwrap();
+    assert_eq!(notify_all(&mut log).len(), 1);
+    let (orders, next_day_ms) = ([listed("a", 3, None)], START_MS + 24 * 3_600_000);
+    for attempt in 0..=MAX_DEFERRALS {
+        log.add_orders(&orders, next_day_ms, false).unwrap();
+        assert_eq!(log.next_unnotified().is_some(), attempt == MAX_DEFERRALS);
+    }
+}
+
+/// Schwab's times have whole seconds.
+#[test]
+fn a_fill_in_the_second_of_the_baseline_is_new_unless_the_baseline_has_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut log = FillLog::open(Paths::new(folder.path(), "ann"), START_MS).unwrap();
+    log.begin(&[listed("before", 1, Some(START_MS))], START_MS + 500)
+        .unwrap();
+    assert!(!log.is_new(&fill(0, "before", 1)));
+    assert!(log.is_new(&fill(0, "after", 1)));
+}

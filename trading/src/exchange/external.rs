@@ -1,0 +1,84 @@
+//! Control routes for what happens to an account outside of the API: orders in the broker's app, and
+//! transfers.
+
+use std::time::{Duration, SystemTime};
+
+use rust_decimal::Decimal;
+use serde::Deserialize;
+
+use super::{
+    account::{Account, Wish},
+    market::Market,
+};
+use crate::{
+    json_fields::{self, Number, PriceField},
+    order_types::{Kind, Side, TimeInForce, limit_at, stop_at},
+};
+
+const MAX_CASH: i64 = 1_000_000_000_000;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct AppOrder {
+    symbol: String,
+    side: Side,
+    quantity: Number,
+    limit: Option<Number>,
+    stop: Option<Number>,
+    /// How long ago it was placed.
+    #[serde(default)]
+    days_ago: u8,
+}
+
+#[derive(Deserialize)]
+#[serde(untagged, deny_unknown_fields)]
+#[serde(expecting = "a transfer has `cash`, or `symbol` and `quantity`")]
+pub(super) enum Transfer {
+    Cash { cash: Number },
+    Shares { symbol: String, quantity: Number },
+}
+
+impl AppOrder {
+    pub(super) fn place(self, account: &mut Account, market: &mut Market) -> Result<(), String> {
+        let price = |name, number| json_fields::price(PriceField::new(name, Some(number)));
+        let kind = match (self.limit, self.stop) {
+            (None, None) => Kind::Market,
+            (Some(limit), None) => limit_at(price("limit", limit)?),
+            (None, Some(stop)) => stop_at(price("stop", stop)?),
+            (Some(_), Some(_)) => return Err("an order has `limit` or `stop`".into()),
+        };
+        let quote = market.quote(&self.symbol);
+        let wish = Wish {
+            client_id: Some(format!("app-{}", account.orders().len())),
+            symbol: self.symbol,
+            side: self.side,
+            kind,
+            holds: TimeInForce::UntilCanceled,
+            quantity: json_fields::quantity("quantity", self.quantity)?,
+            exits: None,
+            or_stop: None,
+        };
+        let age = Duration::from_secs(u64::from(self.days_ago) * 24 * 3_600);
+        let placed = account.place(wish, quote, SystemTime::now() - age);
+        placed
+            .map(drop)
+            .map_err(|_| "the account lacks the money or the shares".into())
+    }
+}
+
+impl Transfer {
+    pub(super) fn book(self, account: &mut Account, market: &mut Market) -> Result<(), String> {
+        match self {
+            Self::Cash { cash: Number(cash) } if cash.abs() <= Decimal::from(MAX_CASH) => {
+                account.deposit(cash, SystemTime::now());
+            }
+            Self::Cash { .. } => return Err(format!("cash is at most {MAX_CASH}")),
+            Self::Shares { symbol, quantity } => {
+                json_fields::quantity("quantity", Number(quantity.0.abs()))?;
+                let price = market.quote(&symbol).price();
+                account.add_to_position(&symbol, quantity.0, price);
+            }
+        }
+        Ok(())
+    }
+}
