@@ -4,19 +4,19 @@ use anyhow::{Result, bail, ensure};
 
 use crate::{
     frame,
-    rooms::Events,
-    stats::{Tally, digits, number},
-    target::Subject,
+    rooms::EventDigest,
+    stats::{FleetStats, find_number, parse_digits},
+    target::TargetOptions,
 };
 
 /// 16 bytes in base64. The server's answer to it is not checked: what is measured is load.
-const KEY: &str = "dGlkaW5ncy1sb2FkLWtleQ==";
+const WEBSOCKET_KEY: &str = "dGlkaW5ncy1sb2FkLWtleQ==";
 /// An answer to the upgrade request may be as long as this.
-const LONGEST_HEAD: usize = 8 * 1024;
+const MAX_RESPONSE_HEAD_BYTES: usize = 8 * 1024;
 
 /// How far a client is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum ConnectStage {
     Upgrading,
     Opening,
     Joining,
@@ -29,53 +29,53 @@ enum Stage {
 pub(crate) struct Client {
     number: usize,
     /// When it first tried to connect.
-    pub(crate) since: u64,
-    stage: Stage,
+    pub(crate) first_attempt_at: u64,
+    stage: ConnectStage,
     /// The rooms that it is in, in order.
     rooms: Box<[u32]>,
     /// For each of them one more than the number of the latest event; 0 if there was none.
-    next: Box<[u32]>,
+    next_seq_by_room: Box<[u32]>,
     /// The events that it got.
-    pub(crate) got: Events,
+    pub(crate) received: EventDigest,
     /// Events that it has sent as a probe.
-    asked: u64,
+    probes_sent: u64,
     /// From when on the acknowledgement of the latest is waited for.
-    asking: Option<u64>,
+    probe_due_at: Option<u64>,
     /// When it got its latest acknowledgement.
-    answered: u64,
+    last_ack_at: u64,
 }
 
 impl Client {
     /// A client that has yet to say something and first tried to connect at `since`.
-    pub(crate) fn new(number: usize, since: u64, subject: &Subject) -> Self {
-        let rooms = subject.rooms.of_client(number);
+    pub(crate) fn new(number: usize, first_attempt_at: u64, options: &TargetOptions) -> Self {
+        let rooms = options.rooms.rooms_for_client(number);
         Self {
             number,
-            since,
-            stage: Stage::Upgrading,
-            next: vec![0; rooms.len()].into(),
+            first_attempt_at,
+            stage: ConnectStage::Upgrading,
+            next_seq_by_room: vec![0; rooms.len()].into(),
             rooms,
-            got: Events::default(),
-            asked: 0,
-            asking: None,
-            answered: 0,
+            received: EventDigest::default(),
+            probes_sent: 0,
+            probe_due_at: None,
+            last_ack_at: 0,
         }
     }
 
     /// The first request, with which everything starts.
-    pub(crate) fn upgrade(subject: &Subject) -> Vec<u8> {
-        let Subject { target, path, .. } = subject;
+    pub(crate) fn upgrade_request(options: &TargetOptions) -> Vec<u8> {
+        let TargetOptions { target, path, .. } = options;
         format!(
             "GET {path}?EIO=4&transport=websocket HTTP/1.1\r\nHost: {target}\r\n\
              Upgrade: websocket\r\nConnection: Upgrade\r\n\
-             Sec-WebSocket-Key: {KEY}\r\nSec-WebSocket-Version: 13\r\n\r\n"
+             Sec-WebSocket-Key: {WEBSOCKET_KEY}\r\nSec-WebSocket-Version: 13\r\n\r\n"
         )
         .into()
     }
 
     /// Whether it is connected and has subscribed.
     pub(crate) fn is_ready(&self) -> bool {
-        self.stage == Stage::Ready
+        self.stage == ConnectStage::Ready
     }
 
     /// The rooms that it is in.
@@ -84,24 +84,24 @@ impl Client {
     }
 
     /// Of how many rooms it lacks the newest event. `newest` holds for each room what [`Client`] holds for its own.
-    pub(crate) fn newest_missing(&self, newest: &[u32]) -> usize {
-        let own = self.rooms.iter().zip(&self.next);
-        own.filter(|(room, next)| newest[**room as usize] != **next)
+    pub(crate) fn count_stale_rooms(&self, newest: &[u32]) -> usize {
+        let own = self.rooms.iter().zip(&self.next_seq_by_room);
+        own.filter(|(room, next_seq_by_room)| newest[**room as usize] != **next_seq_by_room)
             .count()
     }
 
     /// When a probe got its latest acknowledgement, or none while it waits for one.
-    pub(crate) fn answered(&self) -> Option<u64> {
-        self.asking.is_none().then_some(self.answered)
+    pub(crate) fn last_ack_at(&self) -> Option<u64> {
+        self.probe_due_at.is_none().then_some(self.last_ack_at)
     }
 
     /// Appends a probe's event, whose acknowledgement is waited for from `since` on.
-    pub(crate) fn ask(&mut self, event: &str, since: u64, out: &mut Vec<u8>) {
-        self.asked += 1;
-        self.asking = Some(since);
+    pub(crate) fn encode_probe(&mut self, event: &str, due_at: u64, out: &mut Vec<u8>) {
+        self.probes_sent += 1;
+        self.probe_due_at = Some(due_at);
         frame::encode(
             frame::TEXT,
-            format!("42{}{event}", self.asked).as_bytes(),
+            format!("42{}{event}", self.probes_sent).as_bytes(),
             out,
         );
     }
@@ -112,15 +112,15 @@ impl Client {
         &mut self,
         input: &[u8],
         now: u64,
-        subject: &Subject,
-        tally: &mut Tally,
+        options: &TargetOptions,
+        stats: &mut FleetStats,
         out: &mut Vec<u8>,
     ) -> Result<usize> {
         let mut used = 0;
-        if self.stage == Stage::Upgrading {
+        if self.stage == ConnectStage::Upgrading {
             let Some(end) = input.windows(4).position(|bytes| bytes == b"\r\n\r\n") else {
                 ensure!(
-                    input.len() < LONGEST_HEAD,
+                    input.len() < MAX_RESPONSE_HEAD_BYTES,
                     "the answer to the upgrade does not end"
                 );
                 return Ok(0);
@@ -128,22 +128,22 @@ impl Client {
             ensure!(
                 input.starts_with(b"HTTP/1.1 101 "),
                 "upgrade refused: {}",
-                text(&input[..end])
+                preview(&input[..end])
             );
-            (self.stage, used) = (Stage::Opening, end + 4);
+            (self.stage, used) = (ConnectStage::Opening, end + 4);
         }
         while let Some((kind, payload, length)) = frame::decode(&input[used..])? {
             used += length;
             match kind {
                 frame::TEXT => {
-                    if let Some(reply) = self.packet(payload, now, subject, tally)? {
+                    if let Some(reply) = self.packet(payload, now, options, stats)? {
                         frame::encode(frame::TEXT, reply.as_bytes(), out);
                     }
                 }
                 frame::PING => frame::encode(frame::PONG, payload, out),
                 frame::CLOSE => bail!(
                     "closed by the server: {}",
-                    text(payload.get(2..).unwrap_or_default())
+                    preview(payload.get(2..).unwrap_or_default())
                 ),
                 _ => {}
             }
@@ -156,19 +156,19 @@ impl Client {
         &mut self,
         packet: &[u8],
         now: u64,
-        subject: &Subject,
-        tally: &mut Tally,
+        options: &TargetOptions,
+        stats: &mut FleetStats,
     ) -> Result<Option<String>> {
         match (self.stage, packet) {
-            (_, [b'4', b'2', ..]) => self.event(packet, now, tally),
+            (_, [b'4', b'2', ..]) => self.event(packet, now, stats),
             (_, b"2") => return Ok(Some("3".to_owned())),
-            (Stage::Opening, [b'0', ..]) => {
-                self.stage = Stage::Joining;
-                return Ok(Some(format!("40{}", subject.auth.of(self.number))));
+            (ConnectStage::Opening, [b'0', ..]) => {
+                self.stage = ConnectStage::Joining;
+                return Ok(Some(format!("40{}", options.auth.for_client(self.number))));
             }
-            (Stage::Joining, [b'4', b'0', ..]) => match &subject.subscribe {
+            (ConnectStage::Joining, [b'4', b'0', ..]) => match &options.subscribe {
                 Some(event) => {
-                    self.stage = Stage::Subscribing;
+                    self.stage = ConnectStage::Subscribing;
                     let names: Vec<String> = self
                         .rooms
                         .iter()
@@ -177,58 +177,66 @@ impl Client {
                     let event = event.replace("{rooms}", &format!("[{}]", names.join(",")));
                     return Ok(Some(format!("420{event}")));
                 }
-                None => self.ready(now, tally),
+                None => self.mark_ready(now, stats),
             },
-            (Stage::Subscribing, [b'4', b'3', ..]) if !is_refusal(packet) => self.ready(now, tally),
-            (Stage::Ready, [b'4', b'3', answer @ ..]) if digits(answer) == Some(self.asked) => {
-                let Some(since) = self.asking.take() else {
-                    bail!("acknowledged twice: {}", text(packet));
-                };
-                tally.acks.record(now.saturating_sub(since));
-                tally.refused_acks += u64::from(is_refusal(answer));
-                self.answered = now;
+            (ConnectStage::Subscribing, [b'4', b'3', ..]) if !is_error_ack(packet) => {
+                self.mark_ready(now, stats)
             }
-            _ => bail!("the server said: {}", text(packet)),
+            (ConnectStage::Ready, [b'4', b'3', ack @ ..])
+                if parse_digits(ack) == Some(self.probes_sent) =>
+            {
+                let Some(due_at) = self.probe_due_at.take() else {
+                    bail!("acknowledged twice: {}", preview(packet));
+                };
+                stats.ack_latency.record(now.saturating_sub(due_at));
+                stats.error_acks += u64::from(is_error_ack(ack));
+                self.last_ack_at = now;
+            }
+            _ => bail!("the server said: {}", preview(packet)),
         }
         Ok(None)
     }
 
-    fn ready(&mut self, now: u64, tally: &mut Tally) {
-        self.stage = Stage::Ready;
-        tally.ready += 1;
-        tally.ready_after.record(now.saturating_sub(self.since));
+    fn mark_ready(&mut self, now: u64, stats: &mut FleetStats) {
+        self.stage = ConnectStage::Ready;
+        stats.ready += 1;
+        stats
+            .time_to_ready
+            .record(now.saturating_sub(self.first_attempt_at));
     }
 
-    fn event(&mut self, packet: &[u8], now: u64, tally: &mut Tally) {
-        tally.events += 1;
-        tally.bytes += packet.len() as u64;
-        let [stamp, sequence, room] = &mut tally.places;
-        if let Some(stamp) = number(packet, b"\"ts\":", stamp) {
-            tally.latency.record(now.saturating_sub(stamp));
+    fn event(&mut self, packet: &[u8], now: u64, stats: &mut FleetStats) {
+        stats.events += 1;
+        stats.bytes += packet.len() as u64;
+        let [stamp, sequence, room] = &mut stats.field_offsets;
+        if let Some(stamp) = find_number(packet, b"\"ts\":", stamp) {
+            stats.latency.record(now.saturating_sub(stamp));
         }
-        let place = match *self.rooms {
+        let room_index = match *self.rooms {
             [_] => Some(0),
-            _ => number(packet, b"\"symbol\":\"S", room)
+            _ => find_number(packet, b"\"symbol\":\"S", room)
                 .and_then(|room| self.rooms.binary_search(&u32::try_from(room).ok()?).ok()),
         };
-        let (Some(place), Some(sequence)) = (place, number(packet, b"\"seq\":", sequence)) else {
-            tally.faults.foreign += 1;
+        let (Some(room_index), Some(sequence)) =
+            (room_index, find_number(packet, b"\"seq\":", sequence))
+        else {
+            stats.faults.unexpected += 1;
             return;
         };
         let after = u32::try_from(sequence.saturating_add(1)).unwrap_or(u32::MAX);
-        tally.faults.out_of_order += u64::from(after < self.next[place]);
-        tally.faults.repeated += u64::from(after == self.next[place]);
-        self.next[place] = after;
-        self.got.note(sequence);
+        stats.faults.out_of_order += u64::from(after < self.next_seq_by_room[room_index]);
+        stats.faults.duplicates += u64::from(after == self.next_seq_by_room[room_index]);
+        self.next_seq_by_room[room_index] = after;
+        self.received.record(sequence);
     }
 }
 
-fn is_refusal(answer: &[u8]) -> bool {
-    text(answer).contains("\"ok\":false")
+fn is_error_ack(ack: &[u8]) -> bool {
+    preview(ack).contains("\"ok\":false")
 }
 
 /// Enough of a packet to recognise it in a message.
-fn text(bytes: &[u8]) -> String {
+fn preview(bytes: &[u8]) -> String {
     String::from_utf8_lossy(&bytes[..bytes.len().min(200)]).into_owned()
 }
 
@@ -238,155 +246,175 @@ mod tests {
     use proptest::{collection::vec, prelude::any, proptest};
 
     use super::*;
-    use crate::stats::Faults;
+    use crate::stats::DeliveryFaults;
 
     #[derive(Parser)]
-    struct Given {
+    struct TestArgs {
         #[command(flatten)]
-        subject: Subject,
+        options: TargetOptions,
     }
 
-    const ONE_OF_EACH: Faults = Faults {
+    const ONE_OF_EACH_FAULT: DeliveryFaults = DeliveryFaults {
         out_of_order: 1,
-        repeated: 1,
-        foreign: 1,
+        duplicates: 1,
+        unexpected: 1,
     };
 
-    const HEAD: &[u8] = b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\n\r\n";
+    const UPGRADE_RESPONSE: &[u8] =
+        b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\n\r\n";
 
-    fn subject(more: &[&str]) -> Subject {
-        let given = [
+    fn options(more: &[&str]) -> TargetOptions {
+        let base_args = [
             "",
             "--target=127.0.0.1:1",
             "--pid=1",
             r#"--auth={"userId":"u{n}"}"#,
         ];
         let subscribe = [r#"--subscribe=["subscribe",{rooms}]"#];
-        Given::parse_from([&given[..], &subscribe, more].concat()).subject
+        TestArgs::parse_from([&base_args[..], &subscribe, more].concat()).options
     }
 
-    fn server(kind: u8, payload: &str) -> Vec<u8> {
+    fn server_frame(kind: u8, payload: &str) -> Vec<u8> {
         [&[kind, payload.len() as u8][..], payload.as_bytes()].concat()
     }
 
-    fn masked(payload: &str) -> Vec<u8> {
+    fn client_frame(payload: &str) -> Vec<u8> {
         let mut out = Vec::new();
         frame::encode(frame::TEXT, payload.as_bytes(), &mut out);
         out
     }
 
     /// A client that has been told all of `input` in pieces of `piece` bytes.
-    fn told(subject: &Subject, input: &[u8], piece: usize) -> (Client, Tally, Result<Vec<u8>>) {
-        let (mut client, mut tally) = (Client::new(5, 400, subject), Tally::default());
+    fn feed_client(
+        options: &TargetOptions,
+        input: &[u8],
+        chunk_size: usize,
+    ) -> (Client, FleetStats, Result<Vec<u8>>) {
+        let (mut client, mut stats) = (Client::new(5, 400, options), FleetStats::default());
         let (mut out, mut pending) = (Vec::new(), Vec::new());
-        for bytes in input.chunks(piece) {
+        for bytes in input.chunks(chunk_size) {
             pending.extend_from_slice(bytes);
-            match client.receive(&pending, 1_000, subject, &mut tally, &mut out) {
+            match client.receive(&pending, 1_000, options, &mut stats, &mut out) {
                 Ok(used) => drop(pending.drain(..used)),
-                Err(error) => return (client, tally, Err(error)),
+                Err(error) => return (client, stats, Err(error)),
             }
         }
-        (client, tally, Ok(out))
+        (client, stats, Ok(out))
     }
 
     /// All that a client is told that gets through, and these packets.
-    fn session(packets: &[&str]) -> Vec<u8> {
+    fn handshake_then(packets: &[&str]) -> Vec<u8> {
         let first = [r#"0{"sid":"x"}"#, r#"40{"sid":"y"}"#, r#"430[{"ok":true}]"#];
         let frames = first
             .iter()
             .chain(packets)
-            .map(|packet| server(frame::TEXT, packet));
-        [HEAD, &frames.collect::<Vec<_>>().concat()].concat()
+            .map(|packet| server_frame(frame::TEXT, packet));
+        [UPGRADE_RESPONSE, &frames.collect::<Vec<_>>().concat()].concat()
     }
 
     #[test]
-    fn connects_subscribes_counts_in_pieces_of_any_size() {
+    fn handshake_and_counts_are_independent_of_chunk_size() {
         let event = |number| format!(r#"42["quote",{{"ts":400,"seq":{number}}}]"#);
-        let input = session(&[&event(3), "2", &event(7), &event(7), &event(6), "42[]"]);
-        for piece in 1..input.len() {
-            let (client, tally, out) = told(&subject(&[]), &input, piece);
-            let said = [r#"40{"userId":"u5"}"#, r#"420["subscribe",["S0"]]"#, "3"].map(masked);
-            assert_eq!(out.unwrap(), said.concat());
-            assert_eq!((tally.ready, tally.events, client.got.count), (1, 5, 4));
-            assert_eq!((tally.latency.count(), tally.ready_after.count()), (4, 1));
-            assert_eq!(tally.latency.quantiles()["p50"], 0.6);
-            assert_eq!(tally.faults, ONE_OF_EACH);
+        let input = handshake_then(&[&event(3), "2", &event(7), &event(7), &event(6), "42[]"]);
+        for chunk_size in 1..input.len() {
+            let (client, stats, out) = feed_client(&options(&[]), &input, chunk_size);
+            let expected =
+                [r#"40{"userId":"u5"}"#, r#"420["subscribe",["S0"]]"#, "3"].map(client_frame);
+            assert_eq!(out.unwrap(), expected.concat());
+            assert_eq!(
+                (stats.ready, stats.events, client.received.count),
+                (1, 5, 4)
+            );
+            assert_eq!((stats.latency.count(), stats.time_to_ready.count()), (4, 1));
+            assert_eq!(stats.latency.quantiles()["p50"], 0.6);
+            assert_eq!(stats.faults, ONE_OF_EACH_FAULT);
         }
     }
 
     #[test]
-    fn events_must_grow_for_each_room() {
-        let subject = subject(&["--rooms=12", "--rooms-per-client=2"]);
-        let rooms = subject.rooms.of_client(5);
-        let told_of = |events: [(u32, u32); 4]| {
+    fn sequence_numbers_must_increase_per_room() {
+        let options = options(&["--rooms=12", "--rooms-per-client=2"]);
+        let rooms = options.rooms.rooms_for_client(5);
+        let feed_events = |events: [(u32, u32); 4]| {
             let packets = events
                 .map(|(room, number)| format!(r#"42["q",{{"symbol":"S{room}","seq":{number}}}]"#));
-            let input = session(&packets.each_ref().map(String::as_str));
-            told(&subject, &input, input.len())
+            let input = handshake_then(&packets.each_ref().map(String::as_str));
+            feed_client(&options, &input, input.len())
         };
         let [one, other] = [rooms[0], rooms[1]];
-        let (client, tally, _) = told_of([(one, 0), (other, 5), (one, 1), (other, 7)]);
-        assert_eq!(tally.faults, Faults::default());
+        let (client, stats, _) = feed_events([(one, 0), (other, 5), (one, 1), (other, 7)]);
+        assert_eq!(stats.faults, DeliveryFaults::default());
         let mut newest = [0; 12];
         (newest[one as usize], newest[other as usize]) = (2, 8);
-        assert_eq!(client.newest_missing(&newest), 0);
+        assert_eq!(client.count_stale_rooms(&newest), 0);
         newest[other as usize] = 9;
-        assert_eq!(client.newest_missing(&newest), 1);
+        assert_eq!(client.count_stale_rooms(&newest), 1);
         let foreign = (0..12).find(|room| !rooms.contains(room)).unwrap();
         let bad = [(one, 4), (one, 3), (one, 3), (foreign, 9)];
-        assert_eq!(told_of(bad).1.faults, ONE_OF_EACH);
+        assert_eq!(feed_events(bad).1.faults, ONE_OF_EACH_FAULT);
     }
 
     #[test]
-    fn each_refusal_is_told() {
+    fn reports_rejection_at_every_stage() {
         let failed = |input: &[u8]| {
-            told(&subject(&[]), input, input.len())
+            feed_client(&options(&[]), input, input.len())
                 .2
                 .unwrap_err()
                 .to_string()
         };
         let refused = b"HTTP/1.1 429 Too Many Requests\r\nRetry-After: 1\r\n\r\n";
         assert!(failed(refused).starts_with("upgrade refused: HTTP/1.1 429 "));
-        let opened = [HEAD, &server(frame::TEXT, "0{}")].concat();
-        let connect = [&opened[..], &server(frame::TEXT, r#"44{"message":"no"}"#)].concat();
+        let opened = [UPGRADE_RESPONSE, &server_frame(frame::TEXT, "0{}")].concat();
+        let connect = [
+            &opened[..],
+            &server_frame(frame::TEXT, r#"44{"message":"no"}"#),
+        ]
+        .concat();
         assert_eq!(failed(&connect), r#"the server said: 44{"message":"no"}"#);
         let subscribe = [
             &opened[..],
-            &server(frame::TEXT, "40"),
-            &server(frame::TEXT, r#"430[{"ok":false}]"#),
+            &server_frame(frame::TEXT, "40"),
+            &server_frame(frame::TEXT, r#"430[{"ok":false}]"#),
         ];
         assert_eq!(
             failed(&subscribe.concat()),
             r#"the server said: 430[{"ok":false}]"#
         );
-        assert_eq!(failed(&session(&["41"])), "the server said: 41");
-        let closed = [session(&[]), server(frame::CLOSE, "\u{3}\u{4}why")].concat();
+        assert_eq!(failed(&handshake_then(&["41"])), "the server said: 41");
+        let closed = [
+            handshake_then(&[]),
+            server_frame(frame::CLOSE, "\u{3}\u{4}why"),
+        ]
+        .concat();
         assert_eq!(failed(&closed), "closed by the server: why");
     }
 
     #[test]
-    fn a_probe_counts_from_when_it_was_due_to_its_acknowledgement() {
-        let subject = subject(&[]);
-        let (mut client, mut tally, _) = told(&subject, &session(&[]), 64);
+    fn probe_latency_runs_from_due_time_to_ack() {
+        let options = options(&[]);
+        let (mut client, mut stats, _) = feed_client(&options, &handshake_then(&[]), 64);
         let mut out = Vec::new();
-        assert_eq!(client.answered(), Some(0));
-        client.ask(r#"["probe"]"#, 300, &mut out);
-        assert_eq!(out, masked(r#"421["probe"]"#));
-        assert_eq!(client.answered(), None);
-        let answer = server(frame::TEXT, r#"431[{"ok":false}]"#);
-        let mut hear =
-            |client: &mut Client| client.receive(&answer, 1_000, &subject, &mut tally, &mut out);
-        hear(&mut client).unwrap();
-        assert_eq!(client.answered(), Some(1_000));
-        assert!(hear(&mut client).is_err(), "nothing was asked any more");
-        assert_eq!((tally.acks.count(), tally.refused_acks), (1, 1));
-        assert_eq!(tally.acks.quantiles()["max"], 0.7);
+        assert_eq!(client.last_ack_at(), Some(0));
+        client.encode_probe(r#"["probe"]"#, 300, &mut out);
+        assert_eq!(out, client_frame(r#"421["probe"]"#));
+        assert_eq!(client.last_ack_at(), None);
+        let ack = server_frame(frame::TEXT, r#"431[{"ok":false}]"#);
+        let mut receive_ack =
+            |client: &mut Client| client.receive(&ack, 1_000, &options, &mut stats, &mut out);
+        receive_ack(&mut client).unwrap();
+        assert_eq!(client.last_ack_at(), Some(1_000));
+        assert!(
+            receive_ack(&mut client).is_err(),
+            "nothing was asked any more"
+        );
+        assert_eq!((stats.ack_latency.count(), stats.error_acks), (1, 1));
+        assert_eq!(stats.ack_latency.quantiles()["max"], 0.7);
     }
 
     proptest! {
         #[test]
-        fn never_panics_on_what_a_server_sends(bytes in vec(any::<u8>(), 0..200)) {
-            let _ = told(&subject(&[]), &[HEAD, &bytes].concat(), 64);
+        fn never_panics_on_arbitrary_input(bytes in vec(any::<u8>(), 0..200)) {
+            let _ = feed_client(&options(&[]), &[UPGRADE_RESPONSE, &bytes].concat(), 64);
         }
     }
 }

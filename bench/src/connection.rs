@@ -16,12 +16,12 @@ use rustls::{
 };
 use socket2::{Domain, Protocol, Socket, Type};
 
-use crate::{client::Client, clock, stats::Tally, target::Subject};
+use crate::{client::Client, clock, stats::FleetStats, target::TargetOptions};
 
 /// Bytes read at once. One buffer serves all reads; what is left of a frame moves to its connection.
-pub(crate) const READ: usize = 256 * 1024;
+pub(crate) const READ_BUFFER_BYTES: usize = 256 * 1024;
 /// Loopback addresses that clients are spread over, from 127.0.0.2 on: each has ports of its own.
-const SOURCES: usize = 100;
+const SOURCE_ADDRESS_COUNT: usize = 100;
 
 /// One client and its socket, which never blocks.
 pub(crate) struct Connection {
@@ -42,22 +42,22 @@ impl Connection {
     pub(crate) fn open(
         client: Client,
         source: usize,
-        subject: &Subject,
+        options: &TargetOptions,
         tls: Option<&Arc<ClientConfig>>,
         (registry, token): (&Registry, Token),
     ) -> Result<Self> {
-        let name = ServerName::IpAddress(subject.target.ip().into());
+        let name = ServerName::IpAddress(options.target.ip().into());
         let tls = tls
             .map(|config| ClientConnection::new(config.clone(), name))
             .transpose()?;
-        let mut stream = connecting(source, subject.target)?;
+        let mut stream = start_connect(source, options.target)?;
         registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)?;
         Ok(Self {
             stream,
             tls: tls.map(Box::new),
             client,
             partial: Vec::new(),
-            unsent: Client::upgrade(subject),
+            unsent: Client::upgrade_request(options),
             is_open: true,
         })
     }
@@ -70,8 +70,8 @@ impl Connection {
     }
 
     /// Sends a probe's event; see [`Client::ask`].
-    pub(crate) fn ask(&mut self, event: &str, since: u64) -> Result<()> {
-        self.client.ask(event, since, &mut self.unsent);
+    pub(crate) fn send_probe(&mut self, event: &str, due_at: u64) -> Result<()> {
+        self.client.encode_probe(event, due_at, &mut self.unsent);
         self.write()
     }
 
@@ -81,34 +81,34 @@ impl Connection {
     pub(crate) fn read(
         &mut self,
         buffer: &mut Vec<u8>,
-        is_ending: bool,
-        subject: &Subject,
-        tally: &mut Tally,
+        is_read_closed: bool,
+        options: &TargetOptions,
+        stats: &mut FleetStats,
     ) -> Result<()> {
-        let short_is_last = !is_ending && self.tls.is_none();
+        let stop_on_short_read = !is_read_closed && self.tls.is_none();
         loop {
-            let kept = self.partial.len();
-            if buffer.len() < kept + READ / 2 {
-                buffer.resize(kept + READ, 0);
+            let buffered = self.partial.len();
+            if buffer.len() < buffered + READ_BUFFER_BYTES / 2 {
+                buffer.resize(buffered + READ_BUFFER_BYTES, 0);
             }
-            buffer[..kept].copy_from_slice(&self.partial);
-            let free = &mut buffer[kept..];
+            buffer[..buffered].copy_from_slice(&self.partial);
+            let free = &mut buffer[buffered..];
             let read = match &mut self.tls {
                 Some(tls) => Stream::new(tls.as_mut(), &mut self.stream).read(free),
                 None => self.stream.read(free),
             };
-            let Some(count) = passing(read)? else {
+            let Some(count) = none_if_not_ready(read)? else {
                 return Ok(());
             };
             ensure!(count > 0, "the connection ended");
-            let filled = kept + count;
+            let filled = buffered + count;
             let input = &buffer[..filled];
             let used =
                 self.client
-                    .receive(input, clock::now(), subject, tally, &mut self.unsent)?;
+                    .receive(input, clock::now(), options, stats, &mut self.unsent)?;
             self.partial.clear();
             self.partial.extend_from_slice(&input[used..]);
-            if filled < buffer.len() && short_is_last {
+            if filled < buffer.len() && stop_on_short_read {
                 return Ok(());
             }
         }
@@ -121,14 +121,14 @@ impl Connection {
                 Some(tls) => Stream::new(tls.as_mut(), &mut self.stream).write(&self.unsent),
                 None => self.stream.write(&self.unsent),
             };
-            match passing(written)? {
+            match none_if_not_ready(written)? {
                 Some(count) => drop(self.unsent.drain(..count)),
                 None => return Ok(()),
             }
         }
         // What was encrypted and has not left.
         while let Some(tls) = self.tls.as_mut().filter(|tls| tls.wants_write()) {
-            if passing(tls.write_tls(&mut self.stream))?.is_none() {
+            if none_if_not_ready(tls.write_tls(&mut self.stream))?.is_none() {
                 break;
             }
         }
@@ -137,7 +137,7 @@ impl Connection {
 }
 
 /// None if the socket is not ready; readiness will be reported. A socket that still connects says so too.
-fn passing(outcome: io::Result<usize>) -> io::Result<Option<usize>> {
+fn none_if_not_ready(outcome: io::Result<usize>) -> io::Result<Option<usize>> {
     match outcome {
         Err(error)
             if matches!(
@@ -166,7 +166,7 @@ pub(crate) fn tls(path: &std::path::Path) -> Result<Arc<ClientConfig>> {
     Ok(Arc::new(config))
 }
 
-fn connecting(source: usize, target: SocketAddr) -> Result<TcpStream> {
+fn start_connect(source: usize, target: SocketAddr) -> Result<TcpStream> {
     let socket = Socket::new(
         Domain::for_address(target),
         Type::STREAM,
@@ -175,7 +175,7 @@ fn connecting(source: usize, target: SocketAddr) -> Result<TcpStream> {
     socket.set_nonblocking(true)?;
     socket.set_tcp_nodelay(true)?;
     if target.ip().is_loopback() && target.is_ipv4() {
-        let source = Ipv4Addr::new(127, 0, 0, 2 + (source % SOURCES) as u8);
+        let source = Ipv4Addr::new(127, 0, 0, 2 + (source % SOURCE_ADDRESS_COUNT) as u8);
         socket.bind(&SocketAddr::from((source, 0)).into())?;
     }
     match socket.connect(&target.into()) {

@@ -18,29 +18,29 @@ use rustls::ClientConfig;
 use crate::{
     client::Client,
     clock,
-    connection::{Connection, READ, tls},
-    stats::Tally,
-    target::Subject,
+    connection::{Connection, READ_BUFFER_BYTES, tls},
+    stats::FleetStats,
+    target::TargetOptions,
 };
 
 /// Readiness reports taken in one turn.
-const EVENTS: usize = 1024;
+const MAX_POLL_EVENTS: usize = 1024;
 /// How often a condition is looked at when nothing arrives.
-const TICK: Duration = Duration::from_millis(10);
+const POLL_TIMEOUT: Duration = Duration::from_millis(10);
 /// A client that was refused waits so many milliseconds before it tries again, as real ones do.
-const RETRY_MS: std::ops::Range<u64> = 100..1000;
+const RETRY_DELAY_MS: std::ops::Range<u64> = 100..1000;
 
 /// All clients and what they have seen.
 pub(crate) struct Fleet {
-    subject: Subject,
+    options: TargetOptions,
     /// Number of the first client.
-    first: usize,
+    first_client: usize,
     tls: Option<Arc<ClientConfig>>,
     poll: Poll,
     events: Events,
     connections: Vec<Connection>,
     buffer: Vec<u8>,
-    pub(crate) tally: Tally,
+    pub(crate) stats: FleetStats,
     /// Events that all clients together have received, for the emitter's thread.
     pub(crate) progress: Arc<AtomicU64>,
     /// Clients lost since they were all ready, with the reason.
@@ -49,25 +49,25 @@ pub(crate) struct Fleet {
 
 /// Clients that did not get through at once.
 #[derive(Debug, Default)]
-pub(crate) struct Refused {
+pub(crate) struct ConnectFailures {
     /// How often one was refused or lost.
     pub(crate) count: u64,
     /// The reason given the first time.
-    pub(crate) reason: Option<String>,
+    pub(crate) first_reason: Option<String>,
 }
 
 impl Fleet {
     /// A fleet without clients; [`Fleet::gather`] makes them.
-    pub(crate) fn new(subject: &Subject, first: usize) -> Result<Self> {
+    pub(crate) fn new(options: &TargetOptions, first_client: usize) -> Result<Self> {
         Ok(Self {
-            tls: subject.ca.as_deref().map(tls).transpose()?,
-            subject: subject.clone(),
-            first,
+            tls: options.ca.as_deref().map(tls).transpose()?,
+            options: options.clone(),
+            first_client,
             poll: Poll::new()?,
-            events: Events::with_capacity(EVENTS),
-            connections: Vec::with_capacity(subject.clients),
-            buffer: vec![0; READ],
-            tally: Tally::default(),
+            events: Events::with_capacity(MAX_POLL_EVENTS),
+            connections: Vec::with_capacity(options.clients),
+            buffer: vec![0; READ_BUFFER_BYTES],
+            stats: FleetStats::default(),
             progress: Arc::default(),
             lost: Vec::new(),
         })
@@ -75,45 +75,48 @@ impl Fleet {
 
     /// Connects all clients, as many at once as allowed. One that is refused or lost tries again until the time is over;
     /// or if nobody may `retry`, that and a time that is over are failures.
-    pub(crate) fn gather(&mut self, retry: bool) -> Result<Refused> {
-        let (start, clients) = (Instant::now(), self.subject.clients);
-        let mut refused = Refused::default();
+    pub(crate) fn connect_all(&mut self, retry: bool) -> Result<ConnectFailures> {
+        let (start, clients) = (Instant::now(), self.options.clients);
+        let mut failures = ConnectFailures::default();
         // When which client tries again.
-        let mut waiting: BinaryHeap<Reverse<(u64, usize)>> = BinaryHeap::new();
-        while self.tally.ready < clients && start.elapsed() < self.subject.connect_timeout {
-            while let Some(&Reverse((due, index))) = waiting.peek()
+        let mut retry_queue: BinaryHeap<Reverse<(u64, usize)>> = BinaryHeap::new();
+        while self.stats.ready < clients && start.elapsed() < self.options.connect_timeout {
+            while let Some(&Reverse((due, index))) = retry_queue.peek()
                 && due <= clock::now()
             {
-                waiting.pop();
-                self.connections[index] = self.open(index, self.connections[index].client.since)?;
+                retry_queue.pop();
+                self.connections[index] =
+                    self.open(index, self.connections[index].client.first_attempt_at)?;
             }
-            let allowed = self.tally.ready + waiting.len() + self.subject.concurrency;
+            let allowed = self.stats.ready + retry_queue.len() + self.options.concurrency;
             while self.connections.len() < clients.min(allowed) {
                 let connection = self.open(self.connections.len(), clock::now())?;
                 self.connections.push(connection);
             }
-            self.turn(TICK)?;
+            self.poll_once(POLL_TIMEOUT)?;
             for (index, reason) in mem::take(&mut self.lost) {
                 if !retry {
                     bail!(
                         "a client was lost after {} were ready: {reason:#}",
-                        self.tally.ready
+                        self.stats.ready
                     );
                 }
-                refused.count += 1;
-                refused.reason.get_or_insert_with(|| format!("{reason:#}"));
-                self.tally.ready -= usize::from(self.connections[index].client.is_ready());
-                let due = clock::now() + fastrand::u64(RETRY_MS) * 1_000_000;
-                waiting.push(Reverse((due, index)));
+                failures.count += 1;
+                failures
+                    .first_reason
+                    .get_or_insert_with(|| format!("{reason:#}"));
+                self.stats.ready -= usize::from(self.connections[index].client.is_ready());
+                let due = clock::now() + fastrand::u64(RETRY_DELAY_MS) * 1_000_000;
+                retry_queue.push(Reverse((due, index)));
             }
         }
-        if !retry && self.tally.ready < clients {
+        if !retry && self.stats.ready < clients {
             bail!(
                 "{} of {clients} clients were ready in time",
-                self.tally.ready
+                self.stats.ready
             );
         }
-        Ok(refused)
+        Ok(failures)
     }
 
     /// Serves until `done` or for `time` at most.
@@ -126,7 +129,7 @@ impl Fleet {
         while !done(self)
             && let Some(left) = time.checked_sub(start.elapsed())
         {
-            self.turn(left.min(TICK))?;
+            self.poll_once(left.min(POLL_TIMEOUT))?;
         }
         Ok(())
     }
@@ -148,15 +151,15 @@ impl Fleet {
     }
 
     /// Sends a probe's event; see [`Client::ask`].
-    pub(crate) fn ask(&mut self, index: usize, event: &str, since: u64) {
+    pub(crate) fn send_probe(&mut self, index: usize, event: &str, due_at: u64) {
         if self.connections[index].is_open {
-            let outcome = self.connections[index].ask(event, since);
-            self.note(index, outcome);
+            let outcome = self.connections[index].send_probe(event, due_at);
+            self.close_on_error(index, outcome);
         }
     }
 
     /// One wait for readiness and all that follows from it.
-    pub(crate) fn turn(&mut self, wait: Duration) -> Result<()> {
+    pub(crate) fn poll_once(&mut self, wait: Duration) -> Result<()> {
         match self.poll.poll(&mut self.events, Some(wait)) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(()),
             other => other?,
@@ -172,20 +175,20 @@ impl Fleet {
                 true => connection.read(
                     &mut self.buffer,
                     event.is_read_closed(),
-                    &self.subject,
-                    &mut self.tally,
+                    &self.options,
+                    &mut self.stats,
                 ),
                 false => Ok(()),
             };
             let outcome = read.and_then(|()| connection.write());
-            self.note(index, outcome);
+            self.close_on_error(index, outcome);
         }
         self.events = events;
-        self.progress.store(self.tally.events, Ordering::Relaxed);
+        self.progress.store(self.stats.events, Ordering::Relaxed);
         Ok(())
     }
 
-    fn note(&mut self, index: usize, outcome: Result<()>) {
+    fn close_on_error(&mut self, index: usize, outcome: Result<()>) {
         if let Err(reason) = outcome {
             self.connections[index].close();
             self.lost.push((index, reason));
@@ -193,10 +196,16 @@ impl Fleet {
     }
 
     /// A client's socket on its way; it first tried at `since`.
-    fn open(&self, index: usize, since: u64) -> Result<Connection> {
-        let number = self.first + index;
-        let client = Client::new(number, since, &self.subject);
-        let place = (self.poll.registry(), Token(index));
-        Connection::open(client, number, &self.subject, self.tls.as_ref(), place)
+    fn open(&self, index: usize, first_attempt_at: u64) -> Result<Connection> {
+        let number = self.first_client + index;
+        let client = Client::new(number, first_attempt_at, &self.options);
+        let registration = (self.poll.registry(), Token(index));
+        Connection::open(
+            client,
+            number,
+            &self.options,
+            self.tls.as_ref(),
+            registration,
+        )
     }
 }

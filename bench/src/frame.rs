@@ -10,7 +10,7 @@ pub(crate) const PONG: u8 = 0x8a;
 /// A masking key is needed in every frame of a client; one for all lets frames be compared.
 const MASK: [u8; 4] = [0x6b, 0x1d, 0xa4, 0x92];
 /// Longest payload that is waited for.
-const LONGEST: usize = 16 << 20;
+const MAX_PAYLOAD_BYTES: usize = 16 << 20;
 
 /// The frame at the start of `input`: its first byte, its payload, and how many bytes it takes; or none until all of it
 /// is there. No server under test splits its small messages, so joining is not supported.
@@ -35,7 +35,7 @@ pub(crate) fn decode(input: &[u8]) -> Result<Option<(u8, &[u8], usize)>> {
         return Ok(None);
     };
     ensure!(
-        length <= LONGEST,
+        length <= MAX_PAYLOAD_BYTES,
         "the server sent a frame of {length} bytes"
     );
     let payload = input.get(head..head + length);
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_server_may_send_is_refused() {
+    fn rejects_invalid_server_frames() {
         for bad in [
             &[0x01, 0][..],
             &[0xc1, 0],
@@ -100,14 +100,14 @@ mod tests {
             let mut out = Vec::new();
             encode(TEXT, text.as_bytes(), &mut out);
             let mut bytes = unmasked(&out);
-            let whole = bytes.len();
-            prop_assert_eq!(decode(&bytes[..whole - 1]).unwrap(), None);
+            let frame_len = bytes.len();
+            prop_assert_eq!(decode(&bytes[..frame_len - 1]).unwrap(), None);
             bytes.extend(next);
-            prop_assert_eq!(decode(&bytes).unwrap(), Some((TEXT, text.as_bytes(), whole)));
+            prop_assert_eq!(decode(&bytes).unwrap(), Some((TEXT, text.as_bytes(), frame_len)));
         }
 
         #[test]
-        fn never_panics_and_stays_inside(bytes in vec(any::<u8>(), 0..300)) {
+        fn decode_never_panics_or_reads_past_input(bytes in vec(any::<u8>(), 0..300)) {
             if let Ok(Some((_, payload, used))) = decode(&bytes) {
                 prop_assert!(used <= bytes.len() && payload.len() < used);
             }

@@ -12,92 +12,92 @@ use anyhow::{Context, Result, bail, ensure};
 use httparse::{EMPTY_HEADER, Response, Status};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use crate::{clock, stats::Times};
+use crate::{clock, stats::LatencyHistogram};
 
 /// An answer that takes longer counts as a failure of the server.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Bytes read at once.
-const READ: usize = 64 * 1024;
+const READ_BUFFER_BYTES: usize = 64 * 1024;
 /// What stands in an answer if one of several emits was refused.
-const ERROR: &[u8] = b"\"error\"";
+const ERROR_MARKER: &[u8] = b"\"error\"";
 
 /// A connection that posts to one URL: a request for each body, or one that does not end, whose lines are answered line
 /// by line.
-pub(crate) struct Poster {
+pub(crate) struct HttpEmitter {
     stream: TcpStream,
     /// Request line and headers up to the value of Content-Length; none in a stream.
-    head: Option<String>,
+    request_head: Option<String>,
     /// Whether the head of a stream's answer was seen.
-    is_open: bool,
+    has_stream_head: bool,
     /// What was put together and has not left.
     unsent: Vec<u8>,
     /// For each answer that is due, from when on it is waited for and how many emits it stands for.
-    waiting: VecDeque<(u64, u64)>,
+    pending: VecDeque<(u64, u64)>,
     /// Emits that were sent and are not answered.
-    pub(crate) unanswered: u64,
+    pub(crate) in_flight: u64,
     /// What was read of answers that are not whole.
     partial: Vec<u8>,
     /// How long answers took.
-    pub(crate) took: Times,
+    pub(crate) response_times: LatencyHistogram,
 }
 
-impl AsFd for Poster {
+impl AsFd for HttpEmitter {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.stream.as_fd()
     }
 }
 
-impl Poster {
+impl HttpEmitter {
     /// Connects to `http://IP:PORT/PATH`; names are not resolved. `headers` are whole lines.
     pub(crate) fn connect(url: &str, headers: &[String], is_stream: bool) -> Result<Self> {
-        let place = url
+        let url_parts = url
             .strip_prefix("http://")
             .and_then(|rest| rest.split_once('/'));
-        let (address, path) = place.context("emits go to http://IP:PORT/PATH")?;
-        let stream = TcpStream::connect_timeout(&address.parse()?, PATIENCE)
+        let (address, path) = url_parts.context("emits go to http://IP:PORT/PATH")?;
+        let stream = TcpStream::connect_timeout(&address.parse()?, RESPONSE_TIMEOUT)
             .context("connecting to emit")?;
         stream.set_nodelay(true)?;
         stream.set_nonblocking(true)?;
-        let own: String = headers.iter().map(|line| format!("{line}\r\n")).collect();
-        let head = format!(
-            "POST /{path} HTTP/1.1\r\nHost: {address}\r\nContent-Type: application/json\r\n{own}"
+        let extra_headers: String = headers.iter().map(|line| format!("{line}\r\n")).collect();
+        let request_head = format!(
+            "POST /{path} HTTP/1.1\r\nHost: {address}\r\nContent-Type: application/json\r\n{extra_headers}"
         );
-        let (head, unsent) = match is_stream {
+        let (request_head, unsent) = match is_stream {
             true => (
                 None,
-                format!("{head}Transfer-Encoding: chunked\r\n\r\n").into(),
+                format!("{request_head}Transfer-Encoding: chunked\r\n\r\n").into(),
             ),
-            false => (Some(format!("{head}Content-Length: ")), Vec::new()),
+            false => (Some(format!("{request_head}Content-Length: ")), Vec::new()),
         };
         Ok(Self {
             stream,
-            head,
-            is_open: false,
+            request_head,
+            has_stream_head: false,
             unsent,
-            waiting: VecDeque::new(),
-            unanswered: 0,
+            pending: VecDeque::new(),
+            in_flight: 0,
             partial: Vec::new(),
-            took: Times::default(),
+            response_times: LatencyHistogram::default(),
         })
     }
 
     /// Sends a body with so many emits in it without waiting for its answer, which counts from
     /// `since`. Where the server does not read, answers are taken meanwhile.
-    pub(crate) fn send(&mut self, body: &str, emits: u64, since: u64) -> Result<()> {
+    pub(crate) fn send(&mut self, body: &str, emits: u64, due_at: u64) -> Result<()> {
         let length = body.len();
-        self.unanswered += emits;
-        match &self.head {
-            Some(head) => {
-                self.waiting.push_back((since, emits));
-                write!(self.unsent, "{head}{length}\r\n\r\n{body}")?;
+        self.in_flight += emits;
+        match &self.request_head {
+            Some(request_head) => {
+                self.pending.push_back((due_at, emits));
+                write!(self.unsent, "{request_head}{length}\r\n\r\n{body}")?;
             }
             None => {
-                self.waiting.extend((0..emits).map(|_| (since, 1)));
+                self.pending.extend((0..emits).map(|_| (due_at, 1)));
                 write!(self.unsent, "{length:x}\r\n{body}\r\n")?;
             }
         }
         while !self.write()? {
-            let ready = self.wait(PollFlags::IN | PollFlags::OUT, PATIENCE)?;
+            let ready = self.wait(PollFlags::IN | PollFlags::OUT, RESPONSE_TIMEOUT)?;
             ensure!(!ready.is_empty(), "the server takes no more emits");
             if ready.intersects(PollFlags::IN) {
                 self.read()?;
@@ -127,51 +127,53 @@ impl Poster {
 
     /// Reads once, and counts the answers that are whole by then. Each must be 2xx and hold no error.
     pub(crate) fn read(&mut self) -> Result<()> {
-        let kept = self.partial.len();
-        self.partial.resize(kept + READ, 0);
-        let count = match self.stream.read(&mut self.partial[kept..]) {
+        let buffered = self.partial.len();
+        self.partial.resize(buffered + READ_BUFFER_BYTES, 0);
+        let count = match self.stream.read(&mut self.partial[buffered..]) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
             Ok(0) => bail!("the server has closed the connection for emits"),
             other => other.context("reading an emit's answer")?,
         };
-        self.partial.truncate(kept + count);
+        self.partial.truncate(buffered + count);
         let (now, mut used) = (clock::now(), 0);
-        while let Some(length) = self.answer(&self.partial[used..])? {
-            let answer = &self.partial[used..used + length];
+        while let Some(length) = self.response_len(&self.partial[used..])? {
+            let response = &self.partial[used..used + length];
             used += length;
-            if self.head.is_none() && !self.is_open {
-                self.is_open = true;
+            if self.request_head.is_none() && !self.has_stream_head {
+                self.has_stream_head = true;
                 continue;
             }
-            let refused = answer.windows(ERROR.len()).any(|bytes| bytes == ERROR);
-            ensure!(!refused, "emit refused: {}", text(answer));
-            let (since, emits) = self.waiting.pop_front().context("an answer to nothing")?;
-            self.took.record(now.saturating_sub(since));
-            self.unanswered -= emits;
+            let refused = response
+                .windows(ERROR_MARKER.len())
+                .any(|bytes| bytes == ERROR_MARKER);
+            ensure!(!refused, "emit refused: {}", preview(response));
+            let (due_at, emits) = self.pending.pop_front().context("an answer to nothing")?;
+            self.response_times.record(now.saturating_sub(due_at));
+            self.in_flight -= emits;
         }
         self.partial.drain(..used);
         Ok(())
     }
 
     /// Length of the answer that `input` starts with, or none until all of it is there.
-    fn answer(&self, input: &[u8]) -> Result<Option<usize>> {
-        if self.is_open {
+    fn response_len(&self, input: &[u8]) -> Result<Option<usize>> {
+        if self.has_stream_head {
             // The sizes of chunks end in \r\n, as the chunks do; the lines in them end in \n alone.
             let ends = |at: &usize| input[*at] == b'\n' && (*at == 0 || input[at - 1] != b'\r');
             return Ok((0..input.len()).find(ends).map(|at| at + 1));
         }
         let mut headers = [EMPTY_HEADER; 32];
         let mut response = Response::new(&mut headers);
-        let Status::Complete(head) = response.parse(input)? else {
+        let Status::Complete(request_head) = response.parse(input)? else {
             return Ok(None);
         };
         ensure!(
             matches!(response.code, Some(200..300)),
             "emit refused: {}",
-            text(input)
+            preview(input)
         );
-        if self.head.is_none() {
-            return Ok(Some(head));
+        if self.request_head.is_none() {
+            return Ok(Some(request_head));
         }
         let length = response
             .headers
@@ -179,13 +181,13 @@ impl Poster {
             .find(|header| header.name.eq_ignore_ascii_case("content-length"));
         let length: usize =
             std::str::from_utf8(length.context("an answer of unknown length")?.value)?.parse()?;
-        Ok(Some(head + length).filter(|end| *end <= input.len()))
+        Ok(Some(request_head + length).filter(|end| *end <= input.len()))
     }
 }
 
 /// Enough of an answer to recognise it in a message.
-fn text(answer: &[u8]) -> String {
-    String::from_utf8_lossy(&answer[..answer.len().min(400)]).replace("\r\n", " ")
+fn preview(response: &[u8]) -> String {
+    String::from_utf8_lossy(&response[..response.len().min(400)]).replace("\r\n", " ")
 }
 
 #[cfg(test)]
@@ -195,9 +197,9 @@ mod tests {
     use super::*;
 
     /// What becomes of two emits when the server answers so, in pieces of any size.
-    fn told(answers: &str, is_stream: bool) -> Result<u64, String> {
+    fn emit_twice(responses: &str, is_stream: bool) -> Result<u64, String> {
         let outcomes: Vec<_> = [1, 7, 999]
-            .map(|piece| told_by(answers, is_stream, piece))
+            .map(|chunk_size| emit_twice_chunked(responses, is_stream, chunk_size))
             .into();
         assert!(
             outcomes.iter().all(|outcome| *outcome == outcomes[0]),
@@ -206,15 +208,19 @@ mod tests {
         outcomes[0].clone()
     }
 
-    fn told_by(answers: &str, is_stream: bool, piece: usize) -> Result<u64, String> {
+    fn emit_twice_chunked(
+        responses: &str,
+        is_stream: bool,
+        chunk_size: usize,
+    ) -> Result<u64, String> {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}/emit", listener.local_addr().unwrap());
-        let answers = answers.to_owned();
+        let responses = responses.to_owned();
         thread::spawn(move || {
             let (mut stream, _) = listener.accept().unwrap();
             stream.set_nodelay(true).unwrap();
             let _ = stream.read(&mut [0; 4096]);
-            for bytes in answers.as_bytes().chunks(piece) {
+            for bytes in responses.as_bytes().chunks(chunk_size) {
                 let _ = stream.write_all(bytes);
                 thread::sleep(Duration::from_micros(100));
             }
@@ -222,50 +228,50 @@ mod tests {
             let _ = stream.set_read_timeout(Some(Duration::from_millis(200)));
             let _ = io::copy(&mut stream, &mut io::sink());
         });
-        let mut poster = Poster::connect(&url, &[], is_stream).unwrap();
+        let mut emitter = HttpEmitter::connect(&url, &[], is_stream).unwrap();
         let mut emit = || -> Result<u64> {
-            poster.send("{}", 1, 0)?;
-            poster.send("{}", 1, 0)?;
-            while !poster.waiting.is_empty() {
-                poster.wait(PollFlags::IN, PATIENCE)?;
-                poster.read()?;
+            emitter.send("{}", 1, 0)?;
+            emitter.send("{}", 1, 0)?;
+            while !emitter.pending.is_empty() {
+                emitter.wait(PollFlags::IN, RESPONSE_TIMEOUT)?;
+                emitter.read()?;
             }
-            assert_eq!(poster.unanswered, 0);
-            Ok(poster.took.count())
+            assert_eq!(emitter.in_flight, 0);
+            Ok(emitter.response_times.count())
         };
         emit().map_err(|error| error.to_string())
     }
 
     #[test]
-    fn answers_are_taken_apart() {
+    fn parses_pipelined_and_streamed_responses() {
         let one = "HTTP/1.1 202 Accepted\r\ncontent-length: 2\r\n\r\n{}";
-        assert_eq!(told(&format!("{one}{one}"), false), Ok(2));
+        assert_eq!(emit_twice(&format!("{one}{one}"), false), Ok(2));
         let open = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
         assert_eq!(
-            told(&format!("{open}3\r\n{{}}\n\r\n3\r\n{{}}\n\r\n"), true),
+            emit_twice(&format!("{open}3\r\n{{}}\n\r\n3\r\n{{}}\n\r\n"), true),
             Ok(2)
         );
         assert_eq!(
-            told(&format!("{open}5\r\n{{}}\n{{}}\r\n1\r\n\n\r\n"), true),
+            emit_twice(&format!("{open}5\r\n{{}}\n{{}}\r\n1\r\n\n\r\n"), true),
             Ok(2)
         );
     }
 
     #[test]
-    fn refusals_are_told() {
+    fn reports_rejected_emits() {
         let refused = "HTTP/1.1 500 No\r\nContent-Length: 0\r\n\r\n";
         let error = "HTTP/1.1 200 OK\r\nContent-Length: 11\r\n\r\n{\"error\":1}";
         let line = "HTTP/1.1 200 OK\r\n\r\nc\r\n{\"error\":1}\n\r\n";
-        for (answers, is_stream) in [
+        for (responses, is_stream) in [
             (refused, false),
             (refused, true),
             (error, false),
             (line, true),
         ] {
-            let error = told(answers, is_stream).unwrap_err();
+            let error = emit_twice(responses, is_stream).unwrap_err();
             assert!(error.starts_with("emit refused: "), "{error}");
         }
-        let unknown = told("HTTP/1.1 200 OK\r\n\r\n", false).unwrap_err();
+        let unknown = emit_twice("HTTP/1.1 200 OK\r\n\r\n", false).unwrap_err();
         assert_eq!(unknown, "an answer of unknown length");
     }
 }

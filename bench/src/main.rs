@@ -27,18 +27,18 @@ mod stats;
 mod target;
 
 /// A measurement that could not be made, or in which something went missing.
-const FAILED: u8 = 1;
+const EXIT_FAILED: u8 = 1;
 
 /// Loads a Socket.IO server and reports what it took, as one line of JSON.
 #[derive(Debug, Parser)]
 #[command(name = "tidings-load", version)]
 enum Cli {
     /// Emits to clients: CPU time of the server for each emit and delivery, and latency.
-    Emit(scenario::emit::Emit),
+    Emit(scenario::emit::EmitScenario),
     /// Everybody connects and subscribes: CPU time of the server for each, and how long it takes.
-    Connect(scenario::connect::Connect),
+    Connect(scenario::connect::ConnectScenario),
     /// Clients that say nothing: memory of the server for each, before and after a flood.
-    Idle(scenario::idle::Idle),
+    Idle(scenario::idle::IdleScenario),
 }
 
 fn main() -> ExitCode {
@@ -57,7 +57,7 @@ fn main() -> ExitCode {
     };
     // Where stderr is gone too, the exit code still tells.
     let _ = writeln!(io::stderr(), "tidings-load: {reason}");
-    ExitCode::from(FAILED)
+    ExitCode::from(EXIT_FAILED)
 }
 
 #[cfg(test)]

@@ -10,16 +10,16 @@ use anyhow::Result;
 use clap::Args;
 use serde_json::{Value, json};
 
-use crate::{clock, fleet::Fleet, target::Subject};
+use crate::{clock, fleet::Fleet, target::TargetOptions};
 
 /// The longest sleep of a thread that must also notice that it is to stop.
-const TICK: Duration = Duration::from_millis(5);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// What they ask: to join a room to which nothing is sent.
-const EVENT: &str = r#"["subscribe:probe",{}]"#;
+const PROBE_EVENT: &str = r#"["subscribe:probe",{}]"#;
 
 /// How many ask, and how often.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct Probes {
+pub(crate) struct ProbeOptions {
     /// Further clients that subscribe to nothing, and each ask something of the server over and
     /// over while it is measured.
     #[arg(long, default_value_t = 0)]
@@ -29,30 +29,30 @@ pub(crate) struct Probes {
     probe_interval_ms: u64,
 }
 
-impl Probes {
+impl ProbeOptions {
     /// Connects them, beside the clients of `subject`.
-    pub(crate) fn connect(&self, subject: &Subject) -> Result<Fleet> {
-        let mut own = subject.clone();
-        (own.clients, own.subscribe) = (self.probes, None);
-        let mut fleet = Fleet::new(&own, subject.clients)?;
-        fleet.gather(false)?;
+    pub(crate) fn connect(&self, options: &TargetOptions) -> Result<Fleet> {
+        let mut probe_options = options.clone();
+        (probe_options.clients, probe_options.subscribe) = (self.probes, None);
+        let mut fleet = Fleet::new(&probe_options, options.clients)?;
+        fleet.connect_all(false)?;
         Ok(fleet)
     }
 
     /// Asks until told to stop, and waits for the acknowledgements that are due.
-    pub(crate) fn ask(&self, fleet: &mut Fleet, stop: &AtomicBool, grace: Duration) -> Result<()> {
+    pub(crate) fn run(&self, fleet: &mut Fleet, stop: &AtomicBool, grace: Duration) -> Result<()> {
         let (start, interval) = (clock::now(), self.probe_interval_ms * 1_000_000);
         // Spread over the interval, so that they do not ask all at once.
         let spread =
             (0..self.probes as u64).map(|index| start + interval * index / self.probes as u64);
         let mut due: Vec<u64> = spread.collect();
         while !stop.load(Ordering::Relaxed) && fleet.losses().is_none() {
-            let mut wait = TICK;
+            let mut wait = STOP_POLL_INTERVAL;
             for (index, due) in due.iter_mut().enumerate() {
-                let Some(answered) = fleet
+                let Some(last_ack_at) = fleet
                     .clients()
                     .nth(index)
-                    .and_then(|client| client.answered())
+                    .and_then(|client| client.last_ack_at())
                 else {
                     continue;
                 };
@@ -63,22 +63,26 @@ impl Probes {
                 }
                 // What waits for the acknowledgement before counts from when it was due. The thread's own oversleeping
                 // is not the server's fault.
-                fleet.ask(index, EVENT, if answered > *due { *due } else { now });
+                fleet.send_probe(
+                    index,
+                    PROBE_EVENT,
+                    if last_ack_at > *due { *due } else { now },
+                );
                 *due += interval;
             }
-            fleet.turn(wait)?;
+            fleet.poll_once(wait)?;
         }
         fleet.serve_until(grace, |fleet| {
-            missing(fleet) == 0 || fleet.losses().is_some()
+            pending_acks(fleet) == 0 || fleet.losses().is_some()
         })
     }
 }
 
 /// What they saw, and whether every event was acknowledged as it should be.
 pub(crate) fn report(fleet: &Fleet) -> (Value, bool) {
-    let (missing, refused, lost) = (missing(fleet), fleet.tally.refused_acks, fleet.losses());
+    let (missing, refused, lost) = (pending_acks(fleet), fleet.stats.error_acks, fleet.losses());
     let is_valid = (missing, refused) == (0, 0) && lost.is_none();
-    let acks = fleet.tally.acks.count();
+    let acks = fleet.stats.ack_latency.count();
     (
         json!({"acks": acks, "refused": refused, "missing": missing, "lost": lost}),
         is_valid,
@@ -86,9 +90,9 @@ pub(crate) fn report(fleet: &Fleet) -> (Value, bool) {
 }
 
 /// How many wait for an acknowledgement.
-fn missing(fleet: &Fleet) -> usize {
+fn pending_acks(fleet: &Fleet) -> usize {
     fleet
         .clients()
-        .filter(|client| client.answered().is_none())
+        .filter(|client| client.last_ack_at().is_none())
         .count()
 }

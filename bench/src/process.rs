@@ -6,45 +6,45 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 /// CPU time of the server and of this process at one moment.
-pub(crate) struct Reading {
+pub(crate) struct CpuSample {
     pids: Vec<u32>,
-    at: Instant,
-    server: Usage,
-    load: Usage,
+    taken_at: Instant,
+    server: CpuTime,
+    load: CpuTime,
 }
 
 /// What was used from one reading to another.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Spent {
+pub(crate) struct CpuDelta {
     pub(crate) seconds: f64,
-    server: Usage,
-    load: Usage,
+    server: CpuTime,
+    load: CpuTime,
 }
 
 /// CPU time of all threads of a process, ended ones too, in seconds since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-struct Usage {
+struct CpuTime {
     /// In its own code.
     user: f64,
     /// There, and in the kernel on its behalf.
     total: f64,
 }
 
-impl Reading {
+impl CpuSample {
     /// Reads now; the server is all of `pids`.
     pub(crate) fn take(pids: Vec<u32>) -> Result<Self> {
-        let mut server = Usage::default();
+        let mut server = CpuTime::default();
         for pid in &pids {
-            let one = usage(*pid)?;
-            server = Usage {
+            let one = cpu_time(*pid)?;
+            server = CpuTime {
                 user: server.user + one.user,
                 total: server.total + one.total,
             };
         }
-        let load = usage(std::process::id())?;
+        let load = cpu_time(std::process::id())?;
         Ok(Self {
             pids,
-            at: Instant::now(),
+            taken_at: Instant::now(),
             server,
             load,
         })
@@ -52,28 +52,28 @@ impl Reading {
 
     /// What was used from then until now, taken as the work of the time until `end`: nothing
     /// happened after it.
-    pub(crate) fn spent(&self, end: Instant) -> Result<Spent> {
+    pub(crate) fn delta_until(&self, end: Instant) -> Result<CpuDelta> {
         let now = Self::take(self.pids.clone())?;
-        let since = |now: Usage, then: Usage| Usage {
+        let since = |now: CpuTime, then: CpuTime| CpuTime {
             user: now.user - then.user,
             total: now.total - then.total,
         };
-        Ok(Spent {
-            seconds: (end - self.at).as_secs_f64(),
+        Ok(CpuDelta {
+            seconds: (end - self.taken_at).as_secs_f64(),
             server: since(now.server, self.server),
             load: since(now.load, self.load),
         })
     }
 }
 
-impl Spent {
+impl CpuDelta {
     /// The server's CPU time in microseconds for each of `count`.
-    pub(crate) fn each(&self, count: u64) -> f64 {
+    pub(crate) fn cpu_us_per(&self, count: u64) -> f64 {
         self.server.total * 1e6 / count as f64
     }
 
     /// The part of that in its own code.
-    pub(crate) fn user_each(&self, count: u64) -> f64 {
+    pub(crate) fn user_us_per(&self, count: u64) -> f64 {
         self.server.user * 1e6 / count as f64
     }
 
@@ -89,21 +89,21 @@ impl Spent {
 }
 
 /// In clock ticks of usually 10 ms.
-fn usage(pid: u32) -> Result<Usage> {
-    let stat = read(pid, "stat")?;
-    times(&stat).with_context(|| format!("process {pid} has no CPU time"))
+fn cpu_time(pid: u32) -> Result<CpuTime> {
+    let stat = read_proc_file(pid, "stat")?;
+    parse_cpu_time(&stat).with_context(|| format!("process {pid} has no CPU time"))
 }
 
 /// Fields 14 and 15 of `proc_pid_stat(5)`. The name in field 2 may hold spaces and brackets, so
 /// counting starts behind its last bracket.
-fn times(stat: &str) -> Option<Usage> {
+fn parse_cpu_time(stat: &str) -> Option<CpuTime> {
     let (_, after_name) = stat.rsplit_once(')')?;
     let mut fields = after_name.split_ascii_whitespace().skip(11);
     let mut time = || {
         Some(fields.next()?.parse::<f64>().ok()? / rustix::param::clock_ticks_per_second() as f64)
     };
     let (user, system) = (time()?, time()?);
-    Some(Usage {
+    Some(CpuTime {
         user,
         total: user + system,
     })
@@ -111,7 +111,7 @@ fn times(stat: &str) -> Option<Usage> {
 
 /// Memory of a process in KiB: `VmRSS` is resident, `VmHWM` the most that ever was.
 pub(crate) fn memory_kib(pid: u32, field: &str) -> Result<f64> {
-    let status = read(pid, "status")?;
+    let status = read_proc_file(pid, "status")?;
     let line = status
         .lines()
         .find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
@@ -119,7 +119,7 @@ pub(crate) fn memory_kib(pid: u32, field: &str) -> Result<f64> {
     kib.with_context(|| format!("process {pid} has no {field}"))
 }
 
-fn read(pid: u32, file: &str) -> Result<String> {
+fn read_proc_file(pid: u32, file: &str) -> Result<String> {
     let path = format!("/proc/{pid}/{file}");
     fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))
 }
@@ -129,21 +129,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_with_brackets_is_skipped() {
+    fn parses_stat_with_parentheses_in_process_name() {
         let stat = "7 (a) b (c) S 1 7 7 0 -1 4194560 90 0 0 0 250 125 0 0 20 0 1 0 5 9 9";
-        let found = times(stat).unwrap();
+        let found = parse_cpu_time(stat).unwrap();
         assert_eq!(found.total / found.user, 1.5);
-        assert_eq!(times("7 (a) S 1 7 7"), None);
+        assert_eq!(parse_cpu_time("7 (a) S 1 7 7"), None);
     }
 
     #[test]
-    fn own_process_is_seen_and_a_missing_one_named() {
+    fn reads_own_process_and_reports_missing_one() {
         let own = std::process::id();
         let resident = memory_kib(own, "VmRSS").unwrap();
         assert!(resident > 100.0 && memory_kib(own, "VmHWM").unwrap() >= resident / 2.0);
-        Reading::take(vec![own, own])
+        CpuSample::take(vec![own, own])
             .unwrap()
-            .spent(Instant::now())
+            .delta_until(Instant::now())
             .unwrap();
         let error = memory_kib(u32::MAX, "VmRSS").unwrap_err().to_string();
         assert!(error.contains("/proc/4294967295/status"), "{error}");

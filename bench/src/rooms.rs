@@ -6,7 +6,7 @@ use clap::Args;
 
 /// The rooms, and which of them emits go to.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct Rooms {
+pub(crate) struct RoomOptions {
     /// How many rooms there are. By default all clients are in one.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(crate) rooms: u32,
@@ -24,37 +24,37 @@ pub(crate) struct Rooms {
 
 /// Some events, told apart from others by their numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Events {
+pub(crate) struct EventDigest {
     pub(crate) count: u64,
     digest: u64,
 }
 
-impl Rooms {
+impl RoomOptions {
     /// The rooms of a client, in order.
-    pub(crate) fn of_client(&self, client: usize) -> Box<[u32]> {
-        let mut random = fastrand::Rng::with_seed(client as u64);
+    pub(crate) fn rooms_for_client(&self, client: usize) -> Box<[u32]> {
+        let mut rng = fastrand::Rng::with_seed(client as u64);
         let mut chosen = BTreeSet::from([(client % self.rooms as usize) as u32]);
         while chosen.len() < self.rooms_per_client.min(self.rooms) as usize {
-            chosen.insert(random.u32(..self.rooms));
+            chosen.insert(rng.u32(..self.rooms));
         }
         chosen.into_iter().collect()
     }
 
     /// Where the emit with this number goes.
-    pub(crate) fn draw(&self, number: u64, random: &mut fastrand::Rng) -> u32 {
+    pub(crate) fn pick_room(&self, number: u64, rng: &mut fastrand::Rng) -> u32 {
         match self.hot {
             0 => (number % u64::from(self.rooms)) as u32,
-            hot if hot >= self.rooms || random.f64() < self.hot_share => {
-                random.u32(..hot.min(self.rooms))
+            hot if hot >= self.rooms || rng.f64() < self.hot_share => {
+                rng.u32(..hot.min(self.rooms))
             }
-            hot => random.u32(hot..self.rooms),
+            hot => rng.u32(hot..self.rooms),
         }
     }
 }
 
-impl Events {
+impl EventDigest {
     /// Counts the event with this number.
-    pub(crate) fn note(&mut self, number: u64) {
+    pub(crate) fn record(&mut self, number: u64) {
         self.count += 1;
         // Sums of numbers are the same for many sets, those of what is drawn from them are not.
         let mixed = fastrand::Rng::with_seed(number).u64(..);
@@ -62,7 +62,7 @@ impl Events {
     }
 
     /// Both together.
-    pub(crate) fn and(self, other: Self) -> Self {
+    pub(crate) fn merge(self, other: Self) -> Self {
         Self {
             count: self.count + other.count,
             digest: self.digest.wrapping_add(other.digest),
@@ -74,8 +74,8 @@ impl Events {
 mod tests {
     use super::*;
 
-    fn rooms(rooms: u32, rooms_per_client: u32, hot: u32) -> Rooms {
-        Rooms {
+    fn rooms(rooms: u32, rooms_per_client: u32, hot: u32) -> RoomOptions {
+        RoomOptions {
             rooms,
             rooms_per_client,
             hot,
@@ -84,18 +84,18 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_in_distinct_rooms_and_always_in_the_same() {
-        assert_eq!(*rooms(1, 9, 0).of_client(5), [0]);
-        assert_eq!(*rooms(10, 1, 0).of_client(5), [5]);
+    fn room_assignment_is_distinct_and_deterministic() {
+        assert_eq!(*rooms(1, 9, 0).rooms_for_client(5), [0]);
+        assert_eq!(*rooms(10, 1, 0).rooms_for_client(5), [5]);
         let many = rooms(40, 5, 0);
         let mut members = [0; 40];
         for client in 0..8000 {
-            let chosen = many.of_client(client);
+            let chosen = many.rooms_for_client(client);
             assert!(
                 chosen.len() == 5 && chosen.is_sorted_by(|a, b| a < b),
                 "{chosen:?}"
             );
-            assert_eq!(chosen, many.of_client(client));
+            assert_eq!(chosen, many.rooms_for_client(client));
             chosen.iter().for_each(|room| members[*room as usize] += 1);
         }
         assert!(
@@ -105,15 +105,15 @@ mod tests {
     }
 
     #[test]
-    fn emits_take_turns_or_go_to_hot_rooms_by_their_share() {
-        let mut random = fastrand::Rng::with_seed(1);
+    fn emits_go_round_robin_or_to_hot_rooms_by_share() {
+        let mut rng = fastrand::Rng::with_seed(1);
         let drawn: Vec<u32> = (0..5)
-            .map(|number| rooms(3, 1, 0).draw(number, &mut random))
+            .map(|number| rooms(3, 1, 0).pick_room(number, &mut rng))
             .collect();
         assert_eq!(drawn, [0, 1, 2, 0, 1]);
         let mut counts = [0; 20];
         for number in 0..10_000 {
-            counts[rooms(20, 1, 2).draw(number, &mut random) as usize] += 1;
+            counts[rooms(20, 1, 2).pick_room(number, &mut rng) as usize] += 1;
         }
         assert!(
             (7_800..8_200).contains(&(counts[0] + counts[1])),
@@ -123,13 +123,13 @@ mod tests {
     }
 
     #[test]
-    fn events_are_told_apart() {
-        let of = |numbers: [u64; 2]| {
-            let mut events = Events::default();
-            numbers.into_iter().for_each(|number| events.note(number));
+    fn digest_depends_on_set_not_order() {
+        let digest_of = |numbers: [u64; 2]| {
+            let mut events = EventDigest::default();
+            numbers.into_iter().for_each(|number| events.record(number));
             events
         };
-        assert_eq!(of([0, 3]), of([3, 0]));
-        assert_ne!(of([0, 3]), of([1, 2]));
+        assert_eq!(digest_of([0, 3]), digest_of([3, 0]));
+        assert_ne!(digest_of([0, 3]), digest_of([1, 2]));
     }
 }

@@ -5,25 +5,24 @@ use std::time::Instant;
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use crate::{fleet::Fleet, process::Reading, target::Subject};
+use crate::{fleet::Fleet, process::CpuSample, target::TargetOptions};
 
 pub(crate) mod connect;
 pub(crate) mod emit;
 pub(crate) mod idle;
 
 /// Connects the clients, each of which must get through at once; also tells what that cost.
-fn connected(subject: &Subject) -> Result<(Fleet, Value)> {
-    let before = Reading::take(subject.pids())?;
-    let mut fleet = Fleet::new(subject, 0)?;
-    fleet.gather(false)?;
-    let spent = before.spent(Instant::now())?;
-    let cost =
-        json!({"seconds": spent.seconds, "cpu_us_per_client": spent.each(subject.clients as u64)});
+fn connect_fleet(options: &TargetOptions) -> Result<(Fleet, Value)> {
+    let before = CpuSample::take(options.pids())?;
+    let mut fleet = Fleet::new(options, 0)?;
+    fleet.connect_all(false)?;
+    let cpu = before.delta_until(Instant::now())?;
+    let cost = json!({"seconds": cpu.seconds, "cpu_us_per_client": cpu.cpu_us_per(options.clients as u64)});
     Ok((fleet, cost))
 }
 
 /// Both objects as one.
-fn merged(mut report: Value, more: Value) -> Value {
+fn merge_reports(mut report: Value, more: Value) -> Value {
     if let (Value::Object(report), Value::Object(more)) = (&mut report, more) {
         report.extend(more);
     }

@@ -3,13 +3,13 @@
 use clap::Args;
 
 use crate::{
-    rooms::{Events, Rooms},
-    target::Subject,
+    rooms::{EventDigest, RoomOptions},
+    target::TargetOptions,
 };
 
 /// What an emit is, and where it goes.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct Emits {
+pub(crate) struct EmitOptions {
     /// Where emits are posted.
     #[arg(long, value_name = "http://IP:PORT/PATH")]
     pub(crate) emit_url: String,
@@ -39,57 +39,57 @@ pub(crate) struct Emits {
 }
 
 /// Where bodies come from.
-pub(crate) struct Source {
-    pub(crate) emits: Emits,
-    rooms: Rooms,
-    random: fastrand::Rng,
+pub(crate) struct EmitSource {
+    pub(crate) emits: EmitOptions,
+    rooms: RoomOptions,
+    rng: fastrand::Rng,
     /// Number of the next emit.
-    number: u64,
+    next_seq: u64,
     /// Clients in each room.
     members: Vec<u64>,
     /// What was emitted to each room.
-    sent: Vec<Events>,
+    sent: Vec<EventDigest>,
     /// For each room one more than the number of its latest emit; 0 if it had none.
     pub(crate) newest: Vec<u32>,
 }
 
-impl Source {
-    pub(crate) fn new(emits: &Emits, subject: &Subject) -> Self {
-        let rooms = subject.rooms.rooms as usize;
+impl EmitSource {
+    pub(crate) fn new(emits: &EmitOptions, options: &TargetOptions) -> Self {
+        let rooms = options.rooms.rooms as usize;
         let mut members = vec![0; rooms];
-        for room in (0..subject.clients).flat_map(|client| subject.rooms.of_client(client)) {
+        for room in (0..options.clients).flat_map(|client| options.rooms.rooms_for_client(client)) {
             members[room as usize] += 1;
         }
         Self {
             emits: emits.clone(),
-            rooms: subject.rooms.clone(),
-            random: fastrand::Rng::with_seed(1),
-            number: 0,
+            rooms: options.rooms.clone(),
+            rng: fastrand::Rng::with_seed(1),
+            next_seq: 0,
             members,
-            sent: vec![Events::default(); rooms],
+            sent: vec![EventDigest::default(); rooms],
             newest: vec![0; rooms],
         }
     }
 
     /// Appends the next body, whose events count from `due`; how many of them clients get.
-    pub(crate) fn next(&mut self, due: u64, body: &mut String) -> u64 {
-        let Emits { batch, stream, .. } = self.emits;
-        let (open, between, close) = match (stream, batch) {
+    pub(crate) fn append_next_body(&mut self, due: u64, body: &mut String) -> u64 {
+        let EmitOptions { batch, stream, .. } = self.emits;
+        let (open, separator, close) = match (stream, batch) {
             (true, _) => ("", "\n", "\n"),
             (false, 1) => ("", "", ""),
             (false, _) => ("[", ",", "]"),
         };
         let mut deliveries = 0;
-        for place in 0..batch {
-            body.push_str(if place == 0 { open } else { between });
-            let room = self.rooms.draw(self.number, &mut self.random);
+        for index in 0..batch {
+            body.push_str(if index == 0 { open } else { separator });
+            let room = self.rooms.pick_room(self.next_seq, &mut self.rng);
             let text = self.emits.emit_body.replace("{now}", &due.to_string());
-            let text = text.replace("{seq}", &self.number.to_string());
+            let text = text.replace("{seq}", &self.next_seq.to_string());
             body.push_str(&text.replace("{room}", &room.to_string()));
             let room = room as usize;
-            self.sent[room].note(self.number);
-            self.number += 1;
-            self.newest[room] = u32::try_from(self.number).unwrap_or(u32::MAX);
+            self.sent[room].record(self.next_seq);
+            self.next_seq += 1;
+            self.newest[room] = u32::try_from(self.next_seq).unwrap_or(u32::MAX);
             deliveries += self.members[room];
         }
         body.push_str(close);
@@ -97,8 +97,8 @@ impl Source {
     }
 
     /// What was emitted to these rooms.
-    pub(crate) fn sent_to(&self, rooms: &[u32]) -> Events {
+    pub(crate) fn sent_to(&self, rooms: &[u32]) -> EventDigest {
         let sent = rooms.iter().map(|room| self.sent[*room as usize]);
-        sent.fold(Events::default(), Events::and)
+        sent.fold(EventDigest::default(), EventDigest::merge)
     }
 }

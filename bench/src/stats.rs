@@ -4,55 +4,55 @@ use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 
 /// Longer times count as this, an hour.
-const LONGEST: u64 = 3_600_000_000_000;
+const MAX_LATENCY_NS: u64 = 3_600_000_000_000;
 /// Digits of a time that are kept.
-const DIGITS: u8 = 3;
+const SIGNIFICANT_DIGITS: u8 = 3;
 
 /// Times in nanoseconds.
-pub(crate) struct Times(Histogram<u64>);
+pub(crate) struct LatencyHistogram(Histogram<u64>);
 
 /// Sums over all clients.
 #[derive(Default)]
-pub(crate) struct Tally {
+pub(crate) struct FleetStats {
     /// Clients that are connected and have subscribed.
     pub(crate) ready: usize,
     /// From a client's first try to connect until it was ready.
-    pub(crate) ready_after: Times,
+    pub(crate) time_to_ready: LatencyHistogram,
     /// Events.
     pub(crate) events: u64,
     /// Bytes of their packets, without WebSocket heads.
     pub(crate) bytes: u64,
     /// From the stamp in an event to its reading.
-    pub(crate) latency: Times,
+    pub(crate) latency: LatencyHistogram,
     /// Events that should not have come as they did.
-    pub(crate) faults: Faults,
+    pub(crate) faults: DeliveryFaults,
     /// From a probe's event to its acknowledgement.
-    pub(crate) acks: Times,
+    pub(crate) ack_latency: LatencyHistogram,
     /// Acknowledgements of probes that said `ok: false`.
-    pub(crate) refused_acks: u64,
+    pub(crate) error_acks: u64,
     /// Where numbers were found in the packet before.
-    pub(crate) places: [usize; 3],
+    pub(crate) field_offsets: [usize; 3],
 }
 
 /// What was wrong with events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Faults {
+pub(crate) struct DeliveryFaults {
     /// Older than the one before on the same client and of the same room.
     pub(crate) out_of_order: u64,
     /// The same again.
-    pub(crate) repeated: u64,
+    pub(crate) duplicates: u64,
     /// Without a number, or of a room that the client is not in.
-    pub(crate) foreign: u64,
+    pub(crate) unexpected: u64,
 }
 
-impl Default for Times {
+impl Default for LatencyHistogram {
     fn default() -> Self {
-        let made = Histogram::new_with_max(LONGEST, DIGITS);
-        Self(made.expect("the constants are within its limits"))
+        let histogram = Histogram::new_with_max(MAX_LATENCY_NS, SIGNIFICANT_DIGITS);
+        Self(histogram.expect("the constants are within its limits"))
     }
 }
 
-impl Times {
+impl LatencyHistogram {
     pub(crate) fn record(&mut self, nanos: u64) {
         self.0.saturating_record(nanos);
     }
@@ -82,18 +82,18 @@ impl Times {
 }
 
 /// The number behind a key such as `"ts":`. Packets of one kind hold it at the same `place`, so that is looked at first.
-pub(crate) fn number(packet: &[u8], key: &[u8], place: &mut usize) -> Option<u64> {
+pub(crate) fn find_number(packet: &[u8], key: &[u8], offset_hint: &mut usize) -> Option<u64> {
     if !packet
-        .get(*place..)
+        .get(*offset_hint..)
         .is_some_and(|rest| rest.starts_with(key))
     {
-        *place = packet.windows(key.len()).position(|bytes| bytes == key)?;
+        *offset_hint = packet.windows(key.len()).position(|bytes| bytes == key)?;
     }
-    digits(&packet[*place + key.len()..])
+    parse_digits(&packet[*offset_hint + key.len()..])
 }
 
 /// The decimal number that `text` starts with.
-pub(crate) fn digits(text: &[u8]) -> Option<u64> {
+pub(crate) fn parse_digits(text: &[u8]) -> Option<u64> {
     let digits = text.iter().take_while(|byte| byte.is_ascii_digit());
     let add = |number: Option<u64>, digit: &u8| {
         number
@@ -111,9 +111,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_found_wherever_they_are() {
-        let mut place = 0;
-        let mut stamp = |packet: &str| number(packet.as_bytes(), b"\"ts\":", &mut place);
+    fn finds_numbers_at_any_offset() {
+        let mut offset_hint = 0;
+        let mut stamp = |packet: &str| find_number(packet.as_bytes(), b"\"ts\":", &mut offset_hint);
         assert_eq!(stamp(r#"42["q",{"ts":17}]"#), Some(17));
         assert_eq!(stamp(r#"42["quote",{"ts":8,"p":1}]"#), Some(8));
         assert_eq!(stamp("42"), None);
@@ -123,11 +123,11 @@ mod tests {
 
     #[test]
     fn quantiles_are_in_microseconds() {
-        let mut times = Times::default();
-        assert_eq!(times.quantiles(), Value::Null);
-        (1..=1000).for_each(|time| times.record(time * 1000));
-        let p99 = times.quantiles()["p99"].as_f64().unwrap();
+        let mut histogram = LatencyHistogram::default();
+        assert_eq!(histogram.quantiles(), Value::Null);
+        (1..=1000).for_each(|time| histogram.record(time * 1000));
+        let p99 = histogram.quantiles()["p99"].as_f64().unwrap();
         assert!((985.0..=1000.0).contains(&p99), "{p99}");
-        assert_eq!(times.count(), 1000);
+        assert_eq!(histogram.count(), 1000);
     }
 }

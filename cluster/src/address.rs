@@ -108,7 +108,7 @@ pub async fn resolve_seed(seed: &str, listen: SocketAddr) -> io::Result<Vec<Sock
 
 /// Returns the address at which other nodes reach this one: the configured one, else that of
 /// `listen`, else the source address of the route to a seed, else that of an interface.
-pub async fn advertised(
+pub async fn advertised_address(
     configured: Option<&HostPort>,
     listen: SocketAddr,
     seeds: &[String],
@@ -180,7 +180,7 @@ pub(crate) fn bind_address(listen: SocketAddr, advertise: SocketAddr) -> SocketA
 }
 
 /// Whether a node with these addresses can send to `target`.
-pub fn has_family_of(listen: SocketAddr, advertise: SocketAddr, target: SocketAddr) -> bool {
+pub fn supports_family_of(listen: SocketAddr, advertise: SocketAddr, target: SocketAddr) -> bool {
     let bound = bind_address(listen, advertise).ip();
     bound == Ipv6Addr::UNSPECIFIED || bound.to_canonical().is_ipv4() == target.is_ipv4()
 }
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_advertised_address_follows_the_settings_then_the_route() {
+    async fn advertised_address_prefers_settings_over_route() {
         for (configured, listen, seed, expected) in [
             ("10.1.2.3", "[::]:7", "127.0.0.1:9", "10.1.2.3:7"),
             ("[fd00::1]:8", "0.0.0.0:7", "127.0.0.1:9", "[fd00::1]:8"),
@@ -298,22 +298,22 @@ mod tests {
         ] {
             let configured = HostPort::parse(configured, |_| false);
             let seeds = [seed.to_owned()];
-            let found = advertised(configured.as_ref(), address(listen), &seeds).await;
+            let found = advertised_address(configured.as_ref(), address(listen), &seeds).await;
             assert_eq!(found.unwrap(), address(expected));
         }
     }
 
     #[test]
-    fn only_a_wildcard_socket_serves_both_families() {
+    fn only_wildcard_socket_is_dual_stack() {
         let (v4, v6) = (address("10.0.0.1:1"), address("[fd00::1]:1"));
-        assert!(has_family_of(address("[::]:1"), v4, v6));
-        assert!(has_family_of(address("0.0.0.0:1"), v6, v6));
-        assert!(!has_family_of(address("0.0.0.0:1"), v4, v6));
-        assert!(!has_family_of(v6, v6, v4));
+        assert!(supports_family_of(address("[::]:1"), v4, v6));
+        assert!(supports_family_of(address("0.0.0.0:1"), v6, v6));
+        assert!(!supports_family_of(address("0.0.0.0:1"), v4, v6));
+        assert!(!supports_family_of(v6, v6, v4));
     }
 
     #[test]
-    fn default_routes_are_found_in_the_kernels_tables() {
+    fn parses_default_routes_from_proc() {
         let v4 = "docker0\t000011AC\t00000000\t0001\t0\t0\t0\t0000FFFF\t0\t0\t0\n\
                   eth0\t00000000\t0100000A\t0003\t0\t0\t0\t00000000\t0\t0\t0\n";
         assert!(has_default_route_v4(v4, "eth0") && !has_default_route_v4(v4, "docker0"));
@@ -330,7 +330,7 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_parsed_or_refused(text in "[\\[\\]:%.a-f0-9é ]{0,16}") {
+        fn arbitrary_seed_is_parsed_or_rejected(text in "[\\[\\]:%.a-f0-9é ]{0,16}") {
             let host = HostPort::parse_seed(&text).map(|it| it.host);
             prop_assert_eq!(host.is_none_or(|host| !host.is_empty() && text.contains(&host)), true);
         }

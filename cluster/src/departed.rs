@@ -13,9 +13,9 @@ use std::{
 use chitchat::{ChitchatId, Deserializable, Serializable};
 
 /// Departed nodes that are listed and dialed, unless `cluster.size` is larger.
-const MAX_RECENT: usize = 8;
+const MAX_RECENT_DEPARTURES: usize = 8;
 /// Time for which a node that left cleanly is listed.
-const LEFT_LISTED_MS: u64 = 60_000;
+const LIST_AFTER_LEAVE_MS: u64 = 60_000;
 
 /// Length of a chitchat message's header: magic number, version, type.
 const HEADER_LEN: usize = 4;
@@ -26,7 +26,7 @@ const VERSIONS_LEN: usize = 24;
 
 /// One start of a node as gossip knows it.
 #[derive(Clone, Debug)]
-pub(crate) struct Start {
+pub(crate) struct Incarnation {
     pub(crate) id: ChitchatId,
     /// Whether it is alive, or has a link to this node and may be about to be.
     pub(crate) is_present: bool,
@@ -36,7 +36,7 @@ pub(crate) struct Start {
 
 /// The starts of nodes that gossip remembers and that are gone.
 #[derive(Debug, Default)]
-pub(crate) struct Departed {
+pub(crate) struct DepartedNodes {
     /// When each was first seen to be gone.
     gone_at_ms: HashMap<ChitchatId, u64>,
     /// Starts that announced their stop.
@@ -49,16 +49,16 @@ pub(crate) struct Departed {
     known_by: HashMap<SocketAddr, HashSet<ChitchatId>>,
 }
 
-impl Departed {
+impl DepartedNodes {
     /// Takes gossip's whole view of the other nodes of a cluster of `size`.
-    pub(crate) fn update(&mut self, starts: &[Start], size: usize, now_ms: u64) {
-        let (present, gone): (Vec<_>, Vec<_>) = starts.iter().partition(|it| it.is_present);
+    pub(crate) fn update(&mut self, incarnations: &[Incarnation], size: usize, now_ms: u64) {
+        let (present, gone): (Vec<_>, Vec<_>) = incarnations.iter().partition(|it| it.is_present);
         let since = |id: &ChitchatId| self.gone_at_ms.get(id).copied().unwrap_or(now_ms);
         let mut gone: Vec<_> = gone.iter().map(|it| (&it.id, since(&it.id))).collect();
         gone.sort_by_key(|(id, at_ms)| Reverse((*at_ms, id.generation_id)));
         let mut names: HashSet<&str> = present.iter().map(|it| &*it.id.node_id).collect();
         let latest = gone.iter().filter(|(id, _)| names.insert(&id.node_id));
-        let recent = latest.take(size.max(MAX_RECENT));
+        let recent = latest.take(size.max(MAX_RECENT_DEPARTURES));
         self.recent = recent.map(|(id, _)| (*id).clone()).collect();
         let addresses = gone.iter().map(|(id, _)| id.gossip_advertise_addr);
         self.retired = addresses.collect();
@@ -66,7 +66,7 @@ impl Departed {
             self.retired.remove(&id.gossip_advertise_addr);
         }
         self.gone_at_ms = gone.iter().map(|(id, at)| ((*id).clone(), *at)).collect();
-        let left = starts.iter().filter(|it| it.has_left);
+        let left = incarnations.iter().filter(|it| it.has_left);
         self.left = left.map(|it| it.id.clone()).collect();
         self.known_by.retain(|address, _| {
             let mut addresses = present.iter().map(|it| it.id.gossip_advertise_addr);
@@ -87,8 +87,8 @@ impl Departed {
     /// Whether the latest start of a node announced its stop.
     pub(crate) fn has_left(&self, name: &str) -> bool {
         let gone = self.gone_at_ms.keys().chain(&self.left);
-        let starts = gone.filter(|id| *id.node_id == *name);
-        let latest = starts.max_by_key(|id| id.generation_id);
+        let incarnations = gone.filter(|id| *id.node_id == *name);
+        let latest = incarnations.max_by_key(|id| id.generation_id);
         latest.is_some_and(|id| self.left.contains(id))
     }
 
@@ -98,7 +98,7 @@ impl Departed {
         let found = gone.find(|(id, _)| *id.node_id == *name && id.generation_id == generation);
         found.is_none_or(|(id, at_ms)| {
             self.recent.contains(id)
-                && !(self.left.contains(id) && now_ms >= at_ms + LEFT_LISTED_MS)
+                && !(self.left.contains(id) && now_ms >= at_ms + LIST_AFTER_LEAVE_MS)
         })
     }
 
@@ -134,20 +134,20 @@ impl Departed {
     }
 
     /// Takes a message apart, unless there is nothing to edit.
-    fn split<'a>(&self, message: &'a [u8]) -> Option<Parts<'a>> {
+    fn split<'a>(&self, message: &'a [u8]) -> Option<SplitMessage<'a>> {
         let is_needed = !self.gone_at_ms.is_empty();
-        is_needed.then(|| Parts::split(message)).flatten()
+        is_needed.then(|| SplitMessage::split(message)).flatten()
     }
 }
 
 /// A message around its digest, which chitchat (pinned to one version) keeps private.
-struct Parts<'a> {
+struct SplitMessage<'a> {
     header: &'a [u8; HEADER_LEN],
     entries: Vec<(ChitchatId, [u8; VERSIONS_LEN])>,
     rest: &'a [u8],
 }
 
-impl<'a> Parts<'a> {
+impl<'a> SplitMessage<'a> {
     fn split(message: &'a [u8]) -> Option<Self> {
         let (header, mut rest) = message.split_first_chunk::<HEADER_LEN>()?;
         if !TYPES_WITH_DIGEST.contains(header.last()?) {
@@ -187,75 +187,81 @@ mod tests {
         collection::vec,
         prelude::{Strategy, prop_assert_eq, proptest},
     };
-    use tidings_bounds::spoilt;
+    use tidings_bounds::mutated;
 
     use super::*;
-    use crate::proto::fixtures::at;
+    use crate::proto::fixtures::test_address;
 
     fn id(number: u16) -> ChitchatId {
-        ChitchatId::new(format!("n{number}"), 1, at(number))
+        ChitchatId::new(format!("n{number}"), 1, test_address(number))
     }
 
     /// Node 0 is present; nodes 1 to `last` went one after the other, the even ones cleanly.
-    fn after_departures(last: u16) -> Departed {
-        let mut departed = Departed::default();
+    fn after_departures(last: u16) -> DepartedNodes {
+        let mut departed = DepartedNodes::default();
         for upto in 1..=last {
-            let starts = (0..=upto).map(|number| Start {
+            let incarnations = (0..=upto).map(|number| Incarnation {
                 id: id(number),
                 is_present: number == 0,
                 has_left: number > 0 && number % 2 == 0,
             });
-            departed.update(&starts.collect::<Vec<_>>(), 3, u64::from(upto));
+            departed.update(&incarnations.collect::<Vec<_>>(), 3, u64::from(upto));
         }
         departed
     }
 
     /// A `Syn` of chitchat whose digest names these nodes.
-    fn syn(numbers: &[u16]) -> Vec<u8> {
+    fn syn_message(numbers: &[u16]) -> Vec<u8> {
         let (cluster_id, digest) = ("test".to_owned(), Default::default());
         let empty = ChitchatMessage::Syn { cluster_id, digest }.serialize_to_vec();
-        let mut parts = Parts::split(&empty).unwrap();
+        let mut parts = SplitMessage::split(&empty).unwrap();
         let entries = numbers.iter().map(|it| (id(*it), [1; VERSIONS_LEN]));
         parts.entries.extend(entries);
         parts.join().unwrap()
     }
 
     #[test]
-    fn only_the_latest_departures_are_listed_and_dialed() {
+    fn only_recent_departures_are_listed_and_dialed() {
         let departed = after_departures(50);
         let dialed: Vec<_> = departed.recent_addresses().map(|it| it.port()).collect();
         assert_eq!(dialed, [50, 49, 48, 47, 46, 45, 44, 43]);
-        assert!(departed.is_retired(at(42)));
-        assert!(!departed.is_retired(at(43)) && !departed.is_retired(at(0)));
+        assert!(departed.is_retired(test_address(42)));
+        assert!(!departed.is_retired(test_address(43)) && !departed.is_retired(test_address(0)));
         let listed = |now_ms| -> Vec<u16> {
             let is_listed = |it: &u16| departed.is_listed(&format!("n{it}"), 1, now_ms);
             (0..=50).filter(is_listed).collect()
         };
         assert_eq!(listed(50), [0, 43, 44, 45, 46, 47, 48, 49, 50]);
-        assert_eq!(listed(50 + LEFT_LISTED_MS), [0, 43, 45, 47, 49]);
+        assert_eq!(listed(50 + LIST_AFTER_LEAVE_MS), [0, 43, 45, 47, 49]);
         assert!(departed.has_left("n50") && !departed.has_left("n49"));
     }
 
     #[test]
-    fn a_peer_hears_only_of_departures_that_it_knows() {
+    fn digest_omits_departures_unknown_to_peer() {
         let mut departed = after_departures(2);
-        assert_eq!(departed.edit_outgoing(at(0), syn(&[0, 1, 2])), syn(&[0]));
-        let padded = departed.edit_incoming(at(0), syn(&[0, 1]));
+        assert_eq!(
+            departed.edit_outgoing(test_address(0), syn_message(&[0, 1, 2])),
+            syn_message(&[0])
+        );
+        let padded = departed.edit_incoming(test_address(0), syn_message(&[0, 1]));
         let read = ChitchatMessage::deserialize(&mut &padded[..]).unwrap();
         let up_to_date = format!(
             "Heartbeat(0), last_gc_version: {0}, max_version: {0}",
             u64::MAX
         );
         assert_eq!(format!("{read:?}").matches(&up_to_date).count(), 1);
-        assert_eq!(departed.edit_outgoing(at(0), syn(&[0, 1, 2])), syn(&[0, 1]));
+        assert_eq!(
+            departed.edit_outgoing(test_address(0), syn_message(&[0, 1, 2])),
+            syn_message(&[0, 1])
+        );
     }
 
     proptest! {
         #[test]
-        fn a_message_is_reassembled_unchanged_or_left_alone(
-            message in spoilt(vec(0..9_u16, 0..5).prop_map(|numbers| syn(&numbers))),
+        fn split_and_join_round_trip(
+            message in mutated(vec(0..9_u16, 0..5).prop_map(|numbers| syn_message(&numbers))),
         ) {
-            if let Some(parts) = Parts::split(&message) {
+            if let Some(parts) = SplitMessage::split(&message) {
                 prop_assert_eq!(parts.join().unwrap(), &message[..]);
             }
         }

@@ -9,57 +9,59 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use crate::{Cluster, proto::Lifecycle};
 
 /// What gossip tells of a node for its extension: names and values, in the order in which others learn them.
-pub type Texts = Vec<(String, String)>;
+pub type GossipEntries = Vec<(String, String)>;
 
 /// The name of the text that says whose data a node has.
-pub const ID: &str = "id";
+pub const DATA_ID_KEY: &str = "id";
 /// The same of a node that has left for good.
-pub const LAST_ID: &str = "last-id";
+pub const LAST_DATA_ID_KEY: &str = "last-id";
 /// Begins the name of a text that says that data of this id will not come back: its node is not shown any more.
-pub const FORGOTTEN: &str = "forgotten/";
+pub const FORGOTTEN_KEY_PREFIX: &str = "forgotten/";
 
 /// One node's part in the protocol.
 pub trait Extension: Send + Sync + 'static {
     /// What is said first on each new link to a peer, as [`framed`](crate::framed) makes it.
-    fn greeting(&self) -> Vec<Bytes>;
+    fn initial_frames(&self) -> Vec<Bytes>;
 
     /// Hears one link from a peer.
-    fn listener(&self, peer: &str) -> Box<dyn Listener>;
+    fn listener(&self, peer: &str) -> Box<dyn FrameListener>;
 }
 
 /// Hears what one link brings, in order.
-pub trait Listener: Send {
+pub trait FrameListener: Send {
     /// Takes a frame. The permit bounds what waits, and is to be kept until the frame is done with. False if no more
     /// is to be read; an error breaks the link.
-    fn hear(&mut self, frame: Bytes, permit: OwnedSemaphorePermit) -> io::Result<bool>;
+    fn on_frame(&mut self, frame: Bytes, permit: OwnedSemaphorePermit) -> io::Result<bool>;
 }
 
 /// A live peer, with what gossip tells of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Other {
+pub struct PeerGossip {
     /// Its name.
     pub name: Arc<str>,
     /// How far its life in the cluster has come.
     pub lifecycle: Lifecycle,
     /// What is told for its extension.
-    pub texts: BTreeMap<String, String>,
+    pub entries: BTreeMap<String, String>,
 }
 
 impl Cluster {
     /// From now on the links carry an extension; with none, they do not any more.
-    pub fn extend(&self, extension: Option<Arc<dyn Extension>>) {
-        self.core.extend(extension);
+    pub fn set_extension(&self, extension: Option<Arc<dyn Extension>>) {
+        self.core.set_extension(extension);
     }
 
     /// What gossip tells of this node for the extension, from now on.
-    pub fn set_texts(&self, texts: Texts) {
-        let texts = Some(Arc::new(texts));
-        self.core.own.send_modify(|own| own.texts = texts);
+    pub fn set_gossip_entries(&self, entries: GossipEntries) {
+        let entries = Some(Arc::new(entries));
+        self.core
+            .local_state
+            .send_modify(|own| own.entries = entries);
     }
 
     /// What gossip tells of the live peers, by their names.
-    pub fn texts_of_peers(&self) -> watch::Receiver<Arc<Vec<Other>>> {
-        self.core.others.subscribe()
+    pub fn watch_peer_gossip(&self) -> watch::Receiver<Arc<Vec<PeerGossip>>> {
+        self.core.peer_gossip.subscribe()
     }
 
     /// Queues a frame of the extension for a peer, if it is there, as [`framed`](crate::framed) makes it. It may get lost.
@@ -68,8 +70,8 @@ impl Cluster {
     }
 
     /// Frames of the extension that gave way as a peer did not keep up.
-    pub fn lost_frames(&self) -> u64 {
-        let dropped = &self.core.figures.extension_dropped;
+    pub fn dropped_extension_frames(&self) -> u64 {
+        let dropped = &self.core.metrics.extension_dropped;
         dropped.load(std::sync::atomic::Ordering::Relaxed)
     }
 }

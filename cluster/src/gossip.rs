@@ -22,16 +22,16 @@ use tokio::sync::mpsc;
 use crate::net::Core;
 
 /// How often nodes gossip, and look who is silent: most of what a node with nothing to do costs.
-pub(crate) const INTERVAL: Duration = Duration::from_millis(400);
+pub(crate) const GOSSIP_INTERVAL: Duration = Duration::from_millis(400);
 
 /// The links as chitchat sees them.
-pub(crate) struct Links {
+pub(crate) struct GossipTransport {
     core: Arc<Core>,
     /// What comes in; taken by the one socket that there is.
     incoming: Mutex<Option<mpsc::Receiver<(SocketAddr, ChitchatMessage)>>>,
 }
 
-impl Links {
+impl GossipTransport {
     pub(crate) fn new(
         core: Arc<Core>,
         incoming: mpsc::Receiver<(SocketAddr, ChitchatMessage)>,
@@ -44,7 +44,7 @@ impl Links {
 }
 
 #[async_trait]
-impl Transport for Links {
+impl Transport for GossipTransport {
     async fn open(&self, _listen: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let incoming = self
             .incoming
@@ -52,25 +52,25 @@ impl Transport for Links {
             .unwrap_or_else(PoisonError::into_inner)
             .take()
             .ok_or_else(|| anyhow::anyhow!("the transport is open already"))?;
-        Ok(Box::new(Gossip {
+        Ok(Box::new(GossipSocket {
             core: self.core.clone(),
             incoming,
-            heard_ms: 0,
-            answered: Answered::default(),
+            received_at_ms: 0,
+            answered_syns: AnsweredSyns::default(),
         }))
     }
 }
 
-struct Gossip {
+struct GossipSocket {
     core: Arc<Core>,
     incoming: mpsc::Receiver<(SocketAddr, ChitchatMessage)>,
     /// When the last message came, which chitchat answers before it takes the next.
-    heard_ms: u64,
-    answered: Answered,
+    received_at_ms: u64,
+    answered_syns: AnsweredSyns,
 }
 
 #[async_trait]
-impl Socket for Gossip {
+impl Socket for GossipSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         let core = &self.core;
         let is_needed = match &message {
@@ -83,19 +83,23 @@ impl Socket for Gossip {
             // The node with the lesser address always greets.
             ChitchatMessage::Syn { .. } => {
                 to > core.config.advertise
-                    || !self.answered.knows(to, core.news_ms(), core.now_ms())
+                    || !self.answered_syns.is_up_to_date(
+                        to,
+                        core.gossip_updated_at_ms(),
+                        core.now_ms(),
+                    )
             }
-            ChitchatMessage::Ack { .. } => brings_news(&message),
+            ChitchatMessage::Ack { .. } => has_delta(&message),
             _ => true,
         };
-        let is_answer = matches!(message, ChitchatMessage::SynAck { .. });
+        let is_syn_ack = matches!(message, ChitchatMessage::SynAck { .. });
         let is_sent = is_needed && {
             let bytes = message.serialize_to_vec();
             let bytes = core.departed().edit_outgoing(to, bytes);
-            core.gossip(to, Bytes::from(bytes))
+            core.send_gossip(to, Bytes::from(bytes))
         };
-        if is_answer && is_sent {
-            self.answered.add(to, self.heard_ms);
+        if is_syn_ack && is_sent {
+            self.answered_syns.add(to, self.received_at_ms);
         }
         Ok(())
     }
@@ -103,16 +107,16 @@ impl Socket for Gossip {
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
         let received = self.incoming.recv().await;
         let received = received.ok_or_else(|| anyhow::anyhow!("the cluster has stopped"))?;
-        self.heard_ms = self.core.now_ms();
-        if brings_news(&received.1) {
-            self.core.has_news();
+        self.received_at_ms = self.core.now_ms();
+        if has_delta(&received.1) {
+            self.core.mark_gossip_updated();
         }
         Ok(received)
     }
 }
 
 /// Whether a message has more than signs of life.
-fn brings_news(message: &ChitchatMessage) -> bool {
+fn has_delta(message: &ChitchatMessage) -> bool {
     match message {
         ChitchatMessage::SynAck { delta, .. } | ChitchatMessage::Ack { delta } => {
             *delta != Default::default()
@@ -123,24 +127,24 @@ fn brings_news(message: &ChitchatMessage) -> bool {
 
 /// PURE: whose greetings this node has answered of late, and when they came.
 #[derive(Debug, Default)]
-struct Answered(HashMap<SocketAddr, u64>);
+struct AnsweredSyns(HashMap<SocketAddr, u64>);
 
-impl Answered {
-    fn add(&mut self, who: SocketAddr, heard_ms: u64) {
-        self.0.retain(|_, at_ms| is_recent(*at_ms, heard_ms));
-        self.0.insert(who, heard_ms);
+impl AnsweredSyns {
+    fn add(&mut self, peer: SocketAddr, received_at_ms: u64) {
+        self.0.retain(|_, at_ms| is_recent(*at_ms, received_at_ms));
+        self.0.insert(peer, received_at_ms);
     }
 
     /// Whether a node was told all that there is, so lately that it need not be greeted.
-    fn knows(&self, who: SocketAddr, news_ms: u64, now_ms: u64) -> bool {
-        let at_ms = self.0.get(&who);
-        at_ms.is_some_and(|at_ms| *at_ms > news_ms && is_recent(*at_ms, now_ms))
+    fn is_up_to_date(&self, peer: SocketAddr, updated_at_ms: u64, now_ms: u64) -> bool {
+        let at_ms = self.0.get(&peer);
+        at_ms.is_some_and(|at_ms| *at_ms > updated_at_ms && is_recent(*at_ms, now_ms))
     }
 }
 
 /// Whether it is less than the time between two greetings ago.
 fn is_recent(at_ms: u64, now_ms: u64) -> bool {
-    now_ms < at_ms + INTERVAL.as_millis() as u64
+    now_ms < at_ms + GOSSIP_INTERVAL.as_millis() as u64
 }
 
 #[cfg(test)]
@@ -150,12 +154,12 @@ mod tests {
         collection::vec,
         prelude::{Strategy, any, proptest},
     };
-    use tidings_bounds::{spoilt, within_and};
+    use tidings_bounds::{assert_memory_bound_with_base, mutated};
 
     use super::*;
 
     /// The magic number, version and kind of a message; then a digest of nodes, or blocks of changes.
-    fn message() -> impl Strategy<Value = Vec<u8>> {
+    fn gossip_message() -> impl Strategy<Value = Vec<u8>> {
         let node = ("[a-z]{0,4}", any::<[u8; 3]>()).prop_map(|(name, [a, b, c])| {
             let name = [&[name.len() as u8, 0], name.as_bytes()].concat();
             let address = [4, 10, 0, 0, 1, 0, 80];
@@ -177,35 +181,41 @@ mod tests {
     }
 
     #[test]
-    fn who_was_answered_of_late_and_knows_all_need_not_be_greeted() {
-        let who = |port| SocketAddr::from(([127, 0, 0, 1], port));
-        let interval = INTERVAL.as_millis() as u64;
-        let mut answered = Answered::default();
-        assert!(!answered.knows(who(1), 0, 10));
-        answered.add(who(1), 10);
-        assert!(answered.knows(who(1), 9, 9 + interval));
-        assert!(!answered.knows(who(1), 9, 10 + interval), "it is long ago");
-        assert!(!answered.knows(who(1), 10, 20), "there is something new");
-        assert!(!answered.knows(who(2), 9, 20));
-        answered.add(who(2), 10 + interval);
-        assert_eq!(answered.0.len(), 1, "what is long ago is forgotten");
+    fn recently_answered_peer_needs_no_syn() {
+        let peer = |port| SocketAddr::from(([127, 0, 0, 1], port));
+        let interval = GOSSIP_INTERVAL.as_millis() as u64;
+        let mut answered_syns = AnsweredSyns::default();
+        assert!(!answered_syns.is_up_to_date(peer(1), 0, 10));
+        answered_syns.add(peer(1), 10);
+        assert!(answered_syns.is_up_to_date(peer(1), 9, 9 + interval));
+        assert!(
+            !answered_syns.is_up_to_date(peer(1), 9, 10 + interval),
+            "it is long ago"
+        );
+        assert!(
+            !answered_syns.is_up_to_date(peer(1), 10, 20),
+            "there is something new"
+        );
+        assert!(!answered_syns.is_up_to_date(peer(2), 9, 20));
+        answered_syns.add(peer(2), 10 + interval);
+        assert_eq!(answered_syns.0.len(), 1, "what is long ago is forgotten");
     }
 
     #[test]
-    fn an_answer_without_changes_brings_no_news() {
+    fn empty_ack_has_no_delta() {
         let empty = ChitchatMessage::Ack {
             delta: Default::default(),
         };
         let bytes = empty.serialize_to_vec();
         let read = ChitchatMessage::deserialize(&mut &bytes[..]).unwrap();
-        assert!(!brings_news(&read));
+        assert!(!has_delta(&read));
     }
 
     proptest! {
         #[test]
-        fn whatever_comes_takes_little_memory(bytes in spoilt(message())) {
+        fn decoding_uses_bounded_memory(bytes in mutated(gossip_message())) {
             // chitchat has a buffer for what may be compressed.
-            within_and(256 << 10, 40, &bytes, || {
+            assert_memory_bound_with_base(256 << 10, 40, &bytes, || {
                 ChitchatMessage::deserialize(&mut &bytes[..]).is_ok()
             });
         }

@@ -23,15 +23,15 @@ use rustls::{
 use crate::key::{ClusterKey, KeyError};
 
 /// How long a certificate holds.
-pub(crate) const LIFETIME: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const CERT_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 /// When it is replaced: links made in the meantime live on.
-pub(crate) const RENEW_AFTER: Duration = Duration::from_secs(8 * 3600);
+pub(crate) const CERT_RENEW_INTERVAL: Duration = Duration::from_secs(8 * 3600);
 /// How far a peer's clock may be behind ours.
-const CLOCK_TOLERANCE: Duration = Duration::from_secs(3600);
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(3600);
 /// The name that every node's certificate has, asked for when it is not known who will answer.
-pub(crate) const CLUSTER_NAME: &str = "cluster.tidings.internal";
+pub(crate) const CLUSTER_SERVER_NAME: &str = "cluster.tidings.internal";
 /// What every handshake agrees on, so that nothing else is taken for a link.
-const PROTOCOL: &[u8] = b"tidings-cluster/1";
+const ALPN_PROTOCOL: &[u8] = b"tidings-cluster/1";
 
 /// A node's certificate, replaced from time to time.
 pub(crate) struct Identity {
@@ -45,19 +45,19 @@ impl Identity {
     /// Mints the first certificate.
     pub(crate) fn new(key: ClusterKey, node: &str) -> Result<Arc<Self>, KeyError> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let minted = mint(&key, node, &provider)?;
+        let issued = issue_certificate(&key, node, &provider)?;
         Ok(Arc::new(Self {
             key,
             node: node.to_owned(),
             provider,
-            current: RwLock::new(Arc::new(minted)),
+            current: RwLock::new(Arc::new(issued)),
         }))
     }
 
     /// Mints another certificate, for the links to come.
     pub(crate) fn renew(&self) -> Result<(), KeyError> {
-        let minted = mint(&self.key, &self.node, &self.provider)?;
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(minted);
+        let issued = issue_certificate(&self.key, &self.node, &self.provider)?;
+        *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(issued);
         Ok(())
     }
 
@@ -70,7 +70,7 @@ impl Identity {
 
     /// How a node answers: TLS 1.3, and only to whom holds the cluster's key.
     pub(crate) fn server_config(self: &Arc<Self>) -> Result<ServerConfig, KeyError> {
-        let roots = Arc::new(self.key.roots()?);
+        let roots = Arc::new(self.key.root_store()?);
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, self.provider.clone())
             .build()
             .map_err(KeyError::certificate)?;
@@ -79,7 +79,7 @@ impl Identity {
             .map_err(KeyError::certificate)?
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(self.clone());
-        config.alpn_protocols = vec![PROTOCOL.to_vec()];
+        config.alpn_protocols = vec![ALPN_PROTOCOL.to_vec()];
         // A resumed session would be trusted for as long as the ticket, not the certificate.
         config.send_tls13_tickets = 0;
         Ok(config)
@@ -90,20 +90,20 @@ impl Identity {
         let mut config = ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(KeyError::certificate)?
-            .with_root_certificates(self.key.roots()?)
+            .with_root_certificates(self.key.root_store()?)
             .with_client_cert_resolver(self.clone());
-        config.alpn_protocols = vec![PROTOCOL.to_vec()];
+        config.alpn_protocols = vec![ALPN_PROTOCOL.to_vec()];
         config.resumption = rustls::client::Resumption::disabled();
         Ok(config)
     }
 }
 
 /// Whether a peer's certificate, already verified against the cluster's key, is for this node.
-pub(crate) fn is_for(certificates: &[CertificateDer<'_>], node: &str) -> bool {
+pub(crate) fn is_valid_for_node(certificates: &[CertificateDer<'_>], node: &str) -> bool {
     let Some(leaf) = certificates.first() else {
         return false;
     };
-    let Ok(name) = ServerName::try_from(node_name(node)) else {
+    let Ok(name) = ServerName::try_from(node_dns_name(node)) else {
         return false;
     };
     webpki::EndEntityCert::try_from(leaf)
@@ -111,14 +111,19 @@ pub(crate) fn is_for(certificates: &[CertificateDer<'_>], node: &str) -> bool {
 }
 
 /// A node's name as certificates spell it.
-fn node_name(node: &str) -> String {
+fn node_dns_name(node: &str) -> String {
     format!("{node}.node.tidings.internal")
 }
 
-fn mint(key: &ClusterKey, node: &str, provider: &CryptoProvider) -> Result<CertifiedKey, KeyError> {
+fn issue_certificate(
+    key: &ClusterKey,
+    node: &str,
+    provider: &CryptoProvider,
+) -> Result<CertifiedKey, KeyError> {
     let signer = key.signer();
-    let mut params = CertificateParams::new(vec![node_name(node), CLUSTER_NAME.to_owned()])
-        .map_err(KeyError::certificate)?;
+    let mut params =
+        CertificateParams::new(vec![node_dns_name(node), CLUSTER_SERVER_NAME.to_owned()])
+            .map_err(KeyError::certificate)?;
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, node);
     params.distinguished_name = name;
@@ -128,14 +133,14 @@ fn mint(key: &ClusterKey, node: &str, provider: &CryptoProvider) -> Result<Certi
         ExtendedKeyUsagePurpose::ClientAuth,
     ];
     let now = SystemTime::now();
-    params.not_before = (now - CLOCK_TOLERANCE).into();
-    params.not_after = (now + LIFETIME).into();
-    let own = KeyPair::generate().map_err(KeyError::certificate)?;
+    params.not_before = (now - MAX_CLOCK_SKEW).into();
+    params.not_after = (now + CERT_LIFETIME).into();
+    let key_pair = KeyPair::generate().map_err(KeyError::certificate)?;
     let issuer = Issuer::from_params(&signer.params, &signer.key);
     let certificate = params
-        .signed_by(&own, &issuer)
+        .signed_by(&key_pair, &issuer)
         .map_err(KeyError::certificate)?;
-    let private = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(own.serialize_der()));
+    let private = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key_pair.serialize_der()));
     let private = provider
         .key_provider
         .load_private_key(private)
@@ -174,17 +179,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_is_for_its_node_and_no_other() {
+    fn certificate_is_valid_only_for_its_node() {
         let key = ClusterKey::from_pem(&ClusterKey::generate().unwrap()).unwrap();
         let identity = Identity::new(key, "gw-1").unwrap();
         let before = identity.current();
-        assert!(is_for(&before.cert, "gw-1"));
-        assert!(!is_for(&before.cert, "gw-2"));
-        assert!(!is_for(&before.cert, ""));
-        assert!(!is_for(&[], "gw-1"));
+        assert!(is_valid_for_node(&before.cert, "gw-1"));
+        assert!(!is_valid_for_node(&before.cert, "gw-2"));
+        assert!(!is_valid_for_node(&before.cert, ""));
+        assert!(!is_valid_for_node(&[], "gw-1"));
         identity.renew().unwrap();
         let after = identity.current();
         assert_ne!(before.cert, after.cert);
-        assert!(is_for(&after.cert, "gw-1"));
+        assert!(is_valid_for_node(&after.cert, "gw-1"));
     }
 }

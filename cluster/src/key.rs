@@ -13,14 +13,14 @@ use ring::hkdf;
 use rustls::RootCertStore;
 
 /// What begins a key in its file.
-const BEGIN: &str = "-----BEGIN PRIVATE KEY-----";
+const PEM_BEGIN: &str = "-----BEGIN PRIVATE KEY-----";
 /// What ends it.
-const END: &str = "-----END PRIVATE KEY-----";
+const PEM_END: &str = "-----END PRIVATE KEY-----";
 
 /// Minimum length of a random secret: 128 bits in hexadecimal.
 const MIN_SECRET_LEN: usize = 32;
 /// HKDF salt for the key of a secret. Changing it changes every such key.
-const SALT: &[u8] = b"tidings cluster key 1";
+const HKDF_SALT: &[u8] = b"tidings cluster key 1";
 /// PKCS #8 encoding of an Ed25519 key up to its 32 bytes (RFC 8410, section 7).
 const ED25519_PREFIX: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
@@ -57,10 +57,10 @@ impl KeyError {
 /// The cluster's key, or several while one takes another's place: the first signs, all are
 /// trusted. A cheap handle; prints without the key itself.
 #[derive(Clone)]
-pub struct ClusterKey(Arc<Vec<Authority>>);
+pub struct ClusterKey(Arc<Vec<CertAuthority>>);
 
 /// One certificate authority.
-pub(crate) struct Authority {
+pub(crate) struct CertAuthority {
     pub(crate) params: CertificateParams,
     pub(crate) key: KeyPair,
 }
@@ -80,43 +80,45 @@ impl ClusterKey {
         if let Some(key) = Self::from_base64(text) {
             return Ok(key);
         }
-        let secrets = Self::secrets(text).ok_or(KeyError::Empty)?;
-        let authorities: Result<_, _> = secrets.into_iter().map(Authority::derive).collect();
+        let secrets = Self::split_secrets(text).ok_or(KeyError::Empty)?;
+        let authorities: Result<_, _> = secrets.into_iter().map(CertAuthority::derive).collect();
         Ok(Self(Arc::new(authorities?)))
     }
 
     /// Reads a key file that was encoded in base64 to fit on one line, or that has lost its `BEGIN`
     /// and `END` lines. Taken for random secrets, either would give another key than the file.
     pub fn from_base64(text: &str) -> Option<Self> {
-        let bytes = decode(text)?;
+        let bytes = decode_base64(text)?;
         match KeyPair::try_from(&bytes[..]) {
-            Ok(key) => Some(Self(Arc::new(vec![Authority::new(key).ok()?]))),
+            Ok(key) => Some(Self(Arc::new(vec![CertAuthority::new(key).ok()?]))),
             Err(_) => Self::from_pem(str::from_utf8(&bytes).ok()?).ok(),
         }
     }
 
     /// Splits a text that consists of random secrets in the alphabet of base64.
-    pub fn secrets(text: &str) -> Option<Vec<&str>> {
+    pub fn split_secrets(text: &str) -> Option<Vec<&str>> {
         let words = text.split(|c: char| c == ',' || c.is_whitespace());
-        let secrets: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
+        let tokens: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
         let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte);
         let is_secret = |word: &&str| word.len() >= MIN_SECRET_LEN && word.bytes().all(is_legal);
-        (!secrets.is_empty() && secrets.iter().all(is_secret)).then_some(secrets)
+        (!tokens.is_empty() && tokens.iter().all(is_secret)).then_some(tokens)
     }
 
     /// Reads one or more private keys in PEM (PKCS #8); text around them is ignored. Line breaks
     /// may be missing, or be spaces or `\n`, as variables and `.env` files leave them.
     pub fn from_pem(text: &str) -> Result<Self, KeyError> {
         let mut authorities = Vec::new();
-        for (index, block) in text.split(BEGIN).skip(1).enumerate() {
+        for (index, block) in text.split(PEM_BEGIN).skip(1).enumerate() {
             let number = index + 1;
             let unreadable = |problem| KeyError::Unreadable { number, problem };
-            let (body, _) = block.split_once(END).ok_or(unreadable("it is cut short"))?;
+            let (body, _) = block
+                .split_once(PEM_END)
+                .ok_or(unreadable("it is cut short"))?;
             // The libraries' errors may quote their input, so they are dropped.
-            let der = decode(body).ok_or(unreadable("it is not base64"))?;
+            let der = decode_base64(body).ok_or(unreadable("it is not base64"))?;
             let key = KeyPair::try_from(der);
             let key = key.map_err(|_| unreadable("it is no supported key in PKCS #8"))?;
-            authorities.push(Authority::new(key)?);
+            authorities.push(CertAuthority::new(key)?);
         }
         if authorities.is_empty() {
             return Err(KeyError::Empty);
@@ -125,38 +127,38 @@ impl ClusterKey {
     }
 
     /// The authority that signs.
-    pub(crate) fn signer(&self) -> &Authority {
+    pub(crate) fn signer(&self) -> &CertAuthority {
         &self.0[0]
     }
 
     /// All authorities whose certificates are trusted.
-    pub(crate) fn roots(&self) -> Result<RootCertStore, KeyError> {
-        let mut roots = RootCertStore::empty();
+    pub(crate) fn root_store(&self) -> Result<RootCertStore, KeyError> {
+        let mut store = RootCertStore::empty();
         for authority in &*self.0 {
             let certificate = authority
                 .params
                 .self_signed(&authority.key)
                 .map_err(KeyError::certificate)?;
-            roots
+            store
                 .add(certificate.der().clone())
                 .map_err(KeyError::certificate)?;
         }
-        Ok(roots)
+        Ok(store)
     }
 }
 
 /// Decodes base64 with line breaks, which may be written as `\n`.
-fn decode(text: &str) -> Option<Vec<u8>> {
+fn decode_base64(text: &str) -> Option<Vec<u8>> {
     let mut text = text.replace("\\n", "").replace("\\r", "");
     text.retain(|c| !c.is_whitespace() && c != '\\');
     BASE64_STANDARD.decode(text).ok()
 }
 
-impl Authority {
+impl CertAuthority {
     /// Derives an Ed25519 key from a random secret, by HKDF-SHA256 (RFC 5869).
     fn derive(secret: &str) -> Result<Self, KeyError> {
         let mut seed = [0; 32];
-        hkdf::Salt::new(hkdf::HKDF_SHA256, SALT)
+        hkdf::Salt::new(hkdf::HKDF_SHA256, HKDF_SALT)
             .extract(secret.as_bytes())
             .expand(&[], hkdf::HKDF_SHA256)
             .and_then(|output| output.fill(&mut seed))
@@ -192,22 +194,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_generated_key_is_read_again() {
+    fn generated_key_round_trips() {
         let text = ClusterKey::generate().unwrap();
         let key = ClusterKey::from_pem(&text).unwrap();
-        assert_eq!(key.roots().unwrap().len(), 1);
+        assert_eq!(key.root_store().unwrap().len(), 1);
         assert!(!format!("{key:?}").contains(text.lines().nth(1).unwrap()));
     }
 
     #[test]
-    fn two_keys_are_trusted_while_one_replaces_the_other() {
+    fn both_keys_are_trusted_during_rotation() {
         let (old, new) = (
             ClusterKey::generate().unwrap(),
             ClusterKey::generate().unwrap(),
         );
         let both = format!("# the new key\n{new}\n# the old key\n{old}");
         assert_eq!(
-            ClusterKey::from_pem(&both).unwrap().roots().unwrap().len(),
+            ClusterKey::from_pem(&both)
+                .unwrap()
+                .root_store()
+                .unwrap()
+                .len(),
             2
         );
     }
@@ -227,9 +233,9 @@ mod tests {
     }
 
     #[test]
-    fn a_file_in_base64_or_without_its_boundaries_is_the_same_key() {
+    fn base64_and_bare_pem_yield_the_same_key() {
         let text = ClusterKey::generate().unwrap();
-        let body = text.replace(BEGIN, "").replace(END, "");
+        let body = text.replace(PEM_BEGIN, "").replace(PEM_END, "");
         for form in [body, BASE64_STANDARD.encode(&text)] {
             assert_eq!(signing_key(&form), signing_key(&text));
         }
@@ -237,13 +243,20 @@ mod tests {
 
     /// Nodes of all releases must derive the same key. The value is from Python's `hmac`.
     #[test]
-    fn a_secret_always_gives_the_same_key() {
+    fn key_derivation_is_stable() {
         let secret = "0123456789abcdefghijABCDEFGHIJ01";
         let seed = BASE64_STANDARD.encode(&signing_key(secret)[ED25519_PREFIX.len()..]);
         assert_eq!(seed, "BdnWTcZxJBe1ONcdulSu8z2U6Xj9MK7PG7WFyOt3HCA=");
         let both = format!("{secret}, {}\n", secret.to_lowercase());
         assert_eq!(signing_key(&both), signing_key(secret));
-        assert_eq!(ClusterKey::parse(&both).unwrap().roots().unwrap().len(), 2);
+        assert_eq!(
+            ClusterKey::parse(&both)
+                .unwrap()
+                .root_store()
+                .unwrap()
+                .len(),
+            2
+        );
         assert!(matches!(
             ClusterKey::parse(&secret[1..]),
             Err(KeyError::Empty)
@@ -252,7 +265,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn no_error_quotes_a_damaged_key(at in 0..200_usize, damage in "[ -~]{0,3}") {
+        fn errors_never_leak_key_material(at in 0..200_usize, damage in "[ -~]{0,3}") {
             let text = ClusterKey::generate().unwrap();
             let damaged = format!("{}{damage}{}", &text[..at], &text[at + 1..]);
             if let Err(error) = ClusterKey::parse(&damaged) {
@@ -263,14 +276,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_key_is_refused_with_its_number() {
+    fn invalid_key_error_reports_its_position() {
         assert!(matches!(
             ClusterKey::from_pem("hello"),
             Err(KeyError::Empty)
         ));
         let text = ClusterKey::generate().unwrap();
-        let cut = format!("{text}\n{BEGIN}\nAAAA\n");
-        let error = ClusterKey::from_pem(&cut).unwrap_err();
+        let truncated = format!("{text}\n{PEM_BEGIN}\nAAAA\n");
+        let error = ClusterKey::from_pem(&truncated).unwrap_err();
         assert!(
             matches!(error, KeyError::Unreadable { number: 2, .. }),
             "{error}"

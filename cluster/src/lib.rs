@@ -52,11 +52,14 @@ use bytes::Bytes;
 use chitchat::ChitchatHandle;
 use tokio::sync::mpsc;
 
-use gossip::Links;
-use identity::{Identity, RENEW_AFTER};
+use gossip::GossipTransport;
+use identity::{CERT_RENEW_INTERVAL, Identity};
 pub use key::{ClusterKey, KeyError};
-pub use net::{AskError, Carried, ProbeError, Reached, SOCKET_BUFFER, framed, probe};
-use net::{Core, GOSSIP_CAPACITY};
+pub use net::{
+    ClientTunnel, ProbeError, ProbeResponse, RequestError, SOCKET_BUFFER_BYTES, length_prefixed,
+    probe,
+};
+use net::{Core, GOSSIP_INBOX_CAPACITY};
 use proto::{Lifecycle, RoomKey};
 pub use status::{PeerStatus, Status, Totals};
 
@@ -88,9 +91,9 @@ pub struct Config {
     /// if no seed answers; a new one only if the settings make it the founder.
     pub has_had_peers: bool,
     /// How long a room without members is still said to have some.
-    pub linger: Duration,
+    pub room_linger: Duration,
     /// Bytes of forwards that may wait for one peer.
-    pub queue: usize,
+    pub queue_bytes: usize,
 }
 
 /// Why a node did not become one of several. Nothing was started.
@@ -123,15 +126,15 @@ pub struct Peer {
 
 /// Something that the application may want to know. Told in order.
 #[derive(Clone, Debug)]
-pub enum Change {
+pub enum ClusterEvent {
     /// A peer is there.
-    Up(Peer),
+    PeerUp(Peer),
     /// A peer is gone.
-    Down(Arc<str>),
+    PeerDown(Arc<str>),
     /// All joins up to this one are known to all ready peers.
-    Floor(u64),
+    AckWatermark(u64),
     /// What the others have counted for a key.
-    Others {
+    RemoteCounts {
         /// The key, as it was given to [`Cluster::count`].
         key: Bytes,
         /// For how many milliseconds from now each counts, and how much.
@@ -145,22 +148,27 @@ pub trait Application: Send + Sync + 'static {
     fn deliver<'a>(&'a self, from: &'a Peer, frames: Vec<Bytes>) -> BoxFuture<'a, ()>;
 
     /// Answers a peer's question. Dropped when the peer does not wait for it any more.
-    fn answer<'a>(&'a self, from: &'a Peer, question: Bytes) -> BoxFuture<'a, Bytes>;
+    fn handle_request<'a>(&'a self, from: &'a Peer, request: Bytes) -> BoxFuture<'a, Bytes>;
 
     /// Serves a client that a peer carries here. The head is to be answered first.
-    fn carry<'a>(&'a self, from: &'a Peer, head: Bytes, carried: Carried) -> BoxFuture<'a, ()>;
+    fn handle_tunnel<'a>(
+        &'a self,
+        from: &'a Peer,
+        head: Bytes,
+        tunnel: ClientTunnel,
+    ) -> BoxFuture<'a, ()>;
 
     /// Something changed. Must not wait.
-    fn changed(&self, change: Change);
+    fn on_event(&self, event: ClusterEvent);
 }
 
 /// The answers of all peers to one question.
 #[derive(Clone, Debug, Default)]
-pub struct Answers {
+pub struct Responses {
     /// By the peer's name.
-    pub answers: Vec<(Arc<str>, Bytes)>,
+    pub responses: Vec<(Arc<str>, Bytes)>,
     /// Peers that did not answer, with the reason.
-    pub missing: Vec<(Arc<str>, AskError)>,
+    pub missing: Vec<(Arc<str>, RequestError)>,
 }
 
 /// This node's part of the cluster: a cheap handle.
@@ -186,17 +194,19 @@ impl Cluster {
         if config.advertise.port() == 0 {
             config.advertise.set_port(config.listen.port());
         }
-        let (gossip_in, incoming) = mpsc::channel(GOSSIP_CAPACITY);
+        let (gossip_in, incoming) = mpsc::channel(GOSSIP_INBOX_CAPACITY);
         let core = Core::new(config, application, identity, endpoint, socket, gossip_in);
-        let links = Links::new(core.clone(), incoming);
+        let links = GossipTransport::new(core.clone(), incoming);
         let gossip = Arc::new(membership::start(&core, links).await?);
         core.tasks.spawn(net::serve(core.clone()));
         core.tasks.spawn(net::drive(core.clone()));
         core.tasks.spawn(net::select_paths(core.clone()));
         core.tasks
             .spawn(membership::run(core.clone(), gossip.clone()));
-        core.tasks.spawn(renew(core.clone()));
-        core.tasks.spawn(discover(core.clone(), gossip.clone()));
+        core.tasks
+            .spawn(renew_certificate_periodically(core.clone()));
+        core.tasks
+            .spawn(run_discovery(core.clone(), gossip.clone()));
         tracing::info!(cluster = core.config.cluster, node = %core.config.node,
             listen = %core.config.listen, advertise = %core.config.advertise, "cluster joining");
         Ok(Self { core, gossip })
@@ -215,9 +225,9 @@ impl Cluster {
     /// Waits until the node knows where the others' listeners are, and they know of its own. A new
     /// node with seeds waits until it has met another, unless the settings make it the founder.
     pub async fn ready(&self) {
-        let mut own = self.core.own.subscribe();
-        let _ = own
-            .wait_for(|own| own.lifecycle != Lifecycle::Joining)
+        let mut local_state = self.core.local_state.subscribe();
+        let _ = local_state
+            .wait_for(|local_state| local_state.lifecycle != Lifecycle::Joining)
             .await;
     }
 
@@ -230,37 +240,37 @@ impl Cluster {
     pub fn has_unlinked_peer(&self) -> bool {
         let peers = self.core.node().peers();
         let mut alive = peers.iter().filter(|peer| peer.alive);
-        alive.any(|peer| !peer.linked_out || !peer.linked_in)
+        alive.any(|peer| !peer.has_outbound_link || !peer.has_inbound_link)
     }
 
     /// How far this node's life in the cluster has come.
     pub fn lifecycle(&self) -> Lifecycle {
-        self.core.own.borrow().lifecycle
+        self.core.local_state.borrow().lifecycle
     }
 
     /// This node has a member in a room that had none. Returns the number of the join: the peers
     /// know of it once [`Cluster::floor`] has reached it. Never waits.
     pub fn join(&self, room: RoomKey) -> u64 {
-        self.core.decide(|node, now| node.join(room, now))
+        self.core.update(|node, now| node.join(room, now))
     }
 
     /// This node has no member in a room any more. Never waits.
     pub fn leave(&self, room: RoomKey) {
-        self.core.decide(|node, now| node.leave(room, now));
+        self.core.update(|node, now| node.leave(room, now));
     }
 
     /// The latest join that all ready peers know of.
-    pub fn floor(&self) -> u64 {
-        self.core.node().floor()
+    pub fn ack_watermark(&self) -> u64 {
+        self.core.node().ack_watermark()
     }
 
     /// The latest join of this node.
-    pub fn seq(&self) -> u64 {
+    pub fn interest_seq(&self) -> u64 {
         self.core.node().seq()
     }
 
     /// The peers that have members in any of the rooms, or may have: one bit each.
-    pub fn interested(&self, rooms: &[RoomKey]) -> u64 {
+    pub fn interested_peers(&self, rooms: &[RoomKey]) -> u64 {
         self.core.node().route(rooms)
     }
 
@@ -268,77 +278,87 @@ impl Cluster {
     /// does not keep up. Never waits.
     pub fn forward(&self, peers: u64, frame: &[u8]) {
         if peers != 0 {
-            self.core.forward(peers, &net::framed(frame));
+            self.core.forward(peers, &net::length_prefixed(frame));
         }
     }
 
     /// Asks one peer.
-    pub async fn ask(
+    pub async fn request(
         &self,
         peer: &str,
-        question: Bytes,
-        patience: Duration,
-    ) -> Result<Bytes, AskError> {
-        let link = self.core.to_peer(peer).ok_or(AskError::Unreachable)?;
-        tokio::time::timeout(patience, link.ask(question))
+        request: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, RequestError> {
+        let link = self
+            .core
+            .link_to_peer(peer)
+            .ok_or(RequestError::Unreachable)?;
+        tokio::time::timeout(timeout, link.request(request))
             .await
-            .unwrap_or(Err(AskError::Late))
+            .unwrap_or(Err(RequestError::Timeout))
     }
 
     /// Asks several peers at once. One that dies meanwhile is not waited for.
-    pub async fn ask_all(
+    pub async fn request_all(
         &self,
         peers: &[Arc<str>],
-        question: Bytes,
-        patience: Duration,
-    ) -> Answers {
-        let mut asked = tokio::task::JoinSet::new();
+        request: Bytes,
+        timeout: Duration,
+    ) -> Responses {
+        let mut requests = tokio::task::JoinSet::new();
         for peer in peers {
-            let (cluster, peer, question) = (self.clone(), peer.clone(), question.clone());
-            asked.spawn(async move {
-                let answer = cluster.ask(&peer, question, patience).await;
-                (peer, answer)
+            let (cluster, peer, request) = (self.clone(), peer.clone(), request.clone());
+            requests.spawn(async move {
+                let response = cluster.request(&peer, request, timeout).await;
+                (peer, response)
             });
         }
-        let mut answers = Answers::default();
-        while let Some(answered) = asked.join_next().await {
-            match answered {
-                Ok((peer, Ok(answer))) => answers.answers.push((peer, answer)),
-                Ok((peer, Err(error))) => answers.missing.push((peer, error)),
+        let mut responses = Responses::default();
+        while let Some(joined) = requests.join_next().await {
+            match joined {
+                Ok((peer, Ok(response))) => responses.responses.push((peer, response)),
+                Ok((peer, Err(error))) => responses.missing.push((peer, error)),
                 Err(_) => {}
             }
         }
-        answers.answers.sort_by(|a, b| a.0.cmp(&b.0));
-        answers.missing.sort_by(|a, b| a.0.cmp(&b.0));
-        answers
+        responses.responses.sort_by(|a, b| a.0.cmp(&b.0));
+        responses.missing.sort_by(|a, b| a.0.cmp(&b.0));
+        responses
     }
 
     /// Carries a client's request to the peer that holds its connection. Waits as long as the client
     /// does: when this is dropped, the peer drops its answer; when the link is lost, it ends.
-    pub async fn carry_request(&self, peer: &str, request: Bytes) -> Result<Bytes, AskError> {
-        let link = self.core.to_peer(peer).ok_or(AskError::Unreachable)?;
-        link.carry_request(request).await
+    pub async fn proxy_request(&self, peer: &str, request: Bytes) -> Result<Bytes, RequestError> {
+        let link = self
+            .core
+            .link_to_peer(peer)
+            .ok_or(RequestError::Unreachable)?;
+        link.proxy_request(request).await
     }
 
     /// Opens a stream on which a client is carried to the peer that holds its connection. The peer
     /// answers before anything is carried: [`Carried::heard`].
-    pub async fn carry(&self, peer: &str, head: &[u8]) -> Result<Carried, AskError> {
-        let link = self.core.to_peer(peer).ok_or(AskError::Unreachable)?;
-        link.carry(head).await
+    pub async fn open_tunnel(&self, peer: &str, head: &[u8]) -> Result<ClientTunnel, RequestError> {
+        let link = self
+            .core
+            .link_to_peer(peer)
+            .ok_or(RequestError::Unreachable)?;
+        link.open_tunnel(head).await
     }
 
     /// This node's count for a key changed: for how many milliseconds each part counts, and how
     /// much.
-    pub fn count(&self, key: Bytes, parts: Vec<(u32, u32)>) {
-        self.core.decide(|node, now| node.count(key, &parts, now));
-        self.core.look_soon();
+    pub fn set_count(&self, key: Bytes, parts: Vec<(u32, u32)>) {
+        self.core
+            .update(|node, now| node.set_count(key, &parts, now));
+        self.core.request_tick();
     }
 
     /// Tells the others how many clients this node has.
     pub fn set_load(&self, load: usize) {
-        self.core.own.send_if_modified(|own| {
-            let changed = own.load != load;
-            own.load = load;
+        self.core.local_state.send_if_modified(|local_state| {
+            let changed = local_state.load != load;
+            local_state.load = load;
             changed
         });
     }
@@ -351,61 +371,63 @@ impl Cluster {
     }
 
     /// The bit of a peer in a mask; 0 if it is not there.
-    pub fn slot_of(&self, peer: &str) -> u64 {
+    pub fn mask_of(&self, peer: &str) -> u64 {
         self.core.slot_of(peer).map_or(0, |slot| 1 << slot)
     }
 
     /// The names of the peers of a mask.
-    pub fn names(&self, mask: u64) -> Vec<Arc<str>> {
-        self.core.names(mask)
+    pub fn peer_names(&self, mask: u64) -> Vec<Arc<str>> {
+        self.core.peer_names(mask)
     }
 
     /// What can be known of the cluster from here.
     pub async fn status(&self) -> Status {
-        status::look(&self.core, &self.gossip).await
+        status::collect(&self.core, &self.gossip).await
     }
 
     /// The node is about to go: it takes no new clients.
     pub fn drain(&self) {
-        self.core.decide(|node, now| node.drain(now));
+        self.core.update(|node, now| node.drain(now));
     }
 
     /// Leaves: the peers are told, and the links are closed once what waits on them has had a
     /// moment to go out.
     pub async fn stop(&self) {
-        const MOMENT: Duration = Duration::from_secs(1);
-        const GOODBYE: Duration = Duration::from_millis(250);
-        self.core.own.send_modify(|own| own.left = true);
-        let told = tokio::time::sleep(gossip::INTERVAL + GOODBYE);
-        let links = self.core.close_lanes();
+        const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+        const CLOSE_LINGER: Duration = Duration::from_millis(250);
+        self.core
+            .local_state
+            .send_modify(|local_state| local_state.has_left = true);
+        let announced = tokio::time::sleep(gossip::GOSSIP_INTERVAL + CLOSE_LINGER);
+        let links = self.core.close_send_queues();
         let sent = async {
             for link in &links {
                 link.connection.closed().await;
             }
         };
-        let sent = tokio::time::timeout(MOMENT, sent);
-        let _ = tokio::join!(told, sent);
+        let sent = tokio::time::timeout(FLUSH_TIMEOUT, sent);
+        let _ = tokio::join!(announced, sent);
         let _ = self.gossip.initiate_shutdown();
         self.core.stop.cancel();
         self.core.tasks.close();
         self.core.endpoint.close(0_u32.into(), b"leaves");
-        let _ = tokio::time::timeout(MOMENT, self.core.tasks.wait()).await;
+        let _ = tokio::time::timeout(FLUSH_TIMEOUT, self.core.tasks.wait()).await;
         // A dial under way would hold it for as long as a dial may take.
-        let _ = tokio::time::timeout(GOODBYE, self.core.endpoint.wait_idle()).await;
+        let _ = tokio::time::timeout(CLOSE_LINGER, self.core.endpoint.wait_idle()).await;
     }
 }
 
 /// Looks for other nodes until the cluster stops.
-async fn discover(core: Arc<Core>, gossip: Arc<ChitchatHandle>) {
+async fn run_discovery(core: Arc<Core>, gossip: Arc<ChitchatHandle>) {
     let discovery = seeds::run(&core, &gossip);
     core.stop.run_until_cancelled(discovery).await;
 }
 
 /// Replaces the node's certificate long before it ends.
-async fn renew(core: Arc<Core>) {
+async fn renew_certificate_periodically(core: Arc<Core>) {
     loop {
         tokio::select! {
-            () = tokio::time::sleep(RENEW_AFTER) => {}
+            () = tokio::time::sleep(CERT_RENEW_INTERVAL) => {}
             () = core.stop.cancelled() => return,
         }
         match core.identity.renew() {

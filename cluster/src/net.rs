@@ -53,32 +53,32 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     Application, Config,
-    departed::Departed,
-    extension::Other,
+    departed::DepartedNodes,
+    extension::PeerGossip,
     identity::Identity,
-    node_state::Own,
-    proto::{Hello, LinkId, Node, Settings},
+    node_state::LocalState,
+    proto::{Hello, LinkId, Node, NodeSettings},
 };
-pub use client_tunnel::Carried;
+pub use client_tunnel::ClientTunnel;
 pub(crate) use driver::run as drive;
-pub use endpoint::SOCKET_BUFFER;
+pub use endpoint::SOCKET_BUFFER_BYTES;
 pub(crate) use endpoint::open;
-use extension::Attached;
+use extension::AttachedExtension;
 pub(crate) use inbound::serve;
-pub use outbound::AskError;
-pub(crate) use outbound::Outbound;
-pub use probe::{ProbeError, Reached, probe};
+pub(crate) use outbound::OutboundLink;
+pub use outbound::RequestError;
+pub use probe::{ProbeError, ProbeResponse, probe};
 use relay::Relay;
 pub(crate) use relay::select_paths;
-pub use stream::framed;
+pub use stream::length_prefixed;
 
 /// Gossip messages that wait to be read; further ones are dropped, as on a network.
-pub(crate) const GOSSIP_CAPACITY: usize = 256;
+pub(crate) const GOSSIP_INBOX_CAPACITY: usize = 256;
 
 /// What a link is to the edge.
 #[derive(Clone)]
 pub(crate) enum Link {
-    Outbound(Arc<Outbound>),
+    Outbound(Arc<OutboundLink>),
     Inbound(quinn::Connection),
 }
 
@@ -93,24 +93,24 @@ pub(crate) struct Core {
     /// The decisions.
     node: Mutex<Node>,
     /// Notified when the core has decided something.
-    decided: Notify,
+    actions_ready: Notify,
     started: Instant,
-    links: RwLock<Links>,
-    next_link: AtomicU64,
+    links: RwLock<LinkTable>,
+    next_link_id: AtomicU64,
     /// What gossip tells of this node.
-    pub(crate) own: watch::Sender<Own>,
+    pub(crate) local_state: watch::Sender<LocalState>,
     /// When there was last something new for gossip to spread.
-    news_ms: AtomicU64,
+    gossip_updated_at_ms: AtomicU64,
     /// Gossip that came in, for chitchat.
     pub(crate) gossip_in: mpsc::Sender<(SocketAddr, ChitchatMessage)>,
     /// Tasks that end with the cluster.
     pub(crate) tasks: TaskTracker,
     pub(crate) stop: CancellationToken,
-    pub(crate) figures: Figures,
+    pub(crate) metrics: ClusterMetrics,
     /// The program's own protocol, while there is one.
-    pub(crate) extension: watch::Sender<Option<Arc<Attached>>>,
+    pub(crate) extension: watch::Sender<Option<Arc<AttachedExtension>>>,
     /// What gossip has for it.
-    pub(crate) others: watch::Sender<Arc<Vec<Other>>>,
+    pub(crate) peer_gossip: watch::Sender<Arc<Vec<PeerGossip>>>,
     /// Notified when an outbound link is up.
     pub(crate) linked: Notify,
     /// Notified when a peer is gone.
@@ -118,31 +118,31 @@ pub(crate) struct Core {
     /// Why the node has not joined yet.
     pub(crate) join_problems: watch::Sender<Arc<Vec<String>>>,
     /// Nodes that are gone.
-    departed: Mutex<Departed>,
+    departed: Mutex<DepartedNodes>,
     /// What came from each peer since its link came up: frames and bytes of forwards.
-    received: Mutex<HashMap<Arc<str>, Received>>,
+    received: Mutex<HashMap<Arc<str>, ReceivedStats>>,
 }
 
 /// What came from a peer.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Received {
+pub(crate) struct ReceivedStats {
     pub(crate) frames: u64,
     pub(crate) bytes: u64,
 }
 
 /// Links by what they are looked up by.
 #[derive(Default)]
-struct Links {
+struct LinkTable {
     by_id: HashMap<LinkId, Link>,
     /// The link that forwards go out on, by the peer's slot.
-    by_slot: BTreeMap<u8, Arc<Outbound>>,
+    by_slot: BTreeMap<u8, Arc<OutboundLink>>,
     /// The link that gossip goes out on.
-    by_address: HashMap<SocketAddr, Arc<Outbound>>,
+    by_address: HashMap<SocketAddr, Arc<OutboundLink>>,
 }
 
-impl Links {
+impl LinkTable {
     /// The links to the peers of a mask.
-    fn of(&self, mask: u64) -> impl Iterator<Item = &Arc<Outbound>> {
+    fn by_mask(&self, mask: u64) -> impl Iterator<Item = &Arc<OutboundLink>> {
         let links = self.by_slot.iter();
         links.filter_map(move |(slot, link)| (mask & (1_u64 << slot) != 0).then_some(link))
     }
@@ -150,7 +150,7 @@ impl Links {
 
 /// Counted since the start.
 #[derive(Debug, Default)]
-pub(crate) struct Figures {
+pub(crate) struct ClusterMetrics {
     /// Forwards given to links.
     pub(crate) forwarded: AtomicU64,
     /// Forwards dropped because a peer's queue was full.
@@ -171,32 +171,32 @@ impl Core {
         application: Arc<dyn Application>,
         identity: Arc<Identity>,
         endpoint: quinn::Endpoint,
-        socket: Arc<udp_socket::Datagrams>,
+        socket: Arc<udp_socket::QuicSocket>,
         gossip_in: mpsc::Sender<(SocketAddr, ChitchatMessage)>,
     ) -> Arc<Self> {
-        let settings = Settings {
+        let settings = NodeSettings {
             name: config.node.clone(),
             cluster: config.cluster.clone(),
             generation: config.generation,
             address: config.advertise,
-            linger_ms: config.linger.as_millis() as u64,
+            linger_ms: config.room_linger.as_millis() as u64,
             has_seeds: !config.seeds.is_empty(),
             may_be_alone: config.has_had_peers,
         };
         Arc::new(Self {
             node: Mutex::new(Node::new(settings, 0)),
-            decided: Notify::new(),
+            actions_ready: Notify::new(),
             started: Instant::now(),
             links: RwLock::default(),
-            next_link: AtomicU64::new(1),
-            own: watch::Sender::new(Own::default()),
-            news_ms: AtomicU64::new(0),
+            next_link_id: AtomicU64::new(1),
+            local_state: watch::Sender::new(LocalState::default()),
+            gossip_updated_at_ms: AtomicU64::new(0),
             gossip_in,
             tasks: TaskTracker::new(),
             stop: CancellationToken::new(),
-            figures: Figures::default(),
+            metrics: ClusterMetrics::default(),
             extension: watch::Sender::new(None),
-            others: watch::Sender::new(Arc::default()),
+            peer_gossip: watch::Sender::new(Arc::default()),
             linked: Notify::new(),
             peer_lost: Notify::new(),
             join_problems: watch::Sender::default(),
@@ -211,51 +211,51 @@ impl Core {
     }
 
     /// Lets the core decide; what follows from it is carried out soon.
-    pub(crate) fn decide<T>(&self, decide: impl FnOnce(&mut Node, u64) -> T) -> T {
+    pub(crate) fn update<T>(&self, apply: impl FnOnce(&mut Node, u64) -> T) -> T {
         let now = self.now_ms();
         let mut node = self.node();
-        let answer = decide(&mut node, now);
-        let decided = node.has_actions();
+        let result = apply(&mut node, now);
+        let has_actions = node.has_actions();
         drop(node);
-        if decided {
-            self.decided.notify_one();
+        if has_actions {
+            self.actions_ready.notify_one();
         }
-        answer
+        result
     }
 
     /// Counts forwards that came from a peer.
-    pub(crate) fn count_received(&self, peer: &Arc<str>, frames: &[Bytes]) {
-        self.figures
+    pub(crate) fn record_received(&self, peer: &Arc<str>, frames: &[Bytes]) {
+        self.metrics
             .received
             .fetch_add(frames.len() as u64, Ordering::Relaxed);
         let mut received = self.received();
-        let its = received.entry(peer.clone()).or_default();
-        its.frames += frames.len() as u64;
-        its.bytes += frames.iter().map(|frame| frame.len() as u64).sum::<u64>();
+        let stats = received.entry(peer.clone()).or_default();
+        stats.frames += frames.len() as u64;
+        stats.bytes += frames.iter().map(|frame| frame.len() as u64).sum::<u64>();
     }
 
     /// What came from a peer.
-    pub(crate) fn received_from(&self, peer: &str) -> Received {
+    pub(crate) fn received_from(&self, peer: &str) -> ReceivedStats {
         self.received().get(peer).copied().unwrap_or_default()
     }
 
     /// A peer is gone: its count begins anew when it is back.
-    pub(crate) fn forget_received(&self, peer: &str) {
+    pub(crate) fn reset_received(&self, peer: &str) {
         self.received().remove(peer);
     }
 
-    fn received(&self) -> MutexGuard<'_, HashMap<Arc<str>, Received>> {
+    fn received(&self) -> MutexGuard<'_, HashMap<Arc<str>, ReceivedStats>> {
         self.received.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The nodes that are gone. No other lock may be taken while this is held.
-    pub(crate) fn departed(&self) -> MutexGuard<'_, Departed> {
+    pub(crate) fn departed(&self) -> MutexGuard<'_, DepartedNodes> {
         self.departed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Has time passed to the core before long: it has something that waits for it.
-    pub(crate) fn look_soon(&self) {
-        self.decided.notify_one();
+    pub(crate) fn request_tick(&self) {
+        self.actions_ready.notify_one();
     }
 
     /// Looks at the core.
@@ -270,22 +270,23 @@ impl Core {
     }
 
     /// When so many of them will have passed.
-    pub(crate) fn at(&self, ms: u64) -> tokio::time::Instant {
+    pub(crate) fn instant_at(&self, ms: u64) -> tokio::time::Instant {
         (self.started + Duration::from_millis(ms)).into()
     }
 
     /// Gossip has something new, here or for others.
-    pub(crate) fn has_news(&self) {
-        self.news_ms.store(self.now_ms(), Ordering::Relaxed);
+    pub(crate) fn mark_gossip_updated(&self) {
+        self.gossip_updated_at_ms
+            .store(self.now_ms(), Ordering::Relaxed);
     }
 
     /// When it had last.
-    pub(crate) fn news_ms(&self) -> u64 {
-        self.news_ms.load(Ordering::Relaxed)
+    pub(crate) fn gossip_updated_at_ms(&self) -> u64 {
+        self.gossip_updated_at_ms.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn next_link(&self) -> LinkId {
-        LinkId(self.next_link.fetch_add(1, Ordering::Relaxed))
+    pub(crate) fn next_link_id(&self) -> LinkId {
+        LinkId(self.next_link_id.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Who this node is, for the first words on a link.
@@ -308,7 +309,7 @@ impl Core {
         self.read_links().by_id.get(&id).cloned()
     }
 
-    pub(crate) fn set_slot(&self, slot: u8, link: Option<Arc<Outbound>>) {
+    pub(crate) fn set_slot(&self, slot: u8, link: Option<Arc<OutboundLink>>) {
         let mut links = self.write_links();
         match link {
             Some(link) => links.by_slot.insert(slot, link),
@@ -317,7 +318,7 @@ impl Core {
     }
 
     /// Gossip to this address goes out on that link.
-    pub(crate) fn set_address(&self, address: SocketAddr, link: Arc<Outbound>) {
+    pub(crate) fn set_address(&self, address: SocketAddr, link: Arc<OutboundLink>) {
         self.write_links().by_address.insert(address, link);
     }
 
@@ -327,12 +328,12 @@ impl Core {
     }
 
     /// The link to a peer's slot.
-    pub(crate) fn to_slot(&self, slot: u8) -> Option<Arc<Outbound>> {
+    pub(crate) fn link_to_slot(&self, slot: u8) -> Option<Arc<OutboundLink>> {
         self.read_links().by_slot.get(&slot).cloned()
     }
 
     /// The link to a live peer.
-    pub(crate) fn to_peer(&self, name: &str) -> Option<Arc<Outbound>> {
+    pub(crate) fn link_to_peer(&self, name: &str) -> Option<Arc<OutboundLink>> {
         let links = self.read_links();
         let mut present = links.by_slot.values();
         present.find(|link| *link.peer.name == *name).cloned()
@@ -346,18 +347,18 @@ impl Core {
     }
 
     /// The names of the peers of a mask to which there is a link.
-    pub(crate) fn names(&self, mask: u64) -> Vec<Arc<str>> {
+    pub(crate) fn peer_names(&self, mask: u64) -> Vec<Arc<str>> {
         let links = self.read_links();
-        let named = links.of(mask).map(|link| link.peer.name.clone());
+        let named = links.by_mask(mask).map(|link| link.peer.name.clone());
         named.collect()
     }
 
     /// Lets the links to peers end once those have everything; returns them.
-    pub(crate) fn close_lanes(&self) -> Vec<Arc<Outbound>> {
+    pub(crate) fn close_send_queues(&self) -> Vec<Arc<OutboundLink>> {
         let links = self.read_links();
         let links: Vec<_> = links.by_slot.values().cloned().collect();
         for link in &links {
-            link.lane.close();
+            link.forward_queue.close();
         }
         links
     }
@@ -365,43 +366,43 @@ impl Core {
     /// Queues a forward for each peer of a mask.
     pub(crate) fn forward(&self, mask: u64, frame: &Bytes) {
         let links = self.read_links();
-        for link in links.of(mask) {
-            link.frames.fetch_add(1, Ordering::Relaxed);
-            let dropped = link.lane.push(frame.clone());
-            self.figures.forwarded.fetch_add(1, Ordering::Relaxed);
-            self.figures.dropped.fetch_add(dropped, Ordering::Relaxed);
+        for link in links.by_mask(mask) {
+            link.forwarded_frames.fetch_add(1, Ordering::Relaxed);
+            let dropped = link.forward_queue.push(frame.clone());
+            self.metrics.forwarded.fetch_add(1, Ordering::Relaxed);
+            self.metrics.dropped.fetch_add(dropped, Ordering::Relaxed);
         }
     }
 
     /// Queues a frame of the extension for a peer, if it is there.
     pub(crate) fn send_extension(&self, name: &str, frame: Bytes) {
-        if let Some(link) = self.to_peer(name) {
-            let dropped = link.extension.push(frame);
-            self.figures
+        if let Some(link) = self.link_to_peer(name) {
+            let dropped = link.extension_queue.push(frame);
+            self.metrics
                 .extension_dropped
                 .fetch_add(dropped, Ordering::Relaxed);
         }
     }
 
     /// Sends a gossip message, or drops it and says so; never waits.
-    pub(crate) fn gossip(&self, to: SocketAddr, message: Bytes) -> bool {
+    pub(crate) fn send_gossip(&self, to: SocketAddr, message: Bytes) -> bool {
         let link = self.read_links().by_address.get(&to).cloned();
         let Some(link) = link else {
-            self.decide(|node, now| node.wanted(to, now));
+            self.update(|node, now| node.request_dial(to, now));
             return false;
         };
         let is_sent = link.gossip.try_send(message).is_ok();
         if !is_sent {
-            self.figures.gossip_dropped.fetch_add(1, Ordering::Relaxed);
+            self.metrics.gossip_dropped.fetch_add(1, Ordering::Relaxed);
         }
         is_sent
     }
 
-    fn read_links(&self) -> std::sync::RwLockReadGuard<'_, Links> {
+    fn read_links(&self) -> std::sync::RwLockReadGuard<'_, LinkTable> {
         self.links.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write_links(&self) -> std::sync::RwLockWriteGuard<'_, Links> {
+    fn write_links(&self) -> std::sync::RwLockWriteGuard<'_, LinkTable> {
         self.links.write().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -3,19 +3,19 @@
 use std::sync::Arc;
 
 use crate::{
-    extension::Texts,
-    proto::{Lifecycle, Mark},
+    extension::GossipEntries,
+    proto::{InterestSummary, Lifecycle},
 };
 
 /// What gossip tells of this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Own {
+pub(crate) struct LocalState {
     pub(crate) lifecycle: Lifecycle,
     /// It is about to stop: nobody need wait for its silence.
-    pub(crate) left: bool,
-    pub(crate) mark: Option<Mark>,
+    pub(crate) has_left: bool,
+    pub(crate) interest: Option<InterestSummary>,
     /// Connections of clients.
     pub(crate) load: usize,
     /// What it says for its extension, if it has one.
-    pub(crate) texts: Option<Arc<Texts>>,
+    pub(crate) entries: Option<Arc<GossipEntries>>,
 }

@@ -69,18 +69,18 @@ mod rules;
 mod wire;
 
 pub(crate) use action::{Action, LinkId};
-pub(crate) use counters::Part;
-pub use hello::PROTOCOL;
-pub(crate) use hello::{Hello, PROBE, Refused};
-pub(crate) use interest::{Change, Mark};
-pub(crate) use members::Gossiped;
+pub(crate) use counters::TtlAmount;
+pub use hello::PROTOCOL_VERSION;
+pub(crate) use hello::{Hello, PROBE_VERSION, Rejection};
+pub(crate) use interest::{InterestChange, InterestSummary};
+pub(crate) use members::GossipMember;
 pub use members::Lifecycle;
-pub(crate) use node::{Node, Settings};
+pub(crate) use node::{Node, NodeSettings};
 pub(crate) use paths::{LinkSample, PathAction, Paths, PeerSample};
 pub(crate) use relay_frame::{Hop, RelayBody, RelayFrame};
 pub use room::RoomKey;
-pub(crate) use wire::Frame;
+pub(crate) use wire::ControlFrame;
 
-pub use rules::LeftOut;
+pub use rules::RuleSet;
 #[cfg(test)]
 pub(crate) use rules::{Rule, Rules};

@@ -10,7 +10,7 @@ use tokio::{sync::watch, time::sleep};
 
 use crate::{
     Config,
-    address::{HostPort, has_family_of, resolve_seed, route_to},
+    address::{HostPort, resolve_seed, route_to, supports_family_of},
     aligned_timer,
     net::{Core, ProbeError, probe},
     proto::Lifecycle,
@@ -36,7 +36,7 @@ pub(crate) async fn run(core: &Core, gossip: &ChitchatHandle) {
     tokio::join!(
         resolve(core, &resolved),
         contact(core, gossip, resolved.subscribe()),
-        report(core),
+        report_join_problems(core),
     );
 }
 
@@ -49,7 +49,7 @@ async fn resolve(core: &Core, resolved: &watch::Sender<BTreeSet<SocketAddr>>) {
         let found = join_all(lookups.map(|seed| resolve_seed(seed, config.listen))).await;
         let addresses: BTreeSet<_> = found.into_iter().flatten().flatten().collect();
         if is_founder(config, &addresses) {
-            core.decide(|node, now| node.allow_alone(now));
+            core.update(|node, now| node.allow_alone(now));
         }
         resolved.send_replace(addresses);
         if config.seeds.iter().all(|seed| is_literal(seed)) {
@@ -112,7 +112,7 @@ async fn contact(
     gossip: &ChitchatHandle,
     mut resolved: watch::Receiver<BTreeSet<SocketAddr>>,
 ) {
-    let mut ticks = aligned_timer::every(aligned_timer::BEAT);
+    let mut ticks = aligned_timer::aligned_interval(aligned_timer::ALIGNED_TICK);
     loop {
         // All are cancel-safe.
         tokio::select! {
@@ -130,14 +130,14 @@ async fn contact(
             match core.has_link_to(address) {
                 // It fails only once gossip has ended, which `membership` logs.
                 true => drop(gossip.gossip(address)),
-                false => core.decide(|node, now| node.wanted(address, now)),
+                false => core.update(|node, now| node.request_dial(address, now)),
             }
         }
     }
 }
 
 /// Logs and publishes why the node has not joined, for as long as it has not.
-async fn report(core: &Core) {
+async fn report_join_problems(core: &Core) {
     let diagnose_repeatedly = async {
         sleep(FIRST_DIAGNOSIS_DELAY).await;
         loop {
@@ -150,7 +150,7 @@ async fn report(core: &Core) {
             sleep(DIAGNOSIS_INTERVAL).await;
         }
     };
-    let mut own = core.own.subscribe();
+    let mut own = core.local_state.subscribe();
     // Both are cancel-safe.
     tokio::select! {
         () = diagnose_repeatedly => {}
@@ -175,13 +175,12 @@ async fn diagnose(config: &Config, is_overdue: bool) -> Vec<String> {
             Err(error) => problems.push(format!("the seed name {seed} does not resolve: {error}")),
         }
     }
-    let probes =
-        addresses.iter().map(
-            async |address| match has_family_of(config.listen, own, *address) {
-                true => probe(&config.key, &config.cluster, *address).await,
-                false => Err(ProbeError::AddressFamily),
-            },
-        );
+    let probes = addresses.iter().map(async |address| {
+        match supports_family_of(config.listen, own, *address) {
+            true => probe(&config.key, &config.cluster, *address).await,
+            false => Err(ProbeError::AddressFamily),
+        }
+    });
     for (address, probed) in addresses.iter().zip(join_all(probes).await) {
         problems.push(match probed {
             Ok(_) if !is_overdue => return Vec::new(),
@@ -215,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_settings_make_a_founder() {
+    fn founder_is_determined_by_settings() {
         let (own, other) = ("127.0.0.1:1", "127.0.0.1:2");
         for (size, seeds, resolved, expected) in [
             (3, &[own][..], &[own][..], true),
@@ -239,8 +238,8 @@ mod tests {
                 seeds: seeds.iter().map(|it| (*it).to_owned()).collect(),
                 size,
                 has_had_peers: false,
-                linger: Duration::ZERO,
-                queue: 1,
+                room_linger: Duration::ZERO,
+                queue_bytes: 1,
             };
             let resolved = resolved.iter().map(|it| it.parse().unwrap()).collect();
             assert_eq!(is_founder(&config, &resolved), expected, "{size} {seeds:?}");

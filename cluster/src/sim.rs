@@ -24,26 +24,26 @@ mod benchmarks;
 mod mutants;
 mod world;
 
-use tidings_bounds::sim::{Random, run_all, seeds};
+use tidings_bounds::sim::{SimRng, run_seeds, seeds};
 
 use crate::proto::Rules;
-use world::{Kind, Seen, World};
+use world::{FaultMode, Seen, World};
 
 /// Runs one world to its end.
 fn run(seed: u64, rules: Rules) -> Result<Seen, String> {
-    let kind = Kind::ALL[(seed % 4) as usize];
-    let mut world = World::new(Random::new(seed), kind, rules);
+    let kind = FaultMode::ALL[(seed % 4) as usize];
+    let mut world = World::new(SimRng::new(seed), kind, rules);
     world.run()?;
-    Ok(world.seen)
+    Ok(world.stats)
 }
 
 #[test]
-fn nodes_agree() {
+fn simulated_clusters_converge() {
     let seeds = seeds(1000);
     let is_many = seeds.clone().count() >= 200;
-    let seen = run_all(seeds, |seed| run(seed, Rules::default()), Seen::add);
-    println!("{seen:?}");
+    let stats = run_seeds(seeds, |seed| run(seed, Rules::default()), Seen::add);
+    println!("{stats:?}");
     if is_many {
-        seen.assert_all_happened();
+        stats.assert_all_happened();
     }
 }

@@ -28,7 +28,7 @@ pub struct Status {
     /// Its latest join.
     pub seq: u64,
     /// Its latest join that all ready peers know of.
-    pub floor: u64,
+    pub ack_watermark: u64,
     /// The others, by name; of those that are gone, only the latest.
     pub peers: Vec<PeerStatus>,
     /// Figures since the start.
@@ -53,19 +53,19 @@ pub struct PeerStatus {
     /// Whether it said goodbye, as a node does that is stopped.
     pub has_left: bool,
     /// Whether there is a link to it.
-    pub linked: bool,
+    pub has_outbound_link: bool,
     /// Whether there is a link from it.
-    pub heard: bool,
+    pub has_inbound_link: bool,
     /// The node through which packets for it go, if the direct path is down.
     pub relayed_via: Option<Arc<str>>,
     /// Connections of clients that it has.
     pub load: usize,
     /// Whether its rooms are known exactly; else it is sent everything.
-    pub in_step: bool,
+    pub is_synced: bool,
     /// Its rooms, as far as known.
     pub rooms: usize,
     /// The latest join of this node that it has acknowledged.
-    pub acknowledged: u64,
+    pub acked_seq: u64,
     /// Round-trip time of the link.
     pub round_trip: Option<Duration>,
     /// Bytes sent on the link, all in all.
@@ -75,13 +75,13 @@ pub struct PeerStatus {
     /// Bytes of forwards sent.
     pub forwarded_bytes: u64,
     /// Writes that those took.
-    pub forwarded_pieces: u64,
+    pub forwarded_chunks: u64,
     /// Forwards that came from it.
     pub received: u64,
     /// Bytes of them.
     pub received_bytes: u64,
     /// Bytes of forwards that wait.
-    pub waiting_bytes: usize,
+    pub queued_bytes: usize,
 }
 
 /// Figures of a node's cluster since its start.
@@ -102,64 +102,69 @@ pub struct Totals {
 }
 
 fn totals(core: &Core) -> Totals {
-    let figures = &core.figures;
+    let metrics = &core.metrics;
     Totals {
-        forwarded: figures.forwarded.load(Relaxed),
-        dropped: figures.dropped.load(Relaxed),
-        received: figures.received.load(Relaxed),
-        gossip_dropped: figures.gossip_dropped.load(Relaxed),
-        refused: figures.refused.load(Relaxed),
+        forwarded: metrics.forwarded.load(Relaxed),
+        dropped: metrics.dropped.load(Relaxed),
+        received: metrics.received.load(Relaxed),
+        gossip_dropped: metrics.gossip_dropped.load(Relaxed),
+        refused: metrics.refused.load(Relaxed),
         relayed_bytes: core.relay.forwarded_bytes(),
     }
 }
 
-pub(crate) async fn look(core: &Core, gossip: &ChitchatHandle) -> Status {
-    let told = membership::told(gossip).await;
-    let (seq, floor, rooms, views) = {
+pub(crate) async fn collect(core: &Core, gossip: &ChitchatHandle) -> Status {
+    let metadata = membership::peer_metadata(gossip).await;
+    let (seq, ack_watermark, rooms, views) = {
         let node = core.node();
-        (node.seq(), node.floor(), node.rooms(), node.peers())
+        (
+            node.seq(),
+            node.ack_watermark(),
+            node.room_count(),
+            node.peers(),
+        )
     };
     let views = views.into_iter().map(|view| {
-        let mut told = told.iter();
-        let found = told.find(|it| it.0 == view.name && it.1 == view.generation);
-        let told = found.map(|it| it.2.clone()).unwrap_or_default();
-        (view, told)
+        let mut metadata = metadata.iter();
+        let found = metadata.find(|it| it.0 == view.name && it.1 == view.generation);
+        let metadata = found.map(|it| it.2.clone()).unwrap_or_default();
+        (view, metadata)
     });
     let now_ms = core.now_ms();
-    let known = views.filter(|(view, told)| {
+    let known = views.filter(|(view, metadata)| {
         let is_listed = || {
             core.departed()
                 .is_listed(&view.name, view.generation, now_ms)
         };
-        view.alive || (!told.is_forgotten && is_listed())
+        view.alive || (!metadata.is_forgotten && is_listed())
     });
-    let peers = known.map(|(view, told)| {
-        let link = view.slot.and_then(|slot| core.to_slot(slot));
+    let peers = known.map(|(view, metadata)| {
+        let link = view.slot.and_then(|slot| core.link_to_slot(slot));
         let link = link.as_ref();
         let received = core.received_from(&view.name);
         PeerStatus {
-            version: told.version,
-            load: told.load,
+            version: metadata.version,
+            load: metadata.load,
             round_trip: link.map(|link| link.connection.rtt()),
             sent_bytes: link.map_or(0, |link| link.connection.stats().udp_tx.bytes),
-            forwarded: link.map_or(0, |link| link.frames.load(Relaxed)),
+            forwarded: link.map_or(0, |link| link.forwarded_frames.load(Relaxed)),
             received: received.frames,
             received_bytes: received.bytes,
-            forwarded_bytes: link.map_or(0, |link| link.bytes.load(Relaxed)),
-            forwarded_pieces: link.map_or(0, |link| link.pieces.load(Relaxed)),
-            waiting_bytes: link.map_or(0, |link| link.lane.bytes()),
+            forwarded_bytes: link.map_or(0, |link| link.forwarded_bytes.load(Relaxed)),
+            forwarded_chunks: link.map_or(0, |link| link.forwarded_chunks.load(Relaxed)),
+            queued_bytes: link.map_or(0, |link| link.forward_queue.queued_bytes()),
             relayed_via: core.relay.via(&view.name).filter(|_| view.alive),
             name: view.name,
             generation: view.generation,
             address: view.address,
             lifecycle: view.lifecycle,
             alive: view.alive,
-            has_left: told.has_left,
-            linked: view.linked_out,
-            heard: view.linked_in,
-            in_step: view.in_step,
+            has_left: metadata.has_left,
+            has_outbound_link: view.has_outbound_link,
+            has_inbound_link: view.has_inbound_link,
+            is_synced: view.is_synced,
             rooms: view.rooms,
-            acknowledged: view.acked,
+            acked_seq: view.acked_seq,
         }
     });
     let mut peers: Vec<PeerStatus> = peers.collect();
@@ -169,10 +174,10 @@ pub(crate) async fn look(core: &Core, gossip: &ChitchatHandle) -> Status {
         node: core.config.node.clone(),
         generation: core.config.generation,
         address: core.config.advertise,
-        lifecycle: core.own.borrow().lifecycle,
+        lifecycle: core.local_state.borrow().lifecycle,
         rooms,
         seq,
-        floor,
+        ack_watermark,
         peers,
         totals: totals(core),
     }

@@ -16,93 +16,93 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use eviction::{AllSilent, Silent};
+use eviction::{IdleConnections, IdleGuard};
 
 /// Connections at once. When there are so many, those that have said nothing give way to further
 /// ones; if all have, these wait to be accepted.
 const MAX_CONNECTIONS: usize = 4096;
 
 /// How long a peer may take for its first byte.
-const SILENCE: Duration = Duration::from_secs(15);
+const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long the acceptor rests when there is no place, or the process has no file left.
-const REST: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// A place among the connections, until it is dropped.
-pub(crate) struct Place {
+pub(crate) struct ConnectionPermit {
     _permit: OwnedSemaphorePermit,
-    silent: Option<Silent>,
+    idle: Option<IdleGuard>,
 }
 
-impl Place {
+impl ConnectionPermit {
     /// The same place, which does not give way.
-    pub(crate) fn for_good(self) -> Self {
-        let silent = None;
-        Self { silent, ..self }
+    pub(crate) fn into_permanent(self) -> Self {
+        let idle = None;
+        Self { idle, ..self }
     }
 
     /// Returns when the connection has to give way. Cancel-safe.
-    pub(crate) async fn must_go(&mut self) {
-        match &mut self.silent {
-            Some(silent) => silent.must_go().await,
+    pub(crate) async fn evicted(&mut self) {
+        match &mut self.idle {
+            Some(idle) => idle.evicted().await,
             None => std::future::pending().await,
         }
     }
 
     /// Waits for the first byte, with which the place is for good; false if the connection has to go without
     /// one.
-    pub(crate) async fn has_spoken(&mut self, stream: &TcpStream) -> bool {
+    pub(crate) async fn received_first_byte(&mut self, stream: &TcpStream) -> bool {
         let mut first = [0];
-        let has_spoken = tokio::select! {
+        let received_first_byte = tokio::select! {
             read = stream.peek(&mut first) => read.is_ok_and(|len| len > 0),
-            () = self.must_go() => false,
-            () = tokio::time::sleep(SILENCE) => false,
+            () = self.evicted() => false,
+            () = tokio::time::sleep(FIRST_BYTE_TIMEOUT) => false,
         };
-        self.silent = None;
-        has_spoken
+        self.idle = None;
+        received_first_byte
     }
 }
 
 /// Accepts until `shutdown`, then waits for the connections to end. `port` names it in the log.
-pub(crate) async fn accept_all<S, A, F, W>(
+pub(crate) async fn accept_loop<S, A, F, W>(
     port: &'static str,
     mut accept: A,
-    serve: impl Fn(S, Place) -> W,
+    serve: impl Fn(S, ConnectionPermit) -> W,
     shutdown: &CancellationToken,
 ) where
     A: FnMut() -> F,
     F: Future<Output = io::Result<S>>,
     W: Future<Output = ()> + Send + 'static,
 {
-    let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    let all = AllSilent::default();
+    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let idle_connections = IdleConnections::default();
     let connections = TaskTracker::new();
     loop {
         // Both are cancel-safe.
         let accepted = tokio::select! {
             () = shutdown.cancelled() => break,
             accepted = async {
-                while places.available_permits() == 0 && !all.make_way(Instant::now()) {
-                    tokio::time::sleep(REST).await;
+                while permits.available_permits() == 0 && !idle_connections.evict_oldest(Instant::now()) {
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
-                let permit = places.clone().acquire_owned().await;
+                let permit = permits.clone().acquire_owned().await;
                 let permit = permit.expect("the semaphore is never closed");
                 (accept().await, permit)
             } => accepted,
         };
         match accepted {
             (Ok(stream), permit) => {
-                let place = Place {
+                let connection_permit = ConnectionPermit {
                     _permit: permit,
-                    silent: Some(all.enter(Instant::now())),
+                    idle: Some(idle_connections.register(Instant::now())),
                 };
-                connections.spawn(serve(stream, place));
+                connections.spawn(serve(stream, connection_permit));
             }
             (Err(error), _) => {
                 tracing::warn!(port, %error, "connections cannot be accepted");
                 // It may be that no file is left.
-                all.make_way(Instant::now());
-                tokio::time::sleep(REST).await;
+                idle_connections.evict_oldest(Instant::now());
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
     }

@@ -46,23 +46,23 @@ use crate::{
     backup,
     clock::now_ms,
     config, random,
-    tls::{self, Lifetime, Shown},
+    tls::{self, ServerCert, Validity},
 };
-use acme_error::Failure;
-use cert_resolver::{Answers, Challenges};
+use acme_error::AcmeError;
+use cert_resolver::{CertResolver, Challenges};
 use certificate::Certificate;
-use metrics::Figures;
-use schedule::{Tries, ari::Advice};
-use store::Folder;
+use metrics::Metrics;
+use schedule::{RetryState, ari::AriState};
+use store::AcmeStore;
 
-pub(crate) use cert_resolver::PROTOCOL;
-pub(crate) use metrics::{Awaited, View};
+pub(crate) use cert_resolver::ACME_TLS_ALPN;
+pub(crate) use metrics::{AcmeStatus, PendingOrder};
 
 /// The longest sleep until the time of day is looked at again: it may be set, and machines rest.
-const LOOK_EVERY: Duration = Duration::from_secs(3600);
+const MAX_SLEEP: Duration = Duration::from_secs(3600);
 
 /// How long a disk may take.
-const DISK: Duration = Duration::from_secs(10);
+const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Asks for certificates. A cheap handle.
 #[derive(Clone)]
@@ -70,43 +70,43 @@ pub(crate) struct Acme(Arc<Inner>);
 
 struct Inner {
     settings: config::Acme,
-    folder: Folder,
+    store: AcmeStore,
     challenges: Challenges,
-    figures: Figures,
+    metrics: Metrics,
     /// What was kept over a restart.
-    begin: Course,
+    initial_state: RenewalState,
     /// An operator wants another attempt now.
-    asked: Notify,
+    wakeup: Notify,
     /// Whether the certificate is to be renewed though it need not be.
-    renews: AtomicBool,
+    force_renewal: AtomicBool,
 }
 
 /// What the next step goes by.
 #[derive(Clone, Debug, Default)]
-struct Course {
+struct RenewalState {
     /// The certificate, if it is the one that is wanted.
-    certificate: Option<Lifetime>,
-    tries: Tries,
+    certificate: Option<Validity>,
+    retry: RetryState,
     /// When the CA wants the certificate renewed.
-    advice: Advice,
+    ari: AriState,
     /// The order that is under way.
-    order: Option<store::Order>,
+    order: Option<store::StoredOrder>,
 }
 
-impl Course {
+impl RenewalState {
     /// When the CA is asked next for a certificate, or for what became of the order.
-    fn due(&self, now: i64) -> i64 {
+    fn next_attempt_at(&self, now: i64) -> i64 {
         match &self.order {
             // A clock that was put back must not make it wait for years.
-            Some(order) => order.next.min(now + schedule::LONGEST),
-            None => schedule::due(self.certificate, &self.advice, self.tries, now),
+            Some(order) => order.next_poll_at.min(now + schedule::MAX_BACKOFF_SECS),
+            None => schedule::next_attempt_at(self.certificate, &self.ari, self.retry, now),
         }
     }
 
     /// When the CA is asked next whether it wants the certificate renewed, if it is.
-    fn ask(&self, now: i64) -> Option<i64> {
-        let holds = self.certificate.is_some_and(|it| now <= it.until);
-        (holds && self.order.is_none()).then_some(self.advice.ask)
+    fn next_ari_poll_at(&self, now: i64) -> Option<i64> {
+        let is_valid = self.certificate.is_some_and(|it| now <= it.not_after);
+        (is_valid && self.order.is_none()).then_some(self.ari.next_poll_at)
     }
 }
 
@@ -117,47 +117,50 @@ impl Acme {
     pub(crate) fn open(
         settings: &config::Acme,
         data_dir: &Path,
-    ) -> Result<Option<(Self, Shown)>, rustls::Error> {
+    ) -> Result<Option<(Self, ServerCert)>, rustls::Error> {
         if settings.domains.is_empty() {
             return Ok(None);
         }
-        let folder = Folder::new(data_dir.join(backup::ACME));
-        let kept = folder.certificate().unwrap_or_else(|error| {
+        let store = AcmeStore::new(data_dir.join(backup::ACME_DIR));
+        let stored = store.load_certificate().unwrap_or_else(|error| {
             tracing::error!(%error, "the certificate of an earlier run cannot be used");
             None
         });
-        let is_wanted = |kept: &&Certificate| {
-            kept.directory == settings.directory.expose() && kept.covers(&settings.domains)
+        let matches_settings = |stored: &&Certificate| {
+            stored.directory == settings.directory.expose() && stored.covers_all(&settings.domains)
         };
-        let mut order = folder.order(settings.directory.expose(), &settings.domains);
+        let mut order = store.order(settings.directory.expose(), &settings.domains);
         if let Some(order) = &mut order
             && order.key.is_none()
         {
             // The CA may be looking for the proof, which nobody shows until the order is looked at.
-            order.next = 0;
+            order.next_poll_at = 0;
         }
-        let begin = Course {
-            certificate: kept.as_ref().filter(is_wanted).map(|kept| kept.lifetime),
-            tries: folder.tries(settings.directory.expose(), &settings.domains),
-            advice: Advice::default(),
+        let initial_state = RenewalState {
+            certificate: stored
+                .as_ref()
+                .filter(matches_settings)
+                .map(|stored| stored.lifetime),
+            retry: store.retry_state(settings.directory.expose(), &settings.domains),
+            ari: AriState::default(),
             order,
         };
         let acme = Self(Arc::new(Inner {
             settings: settings.clone(),
-            folder,
+            store,
             challenges: Challenges::default(),
-            figures: Figures::new(begin.tries, begin.order.as_ref()),
-            begin,
-            asked: Notify::new(),
-            renews: AtomicBool::new(false),
+            metrics: Metrics::new(initial_state.retry, initial_state.order.as_ref()),
+            initial_state,
+            wakeup: Notify::new(),
+            force_renewal: AtomicBool::new(false),
         }));
-        let shown = acme.shown(kept.map(|kept| (kept.pair, kept.lifetime)))?;
-        Ok(Some((acme, shown)))
+        let served = acme.server_cert(stored.map(|stored| (stored.pair, stored.lifetime)))?;
+        Ok(Some((acme, served)))
     }
 
     /// How it stands, for operators.
-    pub(crate) fn view(&self) -> View {
-        self.0.figures.view()
+    pub(crate) fn status(&self) -> AcmeStatus {
+        self.0.metrics.status()
     }
 
     /// Which certificates it asks for, and whom.
@@ -166,77 +169,81 @@ impl Acme {
     }
 
     /// Has an attempt that waits after a failure made now.
-    pub(crate) fn ask_now(&self) {
-        self.0.asked.notify_one();
+    pub(crate) fn retry_now(&self) {
+        self.0.wakeup.notify_one();
     }
 
     /// Has the certificate renewed now, however new it is.
     pub(crate) fn renew(&self) {
-        self.0.renews.store(true, Relaxed);
-        self.0.asked.notify_one();
+        self.0.force_renewal.store(true, Relaxed);
+        self.0.wakeup.notify_one();
     }
 
     /// Asks for certificates whenever one is due, until it is dropped.
     pub(crate) async fn run(self, certificates: Arc<tls::Certificate>) {
-        let mut course = self.0.begin.clone();
+        let mut state = self.0.initial_state.clone();
         loop {
-            let (due, ask) = (course.due(now()), course.ask(now()));
-            self.0.figures.next(due);
-            if ask.is_some_and(|ask| ask <= now()) {
+            let (due, ari_poll_at) = (state.next_attempt_at(now()), state.next_ari_poll_at(now()));
+            self.0.metrics.next_attempt_at(due);
+            if ari_poll_at.is_some_and(|ari_poll_at| ari_poll_at <= now()) {
                 // First: it may want the certificate renewed later than one would think.
-                self.ask_for_advice(&mut course).await;
+                self.poll_renewal_info(&mut state).await;
                 continue;
             }
             if now() < due {
-                let until = ask.map_or(due, |ask| ask.min(due));
-                if !self.is_asked(&course, until).await {
+                let until = ari_poll_at.map_or(due, |ari_poll_at| ari_poll_at.min(due));
+                if !self.wait_for_manual_renewal(&state, until).await {
                     continue;
                 }
             }
-            if let Err(failure) = self.attempt(&mut course, &certificates).await {
-                self.failed(&mut course, &failure).await;
+            if let Err(error) = self.attempt(&mut state, &certificates).await {
+                self.schedule_retry(&mut state, &error).await;
             }
-            self.note(course.tries).await;
+            self.persist_retry_state_or_warn(state.retry).await;
         }
     }
 
     /// Sleeps until then at most. Whether an operator wants an attempt now, and it may be of use.
-    async fn is_asked(&self, course: &Course, until: i64) -> bool {
+    async fn wait_for_manual_renewal(&self, state: &RenewalState, until: i64) -> bool {
         let wait = Duration::from_secs((until - now()).try_into().unwrap_or_default());
         // Both are cancel-safe.
-        let asked = tokio::select! {
-            () = tokio::time::sleep(LOOK_EVERY.min(wait)) => false,
-            () = self.0.asked.notified() => true,
+        let was_woken = tokio::select! {
+            () = tokio::time::sleep(MAX_SLEEP.min(wait)) => false,
+            () = self.0.wakeup.notified() => true,
         };
-        let waits =
-            course.certificate.is_none() || course.tries.failures > 0 || course.order.is_some();
-        self.0.renews.swap(false, Relaxed) || (asked && waits)
+        let is_waiting =
+            state.certificate.is_none() || state.retry.failures > 0 || state.order.is_some();
+        self.0.force_renewal.swap(false, Relaxed) || (was_woken && is_waiting)
     }
 
     /// Asks the CA when it wants the certificate renewed. Most say so, and none has to.
-    async fn ask_for_advice(&self, course: &mut Course) {
-        let before = std::mem::take(&mut course.advice);
+    async fn poll_renewal_info(&self, state: &mut RenewalState) {
+        let before = std::mem::take(&mut state.ari);
         let (window, now) = (before.window, now());
-        let suggested = renewal::suggested(&self.0.settings, &self.0.folder).await;
-        course.advice = match suggested {
-            Ok(Some((told, draw))) => before.told(told, draw, now),
-            Ok(None) => Advice::default().missed(false, 0, now),
-            Err(failure) => {
-                tracing::debug!(%failure, "the CA does not say when to renew");
-                before.missed(failure.may_pass(), failure.rest(), now)
+        let suggested = renewal::fetch_renewal_info(&self.0.settings, &self.0.store).await;
+        state.ari = match suggested {
+            Ok(Some((latest, draw))) => before.updated(latest, draw, now),
+            Ok(None) => AriState::default().after_failure(false, 0, now),
+            Err(error) => {
+                tracing::debug!(%error, "the CA does not say when to renew");
+                before.after_failure(error.is_transient(), error.retry_after_secs(), now)
             }
         };
-        let Advice {
-            window: told, why, ..
-        } = &course.advice;
-        self.0.figures.explained(why.as_deref());
-        if *told != window {
-            let next = course.due(now);
-            let what = match next <= now {
+        let AriState {
+            window: latest,
+            explanation_url,
+            ..
+        } = &state.ari;
+        self.0
+            .metrics
+            .set_explanation_url(explanation_url.as_deref());
+        if *latest != window {
+            let next = state.next_attempt_at(now);
+            let summary = match next <= now {
                 true => "wants the certificate renewed now",
                 false => "has said when to renew the certificate",
             };
-            tracing::info!(next, explanation = why, "the CA {what}");
+            tracing::info!(next, explanation = explanation_url, "the CA {summary}");
         }
     }
 
@@ -244,108 +251,120 @@ impl Acme {
     /// certificate is not there yet is looked at again later.
     async fn attempt(
         &self,
-        course: &mut Course,
+        state: &mut RenewalState,
         certificates: &tls::Certificate,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AcmeError> {
         let Inner {
             settings,
-            folder,
+            store,
             challenges,
-            figures,
+            metrics,
             ..
         } = &*self.0;
-        if course.order.as_ref().is_some_and(|it| it.expires <= now()) {
+        if state
+            .order
+            .as_ref()
+            .is_some_and(|it| it.expires_at <= now())
+        {
             tracing::warn!("the CA has issued nothing in an order's whole time; another is made");
-            self.end_order(course).await;
+            self.discard_order(state).await;
         }
-        let order = match &mut course.order {
+        let order = match &mut state.order {
             Some(order) => order,
             none => {
                 // Before the attempt: one that ends with the process counts as failed.
-                let failed = course.tries.failed(now(), random::bytes(), 0);
-                self.keep(failed).await.map_err(Failure::Uncounted)?;
+                let assumed_failure = state.retry.failed(now(), random::bytes(), 0);
+                self.persist_retry_state(assumed_failure)
+                    .await
+                    .map_err(AcmeError::PersistRetryState)?;
                 let (domains, directory) = (&settings.domains, &settings.directory);
                 tracing::info!(?domains, %directory, "asking the CA");
-                let order = none.insert(order::place(settings, folder).await?);
+                let order = none.insert(order::create(settings, store).await?);
                 // From here on a restart goes on with the order.
-                self.note(course.tries).await;
+                self.persist_retry_state_or_warn(state.retry).await;
                 order
             }
         };
-        let issued = order::follow(settings, folder, challenges, figures, order).await?;
+        let issued = order::poll(settings, store, challenges, metrics, order).await?;
         let Some(Certificate { pair, lifetime, .. }) = issued else {
-            figures.waits();
+            metrics.clear_last_error();
             return Ok(());
         };
-        certificates.show(self.shown(Some((pair, lifetime)))?);
-        let (expires, renewal) = (lifetime.until, schedule::renewal(lifetime));
+        certificates.install(self.server_cert(Some((pair, lifetime)))?);
+        let (expires, renewal) = (lifetime.not_after, schedule::default_renewal_at(lifetime));
         tracing::info!(
             domains = ?settings.domains, expires, renewal,
             "the CA has issued a certificate, which is shown"
         );
         challenges.clear();
-        figures.issued();
-        *course = Course {
+        metrics.record_issued();
+        *state = RenewalState {
             certificate: Some(lifetime),
-            tries: course.tries.issued(lifetime, now()),
-            ..Course::default()
+            retry: state.retry.issued(lifetime, now()),
+            ..RenewalState::default()
         };
         Ok(())
     }
 
     /// Plans another attempt, with the same order if that can still come to something.
-    async fn failed(&self, course: &mut Course, failure: &Failure) {
-        course.tries = course.tries.failed(now(), random::bytes(), failure.rest());
-        let Tries { failures, next, .. } = course.tries;
-        if failure.ends_order() {
-            self.end_order(course).await;
-        } else if let Some(order) = &mut course.order {
-            order.next = next;
-            if let Err(failure) = order::keep(&self.0.folder, order).await {
-                tracing::warn!(%failure, "the order cannot be kept");
+    async fn schedule_retry(&self, state: &mut RenewalState, error: &AcmeError) {
+        state.retry = state
+            .retry
+            .failed(now(), random::bytes(), error.retry_after_secs());
+        let RetryState {
+            failures,
+            next_attempt_at,
+            ..
+        } = state.retry;
+        if error.invalidates_order() {
+            self.discard_order(state).await;
+        } else if let Some(order) = &mut state.order {
+            order.next_poll_at = next_attempt_at;
+            if let Err(error) = order::persist(&self.0.store, order).await {
+                tracing::warn!(%error, "the order cannot be kept");
             }
         }
-        let seconds = next - now();
+        let seconds = next_attempt_at - now();
         tracing::error!(
-            %failure, failures,
+            %error, failures,
             "no certificate from the CA; asked again in {seconds} s, or at a reload"
         );
-        self.0.figures.failed(failures, failure.to_string());
+        self.0.metrics.record_failure(failures, error.to_string());
     }
 
-    async fn end_order(&self, course: &mut Course) {
-        course.order = None;
+    async fn discard_order(&self, state: &mut RenewalState) {
+        state.order = None;
         self.0.challenges.clear();
-        self.0.figures.awaits_nothing();
-        let folder = self.0.folder.clone();
-        if let Err(error) = on_disk(move || folder.end_order()).await {
+        self.0.metrics.clear_pending_order();
+        let store = self.0.store.clone();
+        if let Err(error) = run_blocking_io(move || store.delete_order()).await {
             tracing::warn!(%error, "an order that has ended stays in the data folder");
         }
     }
 
-    fn shown(
+    fn server_cert(
         &self,
-        certificate: Option<(Arc<CertifiedKey>, Lifetime)>,
-    ) -> Result<Shown, rustls::Error> {
+        certificate: Option<(Arc<CertifiedKey>, Validity)>,
+    ) -> Result<ServerCert, rustls::Error> {
         let (pair, lifetime) = certificate.unzip();
-        let answers = Answers::new(pair, self.0.challenges.clone());
-        Shown::answering(Arc::new(answers), PROTOCOL, lifetime)
+        let resolver = CertResolver::new(pair, self.0.challenges.clone());
+        ServerCert::with_resolver(Arc::new(resolver), ACME_TLS_ALPN, lifetime)
     }
 
     /// Keeps what the next run needs, so that restarts do not hammer the CA.
-    async fn keep(&self, tries: Tries) -> io::Result<()> {
+    async fn persist_retry_state(&self, retry: RetryState) -> io::Result<()> {
         let acme = self.clone();
-        on_disk(move || {
+        run_blocking_io(move || {
             let settings = &acme.0.settings;
-            let folder = &acme.0.folder;
-            folder.keep_tries(settings.directory.expose(), &settings.domains, tries)
+            let store = &acme.0.store;
+            store.save_retry_state(settings.directory.expose(), &settings.domains, retry)
         })
         .await
     }
 
     /// The same, where nothing depends on it.
-    async fn note(&self, tries: Tries) {
-        if let Err(error) = self.keep(tries).await {
+    async fn persist_retry_state_or_warn(&self, retry: RetryState) {
+        if let Err(error) = self.persist_retry_state(retry).await {
             tracing::warn!(%error, "what came of an attempt cannot be kept");
         }
     }
@@ -353,44 +372,47 @@ impl Acme {
 
 /// What is there of a certificate from a CA, for who looks from outside.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Kept {
+pub(crate) struct StoredStatus {
     /// When the kept certificate is valid.
-    pub(crate) lifetime: Option<Lifetime>,
+    pub(crate) lifetime: Option<Validity>,
     /// Attempts that have failed in a row.
     pub(crate) failures: u32,
     /// What the CA has yet to do, if an order is under way.
-    pub(crate) awaited: Option<Awaited>,
+    pub(crate) pending_order: Option<PendingOrder>,
     /// Why it cannot be used, if it cannot.
-    pub(crate) unusable: Option<String>,
+    pub(crate) certificate_error: Option<String>,
 }
 
 /// Looks at what is kept in a data folder. Waits for the disk.
-pub(crate) fn kept(settings: &config::Acme, data_dir: &Path) -> Kept {
-    let folder = Folder::new(data_dir.join(backup::ACME));
-    let (lifetime, unusable) = match folder.certificate() {
-        Ok(kept) => (kept.map(|kept| kept.lifetime), None),
+pub(crate) fn stored_status(settings: &config::Acme, data_dir: &Path) -> StoredStatus {
+    let store = AcmeStore::new(data_dir.join(backup::ACME_DIR));
+    let (lifetime, certificate_error) = match store.load_certificate() {
+        Ok(stored_status) => (
+            stored_status.map(|stored_status| stored_status.lifetime),
+            None,
+        ),
         Err(error) => (None, Some(error.to_string())),
     };
-    let order = folder.order(settings.directory.expose(), &settings.domains);
-    Kept {
+    let order = store.order(settings.directory.expose(), &settings.domains);
+    StoredStatus {
         lifetime,
-        failures: folder
-            .tries(settings.directory.expose(), &settings.domains)
+        failures: store
+            .retry_state(settings.directory.expose(), &settings.domains)
             .failures,
-        awaited: order.map(|order| order.awaited()),
-        unusable,
+        pending_order: order.map(|order| order.to_pending()),
+        certificate_error,
     }
 }
 
 /// Does what waits for a disk elsewhere, under a deadline.
-async fn on_disk<T, E>(work: impl FnOnce() -> Result<T, E> + Send + 'static) -> Result<T, E>
+async fn run_blocking_io<T, E>(work: impl FnOnce() -> Result<T, E> + Send + 'static) -> Result<T, E>
 where
     T: Send + 'static,
     E: From<io::Error> + Send + 'static,
 {
-    let done = tokio::time::timeout(DISK, tokio::task::spawn_blocking(work)).await;
-    match done {
-        Ok(Ok(done)) => done,
+    let result = tokio::time::timeout(DISK_TIMEOUT, tokio::task::spawn_blocking(work)).await;
+    match result {
+        Ok(Ok(result)) => result,
         Ok(Err(_)) => Err(io::Error::other("the node is leaving").into()),
         Err(_) => Err(io::Error::from(io::ErrorKind::TimedOut).into()),
     }

@@ -20,10 +20,10 @@ mod login;
 mod monitor;
 mod stats;
 
-pub use handler::AdminUi;
+pub use handler::AdminUiHandler;
 pub use login::Operator;
-pub use monitor::Watch;
+pub use monitor::Monitor;
 pub(crate) use monitor::run;
 
 /// The room of everybody who looks.
-pub(crate) const ROOM: &str = "operators";
+pub(crate) const OPERATORS_ROOM: &str = "operators";

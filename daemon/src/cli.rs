@@ -25,7 +25,7 @@ use clap::{CommandFactory, FromArgMatches};
 use serde_json::Value;
 
 use crate::{
-    app::admin_rpc::{self, People},
+    app::admin_rpc::{self, AccountKind},
     config::{self, Config, ConfigError},
     lifecycle, passwords,
 };
@@ -58,12 +58,12 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let parsed = Cli::command()
         .try_get_matches_from(&args)
         .and_then(|matches| {
-            service::hand_over(&matches, &args);
+            service::exec_as_service_if_root(&matches, &args);
             Cli::from_arg_matches(&matches)
         });
     let cli = match parsed {
         Ok(cli) => cli,
-        Err(error) => return usage(&error),
+        Err(error) => return print_usage(&error),
     };
     match run(cli.command) {
         Ok(code) => code,
@@ -72,7 +72,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(error) => {
-            complain(&error);
+            print_error(&error);
             ExitCode::from(error.exit_code())
         }
     }
@@ -81,53 +81,61 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 fn run(command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Serve(settings) => {
-            let config = load(settings.config.as_deref())?;
+            let config = load_config(settings.config.as_deref())?;
             Ok(lifecycle::serve(config, settings.config))
         }
         Command::Demo(options) => {
             // The demo is the same everywhere: only single settings change it, no file does.
-            let env = config::environment().filter(|(name, _)| name != config::FILE_VARIABLE);
-            let (config, executor) = demo::prepare(&options, Config::load(None, env)?)?;
-            Ok(lifecycle::demo(config, executor))
+            let env = config::environment().filter(|(name, _)| name != config::CONFIG_FILE_VAR);
+            let (config, trader) = demo::prepare(&options, Config::load(None, env)?)?;
+            Ok(lifecycle::demo(config, trader))
         }
         Command::Check(settings) => {
-            let config = load(settings.config.as_deref())?;
+            let config = load_config(settings.config.as_deref())?;
             crate::tls::acceptor(config.tls.as_ref())?;
             print(&config::describe(&config))
         }
         Command::Migrate { dry_run, settings } => {
-            let config = load(settings.config.as_deref())?;
+            let config = load_config(settings.config.as_deref())?;
             print(&migrate::run(&config, dry_run)?)
         }
         Command::Config => print(&config::annotated_defaults()),
-        Command::User(command) => print(&admin::people(People::Users, command)?),
-        Command::Session(command) => print(&admin::session(command)?),
-        Command::Key(command) => print(&admin::key(command)?),
-        Command::Admin(command) => print(&admin::people(People::Admins, command)?),
-        Command::Backup { file, target } => print(&backup::take(&file, &target)?),
+        Command::User(command) => print(&admin::run_account_command(AccountKind::Users, command)?),
+        Command::Session(command) => print(&admin::run_session_command(command)?),
+        Command::Key(command) => print(&admin::run_key_command(command)?),
+        Command::Admin(command) => {
+            print(&admin::run_account_command(AccountKind::Admins, command)?)
+        }
+        Command::Backup { file, target } => print(&backup::create(&file, &target)?),
         Command::Restore(command) => print(&backup::restore(&command)?),
         Command::Cluster(command) => print(&cluster::run(command)?),
         Command::Health(target) => print(&health::run(&target)?),
         Command::Reload(target) => print(&reload::run(&target)?),
         Command::Certificate(args::Certificate::Renew(target)) => {
-            let asked = |_: &Value| "the CA is asked; the log says what comes of it\n".to_owned();
-            print(&admin::running(&target, "POST", admin_rpc::RENEW, asked)?)
+            let format_reply =
+                |_: &Value| "the CA is asked; the log says what comes of it\n".to_owned();
+            print(&admin::query_running_node(
+                &target,
+                "POST",
+                admin_rpc::RENEW_PATH,
+                format_reply,
+            )?)
         }
         Command::HashPassword(password) => {
             let password = password::read(password.password_stdin)?;
-            let hash = passwords::hash_long(&password)?;
+            let hash = passwords::hash_strong(&password)?;
             print(&format!("{hash}\n"))
         }
         Command::Doctor(target) => {
-            let (report, sound) = doctor::run(&target)?;
+            let (report, is_healthy) = doctor::run(&target)?;
             print(&report)?;
-            Ok(if sound {
+            Ok(if is_healthy {
                 ExitCode::SUCCESS
             } else {
                 ExitCode::FAILURE
             })
         }
-        Command::Generate(what) => print(&generate::run(what)?),
+        Command::Generate(artifact) => print(&generate::run(artifact)?),
     }
 }
 
@@ -151,13 +159,13 @@ enum CliError {
     Cluster(#[from] cluster::ClusterError),
     /// The node runs, but does not serve.
     #[error(transparent)]
-    Health(#[from] health::Unhealthy),
+    Health(#[from] health::UnhealthyError),
     /// The files are not all written.
     #[error(transparent)]
     Generate(#[from] generate::GenerateError),
     /// There is no backup, or nothing was restored from it.
     #[error(transparent)]
-    Backup(#[from] backup::BackupProblem),
+    Backup(#[from] backup::BackupCommandError),
     /// MongoDB is as it was, unless the message says otherwise.
     #[error(transparent)]
     Migrate(#[from] migrate::MigrateError),
@@ -178,15 +186,15 @@ impl CliError {
             Self::Config(_)
             | Self::Tls(_)
             | Self::Admin(admin::AdminError::Settings(_))
-            | Self::Backup(backup::BackupProblem::Source(admin::AdminError::Settings(_)))
+            | Self::Backup(backup::BackupCommandError::Source(admin::AdminError::Settings(_)))
             | Self::Password(password::PasswordError::NoTerminal) => EX_USAGE,
-            Self::Admin(admin::AdminError::Client(admin::ClientError::Refused {
+            Self::Admin(admin::AdminError::Client(admin::ClientError::Rejected {
                 code, ..
-            })) if code == admin_rpc::BAD_SETTINGS => EX_USAGE,
+            })) if code == admin_rpc::BAD_SETTINGS_CODE => EX_USAGE,
             Self::Admin(error) if error.is_unavailable() => EX_UNAVAILABLE,
             Self::Backup(error) if error.is_unavailable() => EX_UNAVAILABLE,
             Self::Migrate(error) if error.is_unavailable() => EX_UNAVAILABLE,
-            Self::Migrate(migrate::MigrateError::Start(_)) => EX_USAGE,
+            Self::Migrate(migrate::MigrateError::Settings(_)) => EX_USAGE,
             Self::Demo(_)
             | Self::Admin(_)
             | Self::Cluster(_)
@@ -201,7 +209,7 @@ impl CliError {
     }
 }
 
-fn load(file: Option<&Path>) -> Result<Config, CliError> {
+fn load_config(file: Option<&Path>) -> Result<Config, CliError> {
     Ok(Config::load(file, config::environment())?)
 }
 
@@ -214,7 +222,7 @@ fn print(text: &str) -> Result<ExitCode, CliError> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn complain(error: &CliError) {
+fn print_error(error: &CliError) {
     // With standard error gone, the exit code must do.
     let _ = writeln!(
         io::stderr(),
@@ -224,7 +232,7 @@ fn complain(error: &CliError) {
 }
 
 /// Help and the version were asked for; all else is wrong usage.
-fn usage(error: &clap::Error) -> ExitCode {
+fn print_usage(error: &clap::Error) -> ExitCode {
     let _ = error.print();
     if error.use_stderr() {
         ExitCode::from(EX_USAGE)

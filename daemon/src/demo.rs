@@ -13,7 +13,7 @@ use serde_json::{Value, value::to_raw_value};
 
 use self::{
     market::{Market, MarketEvent, is_share},
-    trader::{Executor, Plan},
+    trader::{DemoTrader, TraderSetup},
 };
 use crate::{
     app::accounts::{AccountError, Accounts},
@@ -23,49 +23,49 @@ use crate::{
 };
 
 /// The users of the demo and their passwords. They log in on this machine only.
-const USERS: [(&str, &str); 2] = [("alice", "alice-demo"), ("bob", "bob-demo")];
+const DEMO_USERS: [(&str, &str); 2] = [("alice", "alice-demo"), ("bob", "bob-demo")];
 
 /// Any will do; the same one gives the same market.
-const SEED: u64 = 7;
+const MARKET_SEED: u64 = 7;
 
 /// How often the market moves.
-const TICK: Duration = Duration::from_millis(100);
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Makes the users and opens the market. `private` is where the node listens for backends.
 pub async fn start(
     gateway: &Gateway,
     accounts: &Accounts,
-    plan: Option<&Plan>,
+    plan: Option<&TraderSetup>,
     private: SocketAddr,
 ) -> Result<(), String> {
-    for (name, password) in USERS {
+    for (name, password) in DEMO_USERS {
         match accounts.add_user(name, password, now_ms()).await {
             Ok(_) | Err(AccountError::Conflict(_)) => {}
             Err(error) => return Err(format!("the demo's user {name} cannot be made: {error}")),
         }
     }
-    let names = USERS.map(|(name, _)| name);
-    let mut market = Market::new(SEED, &names);
-    let executor = match plan {
+    let names = DEMO_USERS.map(|(name, _)| name);
+    let mut market = Market::new(MARKET_SEED, &names);
+    let trader = match plan {
         None => None,
         Some(plan) => {
-            let opened = Executor::open(plan, private, &names).await;
+            let opened = DemoTrader::start_exchange(plan, private, &names).await;
             let opened = opened.map_err(|error| format!("the exchange cannot be used: {error}"))?;
-            gateway.spawn(Executor::run(plan.clone()));
+            gateway.spawn(DemoTrader::supervise(plan.clone()));
             Some(opened)
         }
     };
     let node = gateway.node().clone();
     gateway.spawn(async move {
-        let mut floor = Floor::new(executor).await;
-        let mut ticks = tokio::time::interval(TICK);
+        let mut router = TradeRouter::new(trader).await;
+        let mut ticks = tokio::time::interval(TICK_INTERVAL);
         loop {
             ticks.tick().await;
             for event in market.tick(now_ms()) {
-                let Some(event) = floor.trade(event).await else {
+                let Some(event) = router.route(event).await else {
                     continue;
                 };
-                let request = emit(event);
+                let request = to_emit_request(event);
                 if let Err(error) = node.hub().emit(&node, request).await {
                     tracing::warn!(%error, "the market's event was refused");
                 }
@@ -76,47 +76,47 @@ pub async fn start(
 }
 
 /// Where the market's traders trade.
-struct Floor {
-    executor: Option<Executor>,
+struct TradeRouter {
+    trader: Option<DemoTrader>,
     /// Those who hold what they begin with.
-    begun: BTreeSet<String>,
+    seeded_users: BTreeSet<String>,
 }
 
-impl Floor {
-    async fn new(executor: Option<Executor>) -> Self {
-        if let Some(executor) = &executor {
-            executor.is_up().await;
+impl TradeRouter {
+    async fn new(trader: Option<DemoTrader>) -> Self {
+        if let Some(trader) = &trader {
+            trader.wait_until_ready().await;
         }
         Self {
-            executor,
-            begun: BTreeSet::new(),
+            trader,
+            seeded_users: BTreeSet::new(),
         }
     }
 
     /// Has the executor do what there is to trade; gives what is left to be told.
-    async fn trade(&mut self, event: MarketEvent) -> Option<MarketEvent> {
-        let Some(executor) = &self.executor else {
+    async fn route(&mut self, event: MarketEvent) -> Option<MarketEvent> {
+        let Some(trader) = &self.trader else {
             return Some(event);
         };
         match &event {
             MarketEvent::Quote { symbol, body } => {
                 if is_share(symbol) {
-                    executor.price(symbol, &body["price"]).await;
+                    trader.new_price(symbol, &body["price"]).await;
                 }
                 Some(event)
             }
             MarketEvent::Portfolio { user, body } => {
-                if self.begun.insert(user.clone()) {
-                    for held in body["positions"].as_array().into_iter().flatten() {
-                        let id = format!("{user}-begins-{}", held["symbol"].as_str()?);
-                        executor.buy_or_sell(user, &id, held).await;
+                if self.seeded_users.insert(user.clone()) {
+                    for position in body["positions"].as_array().into_iter().flatten() {
+                        let id = format!("{user}-begins-{}", position["symbol"].as_str()?);
+                        trader.place_market_order(user, &id, position).await;
                     }
                 }
                 None
             }
             MarketEvent::TradeExecuted { user, body } => {
                 let id = body["tradeId"].as_str()?;
-                executor.buy_or_sell(user, id, body).await;
+                trader.place_market_order(user, id, body).await;
                 None
             }
             MarketEvent::TradeFailed { .. } => Some(event),
@@ -124,7 +124,7 @@ impl Floor {
     }
 }
 
-fn emit(event: MarketEvent) -> EmitRequest {
+fn to_emit_request(event: MarketEvent) -> EmitRequest {
     let (room, name, body): (String, &str, Value) = match event {
         MarketEvent::Quote { symbol, body } => (format!("quote:{symbol}"), "watchlist:quote", body),
         MarketEvent::Portfolio { user, body } => {
@@ -152,8 +152,13 @@ fn emit(event: MarketEvent) -> EmitRequest {
 }
 
 /// Tells whoever started the demo what to do next.
-pub fn greet(public: SocketAddr, private: SocketAddr, folder: &Path, plan: Option<&Plan>) {
-    let users: String = USERS
+pub fn print_welcome(
+    public: SocketAddr,
+    private: SocketAddr,
+    dir: &Path,
+    plan: Option<&TraderSetup>,
+) {
+    let users: String = DEMO_USERS
         .iter()
         .map(|(name, password)| format!("    {name}   {password}\n"))
         .collect();
@@ -175,7 +180,7 @@ pub fn greet(public: SocketAddr, private: SocketAddr, folder: &Path, plan: Optio
          tidings key create demo --scope emit --data-dir {}\n\n\
          {orders}\n\n\
          Ctrl-C stops it. Start it again while the page is open: the page goes on; play money and orders begin anew.\n",
-        folder.display()
+        dir.display()
     );
     // The greeting is a kindness; the demo goes on without a terminal.
     let _ = std::io::stdout().lock().write_all(text.as_bytes());

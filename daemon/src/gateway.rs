@@ -27,49 +27,49 @@ use tidings_storage::{OpenError, OpenReport, Store, StoreConfig, StoreError, mon
 use tokio::{net::TcpListener, sync::mpsc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-pub use drain::Drained;
-pub(crate) use listening::BACKLOG;
-pub use listening::{Listening, bind};
-pub(crate) use settings::{RESERVED_FILES, access, files_for_clients, rules};
-use settings::{backends, public, settings, shards, shared_sessions};
+pub use drain::DrainReport;
+pub(crate) use listening::LISTEN_BACKLOG;
+pub use listening::{ListenAddresses, bind};
+pub(crate) use settings::{RESERVED_FILES, access_policy, client_fd_limit, limit_rules};
 pub use settings::{file_limit, open_mongo};
+use settings::{linked_server_rules, mongo_sessions, public_settings, shard_settings, shards};
 
 use crate::{
     acme::Acme,
-    admin_ui::{self, Watch},
-    app::mongo_sessions::SharedSessions,
+    admin_ui::{self, Monitor},
+    app::mongo_sessions::MongoSessionCache,
     clock::now_ms,
     config::{Channel, Config},
     handler::{BoxFuture, Handler},
     hooks::Hooks,
     http::{
-        public::Routes,
-        public_state::{Access, Front},
+        public::AppRoutes,
+        public_state::{AccessPolicy, PublicState},
     },
-    hub::{Hub, Local, feed},
-    ids::Ids,
+    hub::{Hub, LocalNode, feed},
+    ids::IdGenerator,
     limits::Limits,
     link,
-    linked_servers::Backends,
+    linked_servers::LinkedServers,
     node::Node,
     peers::Peers,
-    recovery::service::Desk,
+    recovery::service::RecoveryService,
     relay::Relay,
-    reloadable::Live,
-    room_index::Board,
+    reloadable::Reloadable,
+    room_index::RoomIndex,
     shard::{
         command::JOB_CAPACITY,
-        context::{Life, Phase, Plane},
-        thread::{self, Serve},
+        context::{DataPlane, NodeStatus, Phase},
+        thread::{self, ServeFn},
     },
-    tls::{self, Certificate, Shown, TlsError},
+    tls::{self, Certificate, ServerCert, TlsError},
 };
 
 /// Emits of handlers that wait for the switchboard.
 const EMIT_CAPACITY: usize = 1024;
 
 /// How much longer systemd is asked to wait while the store opens.
-const LONGER: Duration = Duration::from_secs(30);
+const SYSTEMD_TIMEOUT_EXTENSION: Duration = Duration::from_secs(30);
 
 /// Why a node did not start. No client was served.
 #[derive(Debug, thiserror::Error)]
@@ -91,18 +91,18 @@ pub enum StartError {
         source: io::Error,
     },
     /// A socket that was handed over cannot be used.
-    #[error("the socket {name:?} that was handed over cannot be used: {why}")]
-    Handed {
+    #[error("the socket {name:?} that was handed over cannot be used: {reason}")]
+    ActivatedSocket {
         /// Its name.
         name: String,
         /// What is wrong with it.
-        why: String,
+        reason: String,
     },
     /// The data folder cannot be made or written.
-    #[error("node.data_dir = {folder:?} cannot be used: {source}")]
-    Folder {
+    #[error("node.data_dir = {dir:?} cannot be used: {source}")]
+    DataDir {
         /// The folder.
-        folder: std::path::PathBuf,
+        dir: std::path::PathBuf,
         /// What the system says.
         source: io::Error,
     },
@@ -143,16 +143,16 @@ pub struct Application {
     /// Decides over clients.
     pub handler: Arc<dyn Handler>,
     /// Serves its own public routes.
-    pub routes: Arc<dyn Routes>,
+    pub routes: Arc<dyn AppRoutes>,
     /// The admin UI that the handler has a namespace of, if there is one.
-    pub admin_ui: Option<Arc<Watch>>,
+    pub admin_ui: Option<Arc<Monitor>>,
     /// The URLs that the handler asks.
     pub hooks: Hooks,
 }
 
 /// What a handler is built upon.
 #[derive(Clone)]
-pub struct Foundation {
+pub struct AppDependencies {
     /// The open store.
     pub store: Store,
     /// The node's limits.
@@ -160,16 +160,16 @@ pub struct Foundation {
     /// The way to the other nodes.
     pub relay: Arc<Relay>,
     /// What clients may subscribe to.
-    pub channels: Live<BTreeMap<String, Channel>>,
+    pub channels: Reloadable<BTreeMap<String, Channel>>,
     /// The MongoDB that an application shares, if there is one.
     pub mongo: Option<Mongo>,
     /// The logins that it keeps there.
-    pub shared: Option<SharedSessions>,
+    pub mongo_sessions: Option<MongoSessionCache>,
 }
 
 /// Settings that the configuration does not have.
 #[derive(Clone, Debug, Default)]
-pub struct Extras {
+pub struct TestOptions {
     /// A path that speaks raw Engine.IO, for conformance tests.
     pub raw_path: Option<String>,
 }
@@ -185,8 +185,8 @@ pub struct Gateway {
     feed: tokio::task::JoinHandle<()>,
     stop: CancellationToken,
     drain: crate::config::Drain,
-    channels: Live<BTreeMap<String, Channel>>,
-    access: Live<Access>,
+    channels: Reloadable<BTreeMap<String, Channel>>,
+    access: Reloadable<AccessPolicy>,
 }
 
 /// Opens the store in a configuration's data folder.
@@ -195,26 +195,27 @@ pub fn open_store(config: &Config) -> Result<(Store, OpenReport), OpenError> {
 }
 
 /// What clients are shown, if the node speaks TLS, and who asks a CA for what comes next.
-fn certificate(config: &Config) -> Result<(Option<Shown>, Option<Acme>), TlsError> {
+fn load_certificate(config: &Config) -> Result<(Option<ServerCert>, Option<Acme>), TlsError> {
     match Acme::open(&config.acme, &config.node.data_dir)? {
-        Some((acme, shown)) => Ok((Some(shown), Some(acme))),
+        Some((acme, server_cert)) => Ok((Some(server_cert), Some(acme))),
         None => Ok((tls::acceptor(config.tls.as_ref())?, None)),
     }
 }
 
 /// Opens the store, and tells the log how it was found.
-async fn open_told(config: &Config) -> Result<(Store, OpenReport), StartError> {
+async fn open_store_and_log(config: &Config) -> Result<(Store, OpenReport), StartError> {
     let opening = config.clone();
     let mut opening = tokio::task::spawn_blocking(move || open_store(&opening));
     // A damaged store is copied first, which may take longer than systemd gives a start. What makes no
     // progress ends by itself.
     let opened = loop {
-        match tokio::time::timeout(LONGER / 3, &mut opening).await {
+        match tokio::time::timeout(SYSTEMD_TIMEOUT_EXTENSION / 3, &mut opening).await {
             Ok(opened) => break opened,
             Err(_) => {
-                let longer = NotifyState::ExtendTimeoutUsec(LONGER.as_micros() as u32);
+                let extension =
+                    NotifyState::ExtendTimeoutUsec(SYSTEMD_TIMEOUT_EXTENSION.as_micros() as u32);
                 // Without systemd there is nobody to tell.
-                let _ = sd_notify::notify(&[longer]);
+                let _ = sd_notify::notify(&[extension]);
             }
         }
     };
@@ -232,36 +233,38 @@ async fn open_told(config: &Config) -> Result<(Store, OpenReport), StartError> {
 /// Builds a node: opens the store, then everything upon it.
 pub async fn build<F>(
     config: &Config,
-    extras: Extras,
+    test_options: TestOptions,
     application: F,
 ) -> Result<Gateway, StartError>
 where
-    F: AsyncFnOnce(Foundation) -> Result<Application, String>,
+    F: AsyncFnOnce(AppDependencies) -> Result<Application, String>,
 {
-    let (shown, acme) = certificate(config)?;
-    let certificate = Arc::new(Certificate::new(shown, acme.is_some()));
-    let (store, report) = open_told(config).await?;
-    let limits = Limits::new(rules(config));
+    let (server_cert, acme) = load_certificate(config)?;
+    let certificate = Arc::new(Certificate::new(server_cert, acme.is_some()));
+    let (store, report) = open_store_and_log(config).await?;
+    let limits = Limits::new(limit_rules(config));
     limits.load(&store, now_ms()).await?;
     let peers = Arc::new(Peers::default());
     let relay = Relay::new(peers.clone());
-    relay.keep_sessions(store.clone());
+    relay.set_session_store(store.clone());
     relay.expect_nodes(config.cluster.size);
     if report.fresh {
         relay.mark_new();
     }
-    let channels = Live::new(config.channels.clone());
+    let channels = Reloadable::new(config.channels.clone());
     let mongo = open_mongo(config)?;
-    let shared = shared_sessions(config, mongo.as_ref(), &store);
-    let ground = Foundation {
+    let mongo_sessions = mongo_sessions(config, mongo.as_ref(), &store);
+    let dependencies = AppDependencies {
         store: store.clone(),
         limits: limits.clone(),
         relay: relay.clone(),
         channels: channels.clone(),
         mongo: mongo.clone(),
-        shared: shared.clone(),
+        mongo_sessions: mongo_sessions.clone(),
     };
-    let application = application(ground).await.map_err(StartError::Application)?;
+    let application = application(dependencies)
+        .await
+        .map_err(StartError::Application)?;
 
     let generation = cluster::next_generation(&store).await?;
     // Peers are answered once there is a node, in a moment.
@@ -281,18 +284,18 @@ where
     // A node alone knows no other boots than its own.
     let boot = cluster.as_ref().map_or(0, |_| generation);
     let (shards, mailboxes) = shards(config);
-    let board = Arc::new(Board::default());
-    let hub = Arc::new(Hub::new(shards.clone(), board.clone()));
+    let room_index = Arc::new(RoomIndex::default());
+    let hub = Arc::new(Hub::new(shards.clone(), room_index.clone()));
     let (jobs, job_queue) = mpsc::channel(JOB_CAPACITY);
     let (emits, emit_queue) = mpsc::channel(EMIT_CAPACITY);
-    let plane = Arc::new(Plane {
-        settings: settings(config),
+    let plane = Arc::new(DataPlane {
+        settings: shard_settings(config),
         handler: application.handler,
         shards,
-        board,
-        backends: Backends::new(backends(config)),
+        room_index,
+        linked_servers: LinkedServers::new(linked_server_rules(config)),
         limits: limits.clone(),
-        recovery: Desk::new(
+        recovery: RecoveryService::new(
             store.clone(),
             rooms.history,
             generation,
@@ -302,10 +305,10 @@ where
         peers,
         jobs,
         emits,
-        ids: Ids::new(&config.node.name, boot),
-        life: Life::default(),
+        ids: IdGenerator::new(&config.node.name, boot),
+        status: NodeStatus::default(),
     });
-    let local = Arc::new(Local {
+    let local = Arc::new(LocalNode {
         plane: plane.clone(),
         hub,
     });
@@ -313,25 +316,28 @@ where
         local: local.clone(),
         relay: relay.clone(),
         mongo: mongo.clone(),
-        shared: shared.clone(),
+        mongo_sessions: mongo_sessions.clone(),
         certificate,
         acme,
         hooks: application.hooks.clone(),
-        streams: crate::streams::of(&config.mongodb.streams),
-        public: OnceLock::new(),
+        streams: crate::streams::metrics_for_streams(&config.mongodb.streams),
+        public_addr: OnceLock::new(),
         cluster_health: Default::default(),
     });
-    let access = Live::new(access(config));
-    let front = Front::new(
+    let access = Reloadable::new(access_policy(config));
+    let public_state = PublicState::new(
         node.clone(),
-        public(config, extras),
+        public_settings(config, test_options),
         access.clone(),
         application.routes,
     );
-    node.recovery.lost().take_over(&store).await?;
-    let front = Arc::new(front);
-    let serve: Serve =
-        Arc::new(move |shard, stream, peer, way| front.serve(shard, stream, peer, way));
+    node.recovery
+        .reconnect_allowance()
+        .load_deadline(&store)
+        .await?;
+    let public_state = Arc::new(public_state);
+    let serve: ServeFn =
+        Arc::new(move |shard, stream, peer, way| public_state.serve(shard, stream, peer, way));
     let mut threads = Vec::new();
     for (index, mailbox) in mailboxes.into_iter().enumerate() {
         let thread = thread::spawn(plane.clone(), serve.clone(), index, mailbox);
@@ -346,44 +352,61 @@ where
         emit_queue,
         stop.clone(),
     )));
-    let kept = (node.clone(), limits.clone(), store.clone());
-    tasks.spawn(boxed(tasks::keep_up(kept.0, kept.1, kept.2, stop.clone())));
-    tasks.spawn(ending(stop.clone(), tasks::settle(node.clone())));
+    let housekeeping = (node.clone(), limits.clone(), store.clone());
+    tasks.spawn(boxed(tasks::run_housekeeping(
+        housekeeping.0,
+        housekeeping.1,
+        housekeeping.2,
+        stop.clone(),
+    )));
+    tasks.spawn(until_cancelled(
+        stop.clone(),
+        tasks::retry_record_updates(node.clone()),
+    ));
     if cluster.is_some() || config.cluster.size > 1 {
         let monitor = crate::http::health::monitor(node.clone(), cluster.clone());
-        tasks.spawn(ending(stop.clone(), monitor));
+        tasks.spawn(until_cancelled(stop.clone(), monitor));
     }
     if let Some(mongo) = mongo {
-        tasks.spawn(ending(stop.clone(), async move {
+        tasks.spawn(until_cancelled(stop.clone(), async move {
             mongo.watch_health().await;
         }));
     }
-    if let Some(shared) = shared {
+    if let Some(mongo_sessions) = mongo_sessions {
         let hub = local.hub.clone();
-        tasks.spawn(ending(stop.clone(), async move {
-            shared.watch(hub).await;
+        tasks.spawn(until_cancelled(stop.clone(), async move {
+            mongo_sessions.watch(hub).await;
         }));
     }
     relay.attach(&local);
-    tasks.spawn(ending(stop.clone(), link::tend(local.clone())));
-    let telling = (relay.clone(), local.clone());
-    tasks.spawn(ending(stop.clone(), async move {
-        telling.0.tell_presence(telling.1).await;
+    tasks.spawn(until_cancelled(
+        stop.clone(),
+        link::run_failover_loop(local.clone()),
+    ));
+    let presence = (relay.clone(), local.clone());
+    tasks.spawn(until_cancelled(stop.clone(), async move {
+        presence.0.run_presence(presence.1).await;
     }));
     let hooks = (application.hooks, store.clone());
     let parts = (local.clone(), relay.clone());
-    tasks.spawn(ending(stop.clone(), async move {
+    tasks.spawn(until_cancelled(stop.clone(), async move {
         hooks.0.run(hooks.1, parts).await;
     }));
     if let Some(watch) = application.admin_ui {
-        relay.show(&watch);
-        tasks.spawn(ending(stop.clone(), admin_ui::run(local.clone(), watch)));
+        relay.set_admin_view(&watch);
+        tasks.spawn(until_cancelled(
+            stop.clone(),
+            admin_ui::run(local.clone(), watch),
+        ));
     }
-    let feed = tokio::spawn(feed::run(local, rooms.told));
+    let feed = tokio::spawn(feed::run(local, rooms.events));
     if let Some(cluster) = cluster {
         relay.peers.join(cluster.clone());
-        tasks.spawn(ending(stop.clone(), relay.clone().run_late()));
-        tasks.spawn(boxed(tasks::exchange(
+        tasks.spawn(until_cancelled(
+            stop.clone(),
+            relay.clone().run_latest_value_fetcher(),
+        ));
+        tasks.spawn(boxed(tasks::sync_limit_counters(
             limits.clone(),
             cluster,
             stop.clone(),
@@ -416,41 +439,41 @@ impl Gateway {
     }
 
     /// What clients may subscribe to.
-    pub fn channels(&self) -> &Live<BTreeMap<String, Channel>> {
+    pub fn channels(&self) -> &Reloadable<BTreeMap<String, Channel>> {
         &self.channels
     }
 
     /// Whom the node lets in.
-    pub(crate) fn access(&self) -> &Live<Access> {
+    pub(crate) fn access(&self) -> &Reloadable<AccessPolicy> {
         &self.access
     }
 
     /// Spawns work of the application that ends with the node.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn(ending(self.stop.clone(), work));
+        self.tasks.spawn(until_cancelled(self.stop.clone(), work));
     }
 
     /// Spawns a server that finishes what it has begun once [`Gateway::closing`] is cancelled.
-    pub fn track(&self, work: impl Future<Output = ()> + Send + 'static) {
+    pub fn spawn_tracked(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn(boxed(work));
     }
 
     /// Cancelled when the clients have been moved and no more emits are taken.
-    pub fn closing(&self) -> CancellationToken {
+    pub fn shutdown_token(&self) -> CancellationToken {
         self.stop.clone()
     }
 
     /// Takes clients from a listener. While the node drains they are told to come back later.
     pub fn accept(&self, listener: TcpListener) -> io::Result<()> {
         let (node, stop) = (self.node.clone(), self.stop.clone());
-        let _ = node.public.set(listener.local_addr()?);
+        let _ = node.public_addr.set(listener.local_addr()?);
         acceptor::start(node, listener.into_std()?, &self.tasks, stop)
     }
 
     /// Waits until the node is one of its cluster, if it is to be: before, peers would not forward
     /// to it, and what it takes in would not reach them. Then waits until it has the cluster's sessions,
     /// users and keys.
-    pub async fn joined(&self) {
+    pub async fn wait_until_joined(&self) {
         if let Some(cluster) = self.node.relay.cluster() {
             cluster.ready().await;
             self.node.relay.synchronize().await;
@@ -459,14 +482,14 @@ impl Gateway {
     }
 
     /// The node is ready for clients.
-    pub fn ready(&self) {
-        self.node.enter(Phase::Ready);
+    pub fn mark_ready(&self) {
+        self.node.advance_phase(Phase::Ready);
     }
 }
 
 /// Work that is dropped where it awaits once the node stops; nothing of it outlives the node. All such
 /// work is of one type, for which tokio is compiled once.
-fn ending(
+fn until_cancelled(
     stop: CancellationToken,
     work: impl Future<Output = ()> + Send + 'static,
 ) -> BoxFuture<()> {
@@ -484,6 +507,6 @@ fn boxed(work: impl Future<Output = ()> + Send + 'static) -> BoxFuture<()> {
     Box::pin(work)
 }
 
-fn random() -> u64 {
+fn random_u64() -> u64 {
     u64::from_ne_bytes(crate::random::bytes())
 }

@@ -47,38 +47,38 @@ use crate::{
     handler::{Effect, SocketContext, SocketView},
     protocol::reason::Reason,
 };
-pub(crate) use client::Trouble;
-use connections::Person;
-use hook::Waiting;
-pub(crate) use hook::{Answered, Hook, Question};
-pub(crate) use queue::Full;
-pub(crate) use response::{HookAnswer, Refused};
+pub(crate) use client::HookError;
+use connections::UserKey;
+use hook::QueuedEvent;
+pub(crate) use hook::{Hook, HookRequest, HookResult};
+pub(crate) use queue::QueueFull;
+pub(crate) use response::{HookRejection, HookResponse};
 
 /// What a client's coming and its end are called.
-const CONNECT: &str = "connect";
-const DISCONNECT: &str = "disconnect";
+const CONNECT_EVENT: &str = "connect";
+const DISCONNECT_EVENT: &str = "disconnect";
 
 /// The question to peers which of some sockets they have.
-const HERE: &str = "hooks:here";
+const SOCKETS_QUERY: &str = "hooks:here";
 
 /// The question to peers which of some users they have.
-const PRESENT: &str = "hooks:present";
+const USERS_QUERY: &str = "hooks:present";
 
 /// Snapshots that are waited for at once: each keeps a job of the control plane, which logins need too.
-const SNAPSHOTS: usize = 256;
+const MAX_PENDING_SNAPSHOTS: usize = 256;
 
 /// All hooks of a node; a cheap handle.
 #[derive(Clone)]
 pub struct Hooks {
-    all: Arc<[Arc<Hook>]>,
-    snapshots: Arc<Semaphore>,
+    hooks: Arc<[Arc<Hook>]>,
+    snapshot_permits: Arc<Semaphore>,
 }
 
 impl Default for Hooks {
     fn default() -> Self {
         Self {
-            all: Arc::new([]),
-            snapshots: Arc::new(Semaphore::new(SNAPSHOTS)),
+            hooks: Arc::new([]),
+            snapshot_permits: Arc::new(Semaphore::new(MAX_PENDING_SNAPSHOTS)),
         }
     }
 }
@@ -86,94 +86,105 @@ impl Default for Hooks {
 impl Hooks {
     /// Those of a configuration.
     pub fn new(settings: &[config::Hook]) -> Result<Self, String> {
-        let mut all: Vec<Arc<Hook>> = Vec::new();
+        let mut hooks: Vec<Arc<Hook>> = Vec::new();
         for hook in settings {
-            let names: Vec<_> = all.iter().map(|hook| hook.name().to_owned()).collect();
-            all.push(Arc::new(Hook::new(hook, &names)?));
+            let names: Vec<_> = hooks.iter().map(|hook| hook.name().to_owned()).collect();
+            hooks.push(Arc::new(Hook::new(hook, &names)?));
         }
         Ok(Self {
-            all: all.into(),
+            hooks: hooks.into(),
             ..Self::default()
         })
     }
 
     /// All of them, in the order of the configuration.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Hook>> {
-        self.all.iter()
+        self.hooks.iter()
     }
 
     /// The first that answers an event.
-    pub(crate) fn that_wants(&self, namespace: &str, event: &str) -> Option<&Arc<Hook>> {
-        self.all.iter().find(|hook| hook.wants(namespace, event))
+    pub(crate) fn find_handler(&self, namespace: &str, event: &str) -> Option<&Arc<Hook>> {
+        self.hooks
+            .iter()
+            .find(|hook| hook.handles(namespace, event))
     }
 
     /// Whether any hook decides over the clients of a namespace.
-    pub(crate) fn decide(&self, namespace: &str) -> bool {
-        self.that_wants(namespace, CONNECT).is_some()
+    pub(crate) fn has_connect_hook(&self, namespace: &str) -> bool {
+        self.find_handler(namespace, CONNECT_EVENT).is_some()
     }
 
     /// A client of such a namespace is on its way in, or back. It is let in once all have allowed it;
     /// `refuse` makes the refusal.
-    pub(crate) fn arrives(
+    pub(crate) fn request_admission(
         &self,
         context: &mut SocketContext<'_>,
-        refuse: impl Fn(Refused) -> Effect + Clone + Send + 'static,
+        reject: impl Fn(HookRejection) -> Effect + Clone + Send + 'static,
     ) {
         let namespace = context.socket.namespace.clone();
-        let deciding = self.all.iter().filter(|it| it.wants(&namespace, CONNECT));
+        let deciding = self
+            .hooks
+            .iter()
+            .filter(|it| it.handles(&namespace, CONNECT_EVENT));
         let deciding: Vec<_> = deciding.collect();
-        let left = Arc::new(AtomicUsize::new(deciding.len()));
+        let remaining = Arc::new(AtomicUsize::new(deciding.len()));
         for hook in deciding {
-            let (left, refuse) = (left.clone(), refuse.clone());
-            hook.arrives(context, move |answer| match answer {
-                Ok(HookAnswer {
-                    refuse: Some(refused),
+            let (remaining, reject) = (remaining.clone(), reject.clone());
+            hook.request_admission(context, move |response| match response {
+                Ok(HookResponse {
+                    rejection: Some(rejection),
                     ..
-                }) => vec![refuse(refused)],
-                Ok(_) if left.fetch_sub(1, Relaxed) == 1 => vec![Effect::Admit],
+                }) => vec![reject(rejection)],
+                Ok(_) if remaining.fetch_sub(1, Relaxed) == 1 => vec![Effect::Admit],
                 Ok(_) => Vec::new(),
-                Err(_) => vec![Effect::PutOff],
+                Err(_) => vec![Effect::Defer],
             });
         }
     }
 
     /// A client has come in.
-    pub(crate) fn came(&self, socket: &SocketView<'_>) {
-        for hook in self.all.iter() {
+    pub(crate) fn on_connect(&self, socket: &SocketView<'_>) {
+        for hook in self.hooks.iter() {
             // Others have heard of it as it arrived.
-            if hook.wants(socket.namespace, DISCONNECT) && !hook.wants(socket.namespace, CONNECT) {
-                hook.came(socket);
+            if hook.handles(socket.namespace, DISCONNECT_EVENT)
+                && !hook.handles(socket.namespace, CONNECT_EVENT)
+            {
+                hook.on_connect(socket);
             }
         }
     }
 
     /// A client has gone.
-    pub(crate) fn went(&self, socket: &SocketView<'_>, reason: Reason) {
-        for hook in self.all.iter() {
-            if hook.wants(socket.namespace, DISCONNECT) {
-                hook.went(socket, reason);
+    pub(crate) fn on_disconnect(&self, socket: &SocketView<'_>, reason: Reason) {
+        for hook in self.hooks.iter() {
+            if hook.handles(socket.namespace, DISCONNECT_EVENT) {
+                hook.on_disconnect(socket, reason);
             }
         }
     }
 
     /// Answers a peer that wants to know which sockets are here.
-    pub(crate) fn answer_peer(&self, event: &str, args: &[Box<RawValue>]) -> Option<Box<RawValue>> {
-        let asked = args.first()?.get();
-        let all = self.all.iter();
-        let answer = match event {
-            HERE => {
-                let stays: Vec<(String, u64)> = serde_json::from_str(asked).ok()?;
-                let here = all.flat_map(|hook| hook.stays.later(&stays));
-                serde_json::value::to_raw_value(&here.collect::<Vec<_>>())
+    pub(crate) fn handle_peer_query(
+        &self,
+        event: &str,
+        args: &[Box<RawValue>],
+    ) -> Option<Box<RawValue>> {
+        let query = args.first()?.get();
+        let hooks = self.hooks.iter();
+        let response = match event {
+            SOCKETS_QUERY => {
+                let sockets: Vec<(String, u64)> = serde_json::from_str(query).ok()?;
+                let found = hooks.flat_map(|hook| hook.connections.superseded(&sockets));
+                serde_json::value::to_raw_value(&found.collect::<Vec<_>>())
             }
-            PRESENT => {
-                let people: Vec<Person> = serde_json::from_str(asked).ok()?;
-                let here = all.flat_map(|hook| hook.stays.present(&people));
-                serde_json::value::to_raw_value(&here.collect::<HashSet<_>>())
+            USERS_QUERY => {
+                let users: Vec<UserKey> = serde_json::from_str(query).ok()?;
+                let found = hooks.flat_map(|hook| hook.connections.connected_users(&users));
+                serde_json::value::to_raw_value(&found.collect::<HashSet<_>>())
             }
             _ => return None,
         };
-        answer.ok()
+        response.ok()
     }
 
     /// What a subscriber gets first, asked for once it is polled.
@@ -181,33 +192,34 @@ impl Hooks {
         &self,
         hook: &Arc<Hook>,
         socket: &SocketView<'_>,
-        question: Question,
-    ) -> impl Future<Output = Answered> + Send + use<> {
-        let said = hook.said(socket, question);
-        let (hook, places) = (hook.clone(), self.snapshots.clone());
+        request: HookRequest,
+    ) -> impl Future<Output = HookResult> + Send + use<> {
+        let payload = hook.build_payload(socket, request);
+        let (hook, permits) = (hook.clone(), self.snapshot_permits.clone());
         async move {
-            let _place = places.try_acquire().map_err(|_| Trouble::Busy)?;
-            let (reply, answer) = oneshot::channel();
-            let reply = |answer| {
-                let _ = reply.send(answer);
+            let _permit = permits.try_acquire().map_err(|_| HookError::QueueFull)?;
+            let (reply, response) = oneshot::channel();
+            let reply = |response| {
+                let _ = reply.send(response);
                 Vec::new()
             };
-            let waiting = Waiting::new(said, Box::new(reply));
-            hook.push(waiting, false).map_err(|Full| Trouble::Busy)?;
-            answer.await.unwrap_or(Err(Trouble::Late))
+            let event = QueuedEvent::new(payload, Box::new(reply));
+            hook.push(event, false)
+                .map_err(|QueueFull| HookError::QueueFull)?;
+            response.await.unwrap_or(Err(HookError::Timeout))
         }
     }
 
     /// Ready once all that clients have sent is dealt with.
-    pub(crate) async fn idle(&self) {
-        const LOOK: Duration = Duration::from_millis(10);
-        while self.all.iter().any(|hook| !hook.queue().is_idle()) {
-            tokio::time::sleep(LOOK).await;
+    pub(crate) async fn wait_idle(&self) {
+        const POLL_INTERVAL: Duration = Duration::from_millis(10);
+        while self.hooks.iter().any(|hook| !hook.queue().is_idle()) {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Does all their work, for as long as the node lives.
-    pub(crate) async fn run(&self, store: Store, parts: worker::Parts) {
-        worker::run(&self.all, &store, parts).await;
+    pub(crate) async fn run(&self, store: Store, deps: worker::WorkerDeps) {
+        worker::run(&self.hooks, &store, deps).await;
     }
 }

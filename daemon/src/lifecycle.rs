@@ -30,7 +30,7 @@ use std::{
     sync::Arc,
 };
 
-use tidings_line::one_line;
+use tidings_line::escape;
 use tokio::{
     net::{TcpListener, UnixListener},
     signal::unix::{Signal, SignalKind, signal},
@@ -38,62 +38,64 @@ use tokio::{
 };
 
 use crate::{
-    admin_ui::{AdminUi, Operator, Watch},
+    admin_ui::{AdminUiHandler, Monitor, Operator},
     app::{
         accounts::{AccountOptions, Accounts},
         auth::Authenticator,
-        channels::{Channels, Linked, Snapshots},
+        channels::{Channels, LinkedNamespaces, SnapshotReader},
     },
     config::{AuthMode, Config, LogFormat},
     demo,
-    files::if_there,
-    gateway::{self, Application, Extras, Foundation, Gateway, Listening, StartError},
+    files::ignore_not_found,
+    gateway::{
+        self, AppDependencies, Application, Gateway, ListenAddresses, StartError, TestOptions,
+    },
     handler::Handler,
     hooks::Hooks,
     http::{
-        client_files::ClientFiles, login::Login, private::Api, site::Site,
+        client_files::ClientFiles, login::LoginRoutes, private::Api, site::Site,
         webtransport::WebTransport,
     },
     limits::Limits,
-    redis::Emitters,
+    redis::RedisServer,
     relay::Relay,
-    reloadable::Live,
+    reloadable::Reloadable,
     streams,
-    tls::Shown,
+    tls::ServerCert,
 };
-use log_format::Line;
+use log_format::LineWriter;
 use reload::Reloader;
-use shutdown::Cause;
-use socket_activation::Handed;
+use shutdown::ShutdownCause;
+use socket_activation::ActivatedSockets;
 
 /// Runs a node until it is told to stop. A reload reads `file`, or the one that `TIDINGS_CONFIG`
 /// names.
 pub fn serve(config: Config, file: Option<PathBuf>) -> ExitCode {
-    run(config, Purpose::Serve { file })
+    run(config, RunMode::Serve { file })
 }
 
 /// Runs a node with a simulated market, two users and a page; with a plan, the page takes orders.
-pub fn demo(config: Config, executor: Option<demo::trader::Plan>) -> ExitCode {
-    run(config, Purpose::Demo { executor })
+pub fn demo(config: Config, trader: Option<demo::trader::TraderSetup>) -> ExitCode {
+    run(config, RunMode::Demo { trader })
 }
 
 /// What a node is run for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Purpose {
+enum RunMode {
     /// For its clients, by a configuration that can be read again.
     Serve { file: Option<PathBuf> },
     /// To be looked at.
     Demo {
-        executor: Option<demo::trader::Plan>,
+        trader: Option<demo::trader::TraderSetup>,
     },
 }
 
-fn run(config: Config, purpose: Purpose) -> ExitCode {
+fn run(config: Config, mode: RunMode) -> ExitCode {
     // First of all, while there is one thread.
-    let handed = Handed::take();
-    start_log(&config, matches!(purpose, Purpose::Demo { .. }));
+    let activated = ActivatedSockets::take();
+    init_logging(&config, matches!(mode, RunMode::Demo { .. }));
     let outcome = match control::start() {
-        Ok(runtime) => runtime.block_on(async { live(config, purpose, handed?).await }),
+        Ok(runtime) => runtime.block_on(async { run_node(config, mode, activated?).await }),
         Err(error) => Err(StartError::Thread(error)),
     };
     match outcome {
@@ -103,42 +105,43 @@ fn run(config: Config, purpose: Purpose) -> ExitCode {
             let code = error.exit_code();
             tracing::error!("{error}");
             // The log may be filtered or in JSON; whoever started it shall see why it ended.
-            let _ = writeln!(
-                std::io::stderr(),
-                "tidings: {}",
-                one_line(&error.to_string())
-            );
+            let _ = writeln!(std::io::stderr(), "tidings: {}", escape(&error.to_string()));
             ExitCode::from(code)
         }
     }
 }
 
 /// Builds, serves, drains; true if nothing was cut.
-async fn live(config: Config, purpose: Purpose, handed: Handed) -> Result<bool, StartError> {
+async fn run_node(
+    config: Config,
+    mode: RunMode,
+    activated: ActivatedSockets,
+) -> Result<bool, StartError> {
     let mut stop = StopSignals::new().map_err(StartError::Thread)?;
     // From here on it does not end the process.
     let hangup = signal(SignalKind::hangup()).map_err(StartError::Thread)?;
-    let (served, demo) = match purpose {
-        Purpose::Serve { file } => (Some(file), None),
-        Purpose::Demo { executor } => (None, Some(executor)),
+    let (served, demo) = match mode {
+        RunMode::Serve { file } => (Some(file), None),
+        RunMode::Demo { trader } => (None, Some(trader)),
     };
     let demo = demo.as_ref().map(Option::as_ref);
-    std::fs::create_dir_all(&config.node.data_dir).map_err(unusable(&config.node.data_dir))?;
+    std::fs::create_dir_all(&config.node.data_dir)
+        .map_err(data_dir_error(&config.node.data_dir))?;
     for warning in config.warnings() {
         tracing::warn!("{warning}");
     }
     let mut accounts = None;
-    let gateway = gateway::build(&config, Extras::default(), async |ground| {
-        let (opened, application) = application(&config, ground, demo.is_some()).await?;
+    let gateway = gateway::build(&config, TestOptions::default(), async |foundation| {
+        let (opened, application) = build_application(&config, foundation, demo.is_some()).await?;
         accounts = Some(opened);
         Ok(application)
     })
     .await?;
     let accounts = accounts.expect("a built gateway has opened its accounts");
-    let bound = bind(&config, &gateway, handed).await?;
-    let left = accounts.keys().leave_on_machine(&config.node.data_dir);
-    left.map_err(unusable(&config.node.data_dir))?;
-    let (reload, reloads) = mpsc::channel(reload::WAITING);
+    let bound = bind(&config, &gateway, activated).await?;
+    let created = accounts.keys().create_machine_key(&config.node.data_dir);
+    created.map_err(data_dir_error(&config.node.data_dir))?;
+    let (reload, reloads) = mpsc::channel(reload::MAX_QUEUED_RELOADS);
     let api = Api::new(
         gateway.node().clone(),
         accounts.clone(),
@@ -153,7 +156,7 @@ async fn live(config: Config, purpose: Purpose, handed: Handed) -> Result<bool, 
             .map_err(StartError::Application)?;
     }
     let mut listening = bound.listening.clone();
-    let (mut public, redis, quic) = bound.serve_operators(&gateway, &api);
+    let (mut public, redis, quic) = bound.serve_private(&gateway, &api);
     if let Some(file) = served {
         let reloader = Reloader {
             config: config.clone(),
@@ -163,52 +166,52 @@ async fn live(config: Config, purpose: Purpose, handed: Handed) -> Result<bool, 
             accounts: accounts.clone(),
             channels: gateway.channels().clone(),
             access: gateway.access().clone(),
-            files: Default::default(),
+            certificate_watcher: Default::default(),
         };
         gateway.spawn(reloader.run(hangup, reloads));
     }
     // Cancel-safe: a node that is to stop joins no more.
     let joined = tokio::select! {
         joined = joining::wait(&gateway, &mut public) => Ok(joined.map_err(StartError::Thread)?),
-        cause = shutdown::cause(&mut stop, gateway.node()) => Err(cause),
+        cause = shutdown::wait_for_shutdown(&mut stop, gateway.node()) => Err(cause),
     };
-    let is_watched = match joined {
-        Ok(is_watched) => is_watched,
-        Err(cause) => return Ok(gateway.drain().await.is_clean() && cause == Cause::Told),
+    let watchdog_started = match joined {
+        Ok(watchdog_started) => watchdog_started,
+        Err(cause) => return Ok(gateway.drain().await.is_clean() && cause == ShutdownCause::Signal),
     };
-    gateway.ready();
+    gateway.mark_ready();
     for listener in public {
         gateway.accept(listener).map_err(StartError::Thread)?;
     }
     if let Some(quic) = quic {
-        gateway.track(quic.serve(gateway.closing()));
+        gateway.spawn_tracked(quic.serve(gateway.shutdown_token()));
     }
     if let Some(redis) = redis {
         let node = gateway.node();
-        let emitters = Emitters::new(
+        let emitters = RedisServer::new(
             accounts.keys().clone(),
             node.local.clone(),
             node.relay().clone(),
             config.limits.api_body,
         );
-        gateway.track(Arc::new(emitters).serve(redis, gateway.closing()));
+        gateway.spawn_tracked(Arc::new(emitters).serve(redis, gateway.shutdown_token()));
     }
-    gateway.node().certificate.warn_if_bare();
-    read_streams(&config, &gateway);
+    gateway.node().certificate.warn_if_invalid();
+    spawn_change_streams(&config, &gateway);
     // The CA comes to the public listener.
     if let Some(acme) = gateway.node().acme.clone() {
         gateway.spawn(acme.run(gateway.node().certificate.clone()));
     }
     let cluster = gateway.node().relay().cluster();
     listening.cluster = cluster.map(tidings_cluster::Cluster::address);
-    tell_ready(&config, &listening, demo)?;
-    if !is_watched {
+    announce_ready(&config, &listening, demo)?;
+    if !watchdog_started {
         gateway.spawn(watchdog::run(gateway.node().clone()));
     }
-    let cause = shutdown::cause(&mut stop, gateway.node()).await;
+    let cause = shutdown::wait_for_shutdown(&mut stop, gateway.node()).await;
     tracing::info!(deadline = ?config.drain.deadline, "draining");
     let mongo = gateway.node().mongo.clone();
-    notify(&[sd_notify::NotifyState::Stopping]);
+    notify_systemd(&[sd_notify::NotifyState::Stopping]);
     tokio::select! {
         drained = gateway.drain() => {
             match drained.is_clean() {
@@ -218,9 +221,9 @@ async fn live(config: Config, purpose: Purpose, handed: Handed) -> Result<bool, 
             if let Some(mongo) = mongo {
                 mongo.close().await;
             }
-            Ok(drained.is_clean() && cause == Cause::Told)
+            Ok(drained.is_clean() && cause == ShutdownCause::Signal)
         }
-        () = shutdown::told_again(&mut stop, cause) => {
+        () = shutdown::wait_for_forced_exit(&mut stop, cause) => {
             tracing::error!("told to stop a second time: leaving at once");
             Ok(false)
         }
@@ -228,59 +231,59 @@ async fn live(config: Config, purpose: Purpose, handed: Handed) -> Result<bool, 
 }
 
 /// What is said of a data folder in which something cannot be done.
-fn unusable(folder: &Path) -> impl Fn(io::Error) -> StartError {
-    move |source| StartError::Folder {
-        folder: folder.to_owned(),
+fn data_dir_error(dir: &Path) -> impl Fn(io::Error) -> StartError {
+    move |source| StartError::DataDir {
+        dir: dir.to_owned(),
         source,
     }
 }
 
 /// Reads changes in MongoDB that are to become events.
-fn read_streams(config: &Config, gateway: &Gateway) {
+fn spawn_change_streams(config: &Config, gateway: &Gateway) {
     let node = gateway.node();
     let Some(mongo) = &node.mongo else { return };
-    for (stream, figures) in config.mongodb.streams.iter().zip(&node.streams) {
+    for (stream, metrics) in config.mongodb.streams.iter().zip(&node.streams) {
         let (local, mongo) = (node.local.clone(), mongo.clone());
-        let context = streams::StreamContext::new(local, mongo, stream.clone(), figures.clone());
-        gateway.track(streams::run(context));
+        let context = streams::StreamContext::new(local, mongo, stream.clone(), metrics.clone());
+        gateway.spawn_tracked(streams::run(context));
     }
 }
 
 /// The handler and public routes of the daemon.
-async fn application(
+async fn build_application(
     config: &Config,
-    ground: Foundation,
+    foundation: AppDependencies,
     demo: bool,
 ) -> Result<(Accounts, Application), String> {
-    let Foundation {
+    let AppDependencies {
         store,
         limits,
         relay,
         channels,
         mongo,
-        shared,
-    } = ground;
+        mongo_sessions,
+    } = foundation;
     let options = AccountOptions {
         session_ttl: config.auth.session_ttl,
         cookie_secrets: config.auth.secrets.clone(),
         api_key: config.auth.api_key.clone(),
-        is_shared: config.cluster.key.is_some(),
+        is_clustered: config.cluster.key.is_some(),
         relay: Some(relay.clone()),
     };
-    let for_admins = relay.clone();
+    let admin_relay = relay.clone();
     let accounts = Accounts::open(store.clone(), options)
         .await
         .map_err(|error| error.to_string())?;
-    let linked = Linked::of(config, &store).await;
+    let linked = LinkedNamespaces::load(config, &store).await;
     let linked = linked.map_err(|error| error.to_string())?;
     let authenticator = match config.auth.mode {
-        AuthMode::None => Authenticator::open(),
-        AuthMode::Auto | AuthMode::Session | AuthMode::Backend => Authenticator::sessions(
+        AuthMode::None => Authenticator::allow_all(),
+        AuthMode::Auto | AuthMode::Session | AuthMode::Backend => Authenticator::with_sessions(
             store,
             config.auth.cookie.clone(),
             accounts.keyring().clone(),
             Some(relay),
-            shared,
+            mongo_sessions,
         ),
     };
     let handler = Channels::new(
@@ -293,22 +296,22 @@ async fn application(
         authenticator,
         limits.clone(),
         !config.recovery.window.is_zero(),
-        mongo.map(|mongo| Snapshots::new(mongo, config.limits.outbox)),
+        mongo.map(|mongo| SnapshotReader::new(mongo, config.limits.outbox)),
     );
     let handler = handler.with_linked(linked);
     let hooks = Hooks::new(&config.hooks)?;
     let handler = handler.with_hooks(hooks.clone());
     let handler: Arc<dyn Handler> = Arc::new(handler);
-    let (handler, admin_ui) = with_admin_ui(config, handler, &accounts, &limits, &for_admins);
-    let client = match &config.listen.client_dir {
-        Some(folder) => ClientFiles::load(folder, &config.listen.path)
-            .map_err(|error| format!("listen.client_dir = {folder:?}: {error}"))?,
+    let (handler, admin_ui) = with_admin_ui(config, handler, &accounts, &limits, &admin_relay);
+    let client_files = match &config.listen.client_dir {
+        Some(dir) => ClientFiles::load(dir, &config.listen.path)
+            .map_err(|error| format!("listen.client_dir = {dir:?}: {error}"))?,
         None => ClientFiles::default(),
     };
-    let login = Login::new(accounts.clone(), limits, config.auth.cookie.clone());
+    let login = LoginRoutes::new(accounts.clone(), limits, config.auth.cookie.clone());
     let routes = Site {
         login,
-        client,
+        client_files,
         page: demo.then_some(demo::page::PAGE),
     };
     Ok((
@@ -329,14 +332,14 @@ fn with_admin_ui(
     accounts: &Accounts,
     limits: &Limits,
     relay: &Arc<Relay>,
-) -> (Arc<dyn Handler>, Option<Arc<Watch>>) {
+) -> (Arc<dyn Handler>, Option<Arc<Monitor>>) {
     let settings = &config.admin_ui;
     let hash = settings.password_hash.clone();
     let Some(hash) = hash.filter(|_| settings.enabled) else {
         return (handler, None);
     };
     let operator = Operator::new(settings.username.clone(), hash);
-    let admin_ui = AdminUi::new(
+    let admin_ui = AdminUiHandler::new(
         config,
         handler,
         operator,
@@ -344,39 +347,43 @@ fn with_admin_ui(
         limits.clone(),
         relay.clone(),
     );
-    let watch = admin_ui.watch();
+    let watch = admin_ui.monitor();
     (Arc::new(admin_ui), Some(watch))
 }
 
 /// Everything that listens, bound before the node is ready.
-struct Bound {
+struct Listeners {
     public: Vec<TcpListener>,
     private: Vec<TcpListener>,
     redis: Option<TcpListener>,
     quic: Option<WebTransport>,
     admin: UnixListener,
     /// The certificate of the private listener, if it shows one.
-    tls: Option<Live<Shown>>,
-    listening: Listening,
+    tls: Option<Reloadable<ServerCert>>,
+    listening: ListenAddresses,
 }
 
-async fn bind(config: &Config, gateway: &Gateway, handed: Handed) -> Result<Bound, StartError> {
+async fn bind(
+    config: &Config,
+    gateway: &Gateway,
+    activated: ActivatedSockets,
+) -> Result<Listeners, StartError> {
     let (public, private) = (config.listen.public, config.listen.private);
-    let names = handed.names();
-    let folder = &config.node.data_dir;
-    Listening::forget(folder).map_err(unusable(&config.node.data_dir))?;
-    let public = listeners("listen.public", public, handed.public).await?;
-    let private = listeners("listen.private", private, handed.private).await?;
+    let names = activated.names();
+    let dir = &config.node.data_dir;
+    ListenAddresses::remove(dir).map_err(data_dir_error(&config.node.data_dir))?;
+    let public = inherit_or_bind("listen.public", public, activated.public).await?;
+    let private = inherit_or_bind("listen.private", private, activated.private).await?;
     let redis = match config.listen.redis {
         Some(address) => Some(gateway::bind("listen.redis", address).await?),
         None => None,
     };
     let quic = match config.listen.quic {
-        Some(address) => Some(bind_quic(address, handed.quic, gateway).await?),
-        None if handed.quic.is_some() => {
-            let why = "listen.quic is not set".to_owned();
+        Some(address) => Some(bind_quic(address, activated.quic, gateway).await?),
+        None if activated.quic.is_some() => {
+            let reason = "listen.quic is not set".to_owned();
             let name = "quic".to_owned();
-            return Err(StartError::Handed { name, why });
+            return Err(StartError::ActivatedSocket { name, reason });
         }
         None => None,
     };
@@ -385,16 +392,16 @@ async fn bind(config: &Config, gateway: &Gateway, handed: Handed) -> Result<Boun
         let first = listeners.first().map(TcpListener::local_addr);
         first.and_then(Result::ok).unwrap_or(fallback)
     };
-    let listening = Listening {
+    let listening = ListenAddresses {
         public: address(&public, config.listen.public),
         private: address(&private, config.listen.private),
         redis: redis.as_ref().and_then(|redis| redis.local_addr().ok()),
         quic: quic.as_ref().and_then(|quic| quic.address().ok()),
         cluster: None,
-        handed: names,
+        socket_activated: names,
     };
-    let tls = gateway.node().certificate.shown.clone();
-    Ok(Bound {
+    let tls = gateway.node().certificate.current.clone();
+    Ok(Listeners {
         public,
         private,
         redis,
@@ -406,15 +413,15 @@ async fn bind(config: &Config, gateway: &Gateway, handed: Handed) -> Result<Boun
 }
 
 /// The sockets that were handed over, or else one that is bound.
-async fn listeners(
+async fn inherit_or_bind(
     key: &'static str,
     address: SocketAddr,
-    handed: Vec<std::net::TcpListener>,
+    activated: Vec<std::net::TcpListener>,
 ) -> Result<Vec<TcpListener>, StartError> {
-    if handed.is_empty() {
+    if activated.is_empty() {
         return Ok(vec![gateway::bind(key, address).await?]);
     }
-    let taken: std::io::Result<Vec<_>> = handed.into_iter().map(TcpListener::from_std).collect();
+    let taken: std::io::Result<Vec<_>> = activated.into_iter().map(TcpListener::from_std).collect();
     taken.map_err(|source| StartError::Bind {
         key,
         address,
@@ -425,7 +432,7 @@ async fn listeners(
 /// The socket that was handed over for WebTransport, or else one that is bound.
 async fn bind_quic(
     address: SocketAddr,
-    handed: Option<UdpSocket>,
+    activated: Option<UdpSocket>,
     gateway: &Gateway,
 ) -> Result<WebTransport, StartError> {
     let error = |source| StartError::Bind {
@@ -433,8 +440,8 @@ async fn bind_quic(
         address,
         source,
     };
-    let socket = handed.map_or_else(|| UdpSocket::bind(address), Ok);
-    let (node, files) = (gateway.node().clone(), gateway::files_for_clients());
+    let socket = activated.map_or_else(|| UdpSocket::bind(address), Ok);
+    let (node, files) = (gateway.node().clone(), gateway::client_fd_limit());
     let quic = WebTransport::new(node, socket.map_err(error)?, files);
     quic.await.map_err(error)
 }
@@ -448,24 +455,27 @@ fn bind_admin(config: &Config) -> Result<UnixListener, StartError> {
         source,
     };
     // The store's lock says that no other daemon serves this folder: the file is a leftover.
-    if_there(std::fs::remove_file(&path)).map_err(error)?;
+    ignore_not_found(std::fs::remove_file(&path)).map_err(error)?;
     let listener = UnixListener::bind(&path).map_err(error)?;
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).map_err(error)?;
     Ok(listener)
 }
 
-impl Bound {
+impl Listeners {
     /// Serves operators, and returns what clients and emitters will connect to.
-    fn serve_operators(
+    fn serve_private(
         self,
         gateway: &Gateway,
         api: &Arc<Api>,
     ) -> (Vec<TcpListener>, Option<TcpListener>, Option<WebTransport>) {
         for private in self.private {
             let (api, tls) = (api.clone(), self.tls.clone());
-            gateway.track(api.serve(private, tls, gateway.closing()));
+            gateway.spawn_tracked(api.serve(private, tls, gateway.shutdown_token()));
         }
-        gateway.track(api.clone().serve_admin(self.admin, gateway.closing()));
+        gateway.spawn_tracked(
+            api.clone()
+                .serve_admin(self.admin, gateway.shutdown_token()),
+        );
         (self.public, self.redis, self.quic)
     }
 }
@@ -484,7 +494,7 @@ impl StopSignals {
         })
     }
 
-    async fn first(&mut self) {
+    async fn recv(&mut self) {
         // Both are cancel-safe.
         tokio::select! {
             _ = self.terminate.recv() => {}
@@ -494,12 +504,12 @@ impl StopSignals {
 }
 
 /// Says where the node listens: to the log, to systemd, and in the data folder.
-fn tell_ready(
+fn announce_ready(
     config: &Config,
-    listening: &Listening,
-    demo: Option<Option<&demo::trader::Plan>>,
+    listening: &ListenAddresses,
+    demo: Option<Option<&demo::trader::TraderSetup>>,
 ) -> Result<(), StartError> {
-    let Listening {
+    let ListenAddresses {
         public,
         private,
         redis,
@@ -508,26 +518,26 @@ fn tell_ready(
     } = *listening;
     let redis = redis.map(tracing::field::display);
     let quic = quic.map(tracing::field::display);
-    let folder = &config.node.data_dir;
+    let dir = &config.node.data_dir;
     listening
-        .announce(folder)
-        .map_err(unusable(&config.node.data_dir))?;
+        .write(dir)
+        .map_err(data_dir_error(&config.node.data_dir))?;
     let files = gateway::file_limit();
     tracing::info!(%public, %private, redis, quic, files, version = env!("CARGO_PKG_VERSION"), "ready");
     if let Some(plan) = demo {
-        demo::greet(public, private, folder, plan);
+        demo::print_welcome(public, private, dir, plan);
     }
-    notify(&[sd_notify::NotifyState::Ready]);
+    notify_systemd(&[sd_notify::NotifyState::Ready]);
     Ok(())
 }
 
-fn notify(states: &[sd_notify::NotifyState<'_>]) {
+fn notify_systemd(states: &[sd_notify::NotifyState<'_>]) {
     // Without systemd there is nobody to tell.
     let _ = sd_notify::notify(states);
 }
 
 /// Sets the log up: standard error, filtered as configured.
-fn start_log(config: &Config, demo: bool) {
+fn init_logging(config: &Config, demo: bool) {
     use tracing_subscriber::{fmt, layer::SubscriberExt, registry, util::SubscriberInitExt};
     let level = if demo && config.log.level == "info" {
         "warn"
@@ -536,7 +546,7 @@ fn start_log(config: &Config, demo: bool) {
     };
     let log = registry().with(log_filter::filter(level));
     let is_json = config.log.format == LogFormat::Json;
-    let lines = fmt::layer().with_writer(move || Line { is_json });
+    let lines = fmt::layer().with_writer(move || LineWriter { is_json });
     let started = match config.log.format {
         LogFormat::Text => log.with(lines.with_ansi(false)).try_init(),
         LogFormat::Json => log.with(lines.json()).try_init(),

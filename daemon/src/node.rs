@@ -11,11 +11,11 @@ use tidings_storage::mongo::Mongo;
 
 use crate::{
     acme::Acme,
-    app::mongo_sessions::SharedSessions,
+    app::mongo_sessions::MongoSessionCache,
     hooks::Hooks,
-    hub::{Hub, Local},
+    hub::{Hub, LocalNode},
     relay::Relay,
-    streams::StreamFigures,
+    streams::StreamMetrics,
     tls::Certificate,
 };
 
@@ -23,12 +23,12 @@ pub use crate::shard::context::Phase;
 
 /// One node.
 pub struct Node {
-    pub(crate) local: Arc<Local>,
+    pub(crate) local: Arc<LocalNode>,
     pub(crate) relay: Arc<Relay>,
     /// The MongoDB that an application shares, if there is one.
     pub(crate) mongo: Option<Mongo>,
     /// The logins that it keeps there.
-    pub(crate) shared: Option<SharedSessions>,
+    pub(crate) mongo_sessions: Option<MongoSessionCache>,
     /// The certificate that clients are shown.
     pub(crate) certificate: Arc<Certificate>,
     /// Gets it from a CA, if it comes from one.
@@ -36,9 +36,9 @@ pub struct Node {
     /// URLs of an application that are told of clients.
     pub(crate) hooks: Hooks,
     /// Where clients reach it, once they do.
-    pub(crate) public: OnceLock<SocketAddr>,
+    pub(crate) public_addr: OnceLock<SocketAddr>,
     /// What was done with each stream of the configuration.
-    pub(crate) streams: Vec<Arc<StreamFigures>>,
+    pub(crate) streams: Vec<Arc<StreamMetrics>>,
     /// The latest findings about the cluster, for health checks that must not wait.
     pub(crate) cluster_health: ClusterHealth,
 }
@@ -49,7 +49,7 @@ pub(crate) struct ClusterHealth {
     /// Fewer nodes than a quorum are alive.
     pub(crate) has_no_quorum: AtomicBool,
     /// Recoverable events have not been kept for some seconds.
-    pub(crate) keeps_no_events: AtomicBool,
+    pub(crate) is_not_committing: AtomicBool,
     /// A live peer has lacked a link for some seconds.
     pub(crate) has_unlinked_peer: AtomicBool,
 }
@@ -68,9 +68,9 @@ impl Node {
 
 /// See [`Local`].
 impl Deref for Node {
-    type Target = Local;
+    type Target = LocalNode;
 
-    fn deref(&self) -> &Local {
+    fn deref(&self) -> &LocalNode {
         &self.local
     }
 }

@@ -29,69 +29,74 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    accept_limit::{Place, accept_all},
-    app::keys::Keys,
-    hub::Local,
+    accept_limit::{ConnectionPermit, accept_loop},
+    app::keys::ApiKeys,
+    hub::LocalNode,
     locks::lock,
-    protocol::frame::cut,
+    protocol::frame::truncate_utf8,
     relay::Relay,
 };
-use client::{Client, LARGE_AT_ONCE};
+use client::{Client, MAX_CONCURRENT_LARGE_COMMANDS};
 use resp::Reply;
 
 /// How often a silent client is asked for a sign of life, by TCP.
-const KEEPALIVE: Duration = Duration::from_secs(60);
+const TCP_KEEPALIVE: Duration = Duration::from_secs(60);
 
 /// What could not be done, as the log is told: emitters do not look at answers, and some let their program
 /// end with one that is an error. Whoever floods the port shall not flood the log.
 #[derive(Default)]
-struct Complaints(Mutex<(Option<Instant>, u64)>);
+struct PublishErrorLog(Mutex<(Option<Instant>, u64)>);
 
-impl Complaints {
+impl PublishErrorLog {
     /// Says why, at most once a second; the answer to the emitter.
-    fn add(&self, why: &str) -> Reply {
-        const PAUSE: Duration = Duration::from_secs(1);
+    fn report(&self, reason: &str) -> Reply {
+        const LOG_INTERVAL: Duration = Duration::from_secs(1);
         /// It may name what was sent.
-        const LONGEST: usize = 300;
+        const MAX_REASON_BYTES: usize = 300;
         let mut state = lock(&self.0);
         let (last, others) = &mut *state;
-        if last.is_some_and(|last| last.elapsed() < PAUSE) {
+        if last.is_some_and(|last| last.elapsed() < LOG_INTERVAL) {
             *others += 1;
         } else {
             let others = std::mem::take(others);
             tracing::warn!(
-                why = cut(why, LONGEST),
+                why = truncate_utf8(reason, MAX_REASON_BYTES),
                 others,
                 "what came by Redis' protocol was not sent, or may be lost"
             );
             *last = Some(Instant::now());
         }
-        Reply::Number(0)
+        Reply::Integer(0)
     }
 }
 
 /// What emitters work on.
-pub(crate) struct Emitters {
-    keys: Keys,
-    local: Arc<Local>,
+pub(crate) struct RedisServer {
+    keys: ApiKeys,
+    local: Arc<LocalNode>,
     relay: Arc<Relay>,
     /// Bytes in one event.
-    longest: usize,
+    max_event_bytes: usize,
     /// For commands that are large.
-    room: Semaphore,
-    complaints: Complaints,
+    large_command_permits: Semaphore,
+    error_log: PublishErrorLog,
 }
 
-impl Emitters {
+impl RedisServer {
     /// Those who may send events of so many bytes.
-    pub(crate) fn new(keys: Keys, local: Arc<Local>, relay: Arc<Relay>, longest: usize) -> Self {
+    pub(crate) fn new(
+        keys: ApiKeys,
+        local: Arc<LocalNode>,
+        relay: Arc<Relay>,
+        max_event_bytes: usize,
+    ) -> Self {
         Self {
             keys,
             local,
             relay,
-            longest,
-            room: Semaphore::new(LARGE_AT_ONCE),
-            complaints: Complaints::default(),
+            max_event_bytes,
+            large_command_permits: Semaphore::new(MAX_CONCURRENT_LARGE_COMMANDS),
+            error_log: PublishErrorLog::default(),
         }
     }
 
@@ -101,17 +106,17 @@ impl Emitters {
             let (stream, _) = listener.accept().await?;
             let _ = stream.set_nodelay(true);
             // One whose machine has vanished would keep its place.
-            let alive = TcpKeepalive::new().with_time(KEEPALIVE);
-            let _ = SockRef::from(&stream).set_tcp_keepalive(&alive);
+            let keepalive = TcpKeepalive::new().with_time(TCP_KEEPALIVE);
+            let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
             Ok(stream)
         };
-        let serve = |stream: TcpStream, place: Place| {
-            let client = Client::new(self.clone()).serve(stream, place);
+        let serve = |stream: TcpStream, permit: ConnectionPermit| {
+            let client = Client::new(self.clone()).serve(stream, permit);
             let shutdown = shutdown.clone();
             async move {
                 shutdown.run_until_cancelled(client).await;
             }
         };
-        accept_all("redis", accept, serve, &shutdown).await;
+        accept_loop("redis", accept, serve, &shutdown).await;
     }
 }

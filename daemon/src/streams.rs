@@ -18,6 +18,6 @@ mod run;
 #[cfg(test)]
 mod sim;
 
-pub(crate) use metrics::{StreamFigures, of};
+pub(crate) use metrics::{StreamMetrics, metrics_for_streams};
 pub(crate) use pump::StreamContext;
 pub(crate) use run::run;

@@ -34,7 +34,7 @@ fn tidings_with(arguments: &[&str], input: &str, env: &[(&str, &str)]) -> Output
     child.wait_with_output().unwrap()
 }
 
-fn code(output: &Output) -> i32 {
+fn exit_code(output: &Output) -> i32 {
     output.status.code().expect("the program was not killed")
 }
 
@@ -47,21 +47,21 @@ fn stderr(output: &Output) -> &str {
 }
 
 /// What a command prints that must succeed.
-fn said(arguments: &[&str], input: &str) -> String {
+fn run_ok(arguments: &[&str], input: &str) -> String {
     let output = tidings(arguments, input);
-    assert_eq!(code(&output), 0, "{arguments:?}: {}", stderr(&output));
+    assert_eq!(exit_code(&output), 0, "{arguments:?}: {}", stderr(&output));
     stdout(&output).to_owned()
 }
 
-fn written(folder: &Path, name: &str, text: &str) -> String {
-    let path = folder.join(name);
+fn write_file(dir: &Path, name: &str, text: &str) -> String {
+    let path = dir.join(name);
     std::fs::write(&path, text).unwrap();
     path.display().to_string()
 }
 
 #[test]
-fn help_teaches_and_versions_are_told() {
-    let help = said(&["--help"], "");
+fn prints_help_and_version() {
+    let help = run_ok(&["--help"], "");
     for part in [
         "Where to begin",
         "tidings demo",
@@ -70,12 +70,12 @@ fn help_teaches_and_versions_are_told() {
     ] {
         assert!(help.contains(part), "{help}");
     }
-    let scopes = said(&["key", "create", "--help"], "");
+    let scopes = run_ok(&["key", "create", "--help"], "");
     for scope in ["emit", "read", "admin", "backend"] {
         assert!(scopes.contains(&format!("- {scope}:")), "{scopes}");
     }
     assert_eq!(
-        said(&["--version"], ""),
+        run_ok(&["--version"], ""),
         format!("tidings {}\n", env!("CARGO_PKG_VERSION"))
     );
 }
@@ -93,16 +93,16 @@ fn wrong_usage_exits_64() {
         &["session", "create", "alice", "--ttl", "soon"],
     ] {
         let output = tidings(arguments, "");
-        assert_eq!(code(&output), 64, "{arguments:?}");
+        assert_eq!(exit_code(&output), 64, "{arguments:?}");
         assert!(stdout(&output).is_empty() && stderr(&output).contains("error:"));
     }
 }
 
 #[test]
-fn a_wrong_configuration_exits_64_and_says_all_of_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = written(
-        folder.path(),
+fn invalid_config_exits_64_and_lists_all_problems() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = write_file(
+        dir.path(),
         "tidings.toml",
         "[listen]\npubic = \"0.0.0.0:1\"\n[auth]\nsecrets = [\"hunter2\"]\n",
     );
@@ -112,28 +112,28 @@ fn a_wrong_configuration_exits_64_and_says_all_of_it() {
             "",
             &[("TIDINGS_ENGINE__PING_TIMEOUT", "0s")],
         );
-        assert_eq!(code(&output), 64);
-        let complaint = stderr(&output);
-        assert!(complaint.starts_with("tidings: 3 problems in the configuration:\n"));
+        assert_eq!(exit_code(&output), 64);
+        let message = stderr(&output);
+        assert!(message.starts_with("tidings: 3 problems in the configuration:\n"));
         for part in [
             "listen.pubic: unknown; did you mean public?",
             "auth.secrets = ***",
             "ping_timeout",
         ] {
-            assert!(complaint.contains(part), "{complaint}");
+            assert!(message.contains(part), "{message}");
         }
-        assert!(!complaint.contains("hunter2"));
+        assert!(!message.contains("hunter2"));
     }
     let missing = tidings(&["serve", "--config", "/nowhere.toml"], "");
-    assert_eq!(code(&missing), 64);
+    assert_eq!(exit_code(&missing), 64);
     assert!(stderr(&missing).contains("/nowhere.toml"));
 }
 
 #[test]
-fn check_says_what_a_node_would_do() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = written(
-        folder.path(),
+fn check_prints_summary_without_secrets() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = write_file(
+        dir.path(),
         "tidings.toml",
         "[node]\nname = \"n1\"\n[auth]\nsecrets = [\"not to be seen by anyone\"]\n\
          [http]\norigins = [\"*\"]\n[channels.news]\nrooms = [\"news:{topic}\"]\n",
@@ -143,7 +143,7 @@ fn check_says_what_a_node_would_do() {
         ("TIDINGS_API_KEY", "nor this key of all scopes"),
     ];
     let output = tidings_with(&["check"], "", &env);
-    assert_eq!(code(&output), 0);
+    assert_eq!(exit_code(&output), 0);
     let text = stdout(&output);
     for part in [
         "node         n1,",
@@ -159,22 +159,22 @@ fn check_says_what_a_node_would_do() {
 }
 
 #[test]
-fn config_prints_what_the_package_ships() {
+fn config_output_matches_packaged_file() {
     let packaged = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/tidings.toml");
     assert_eq!(
-        said(&["config"], ""),
+        run_ok(&["config"], ""),
         std::fs::read_to_string(packaged).unwrap()
     );
-    let folder = tempfile::tempdir().unwrap();
-    let file = written(folder.path(), "tidings.toml", &said(&["config"], ""));
+    let dir = tempfile::tempdir().unwrap();
+    let file = write_file(dir.path(), "tidings.toml", &run_ok(&["config"], ""));
     assert_eq!(
-        said(&["check", "--config", &file], ""),
-        said(&["check"], "")
+        run_ok(&["check", "--config", &file], ""),
+        run_ok(&["check"], "")
     );
 }
 
 #[test]
-fn output_that_nobody_reads_is_no_failure() {
+fn broken_pipe_is_not_an_error() {
     let mut child = Command::new(env!("CARGO_BIN_EXE_tidings"))
         .arg("config")
         .stdout(Stdio::piped())
@@ -185,7 +185,7 @@ fn output_that_nobody_reads_is_no_failure() {
 }
 
 /// The same story whether a daemon runs or not.
-fn accounts_are_kept(data_dir: &str) {
+fn exercise_account_commands(data_dir: &str) {
     let run = |line: &str, input: &str| {
         let words = line.split(' ').map(|word| word.replace('+', " "));
         let words: Vec<String> = words.collect();
@@ -193,80 +193,84 @@ fn accounts_are_kept(data_dir: &str) {
         let words: Vec<&str> = words.chain(["--data-dir", data_dir]).collect();
         tidings(&words, input)
     };
-    let said = |line: &str, input: &str| {
+    let run_ok = |line: &str, input: &str| {
         let output = run(line, input);
-        assert_eq!(code(&output), 0, "{line}: {}", stderr(&output));
+        assert_eq!(exit_code(&output), 0, "{line}: {}", stderr(&output));
         stdout(&output).to_owned()
     };
-    let refused = |line: &str, input: &str, why: &str| {
+    let assert_fails = |line: &str, input: &str, expected_error: &str| {
         let output = run(line, input);
-        assert_eq!((code(&output), stderr(&output)), (1, why), "{line}");
+        assert_eq!(
+            (exit_code(&output), stderr(&output)),
+            (1, expected_error),
+            "{line}"
+        );
     };
-    let json = |line: &str| -> Value { serde_json::from_str(&said(line, "")).unwrap() };
+    let json = |line: &str| -> Value { serde_json::from_str(&run_ok(line, "")).unwrap() };
 
     let add = "user add alice --password-stdin";
-    assert_eq!(said(add, "a long password\n"), "added alice\n");
-    let why = "tidings: there is such a user already\n";
-    refused(add, "another password\n", why);
-    let list = said("user list", "");
+    assert_eq!(run_ok(add, "a long password\n"), "added alice\n");
+    let expected_error = "tidings: there is such a user already\n";
+    assert_fails(add, "another password\n", expected_error);
+    let list = run_ok("user list", "");
     assert!(list.starts_with("NAME   CREATED\nalice  20"), "{list}");
 
     let created = json("session create alice --ttl 8h --json");
     let session = created["sessionID"].as_str().unwrap();
     assert_eq!(created["userId"], "alice");
-    assert!(said("session list --user alice", "").contains(session));
-    assert!(said("session list", "").contains(session));
+    assert!(run_ok("session list --user alice", "").contains(session));
+    assert!(run_ok("session list", "").contains(session));
     let revoke = format!("session revoke {session}");
-    assert_eq!(said(&revoke, ""), "ended the session\n");
-    refused(&revoke, "", "tidings: there is no such session\n");
+    assert_eq!(run_ok(&revoke, ""), "ended the session\n");
+    assert_fails(&revoke, "", "tidings: there is no such session\n");
 
-    said("session create alice", "");
+    run_ok("session create alice", "");
     let passwd = "user passwd alice --password-stdin";
-    let changed = said(passwd, "a better password");
+    let changed = run_ok(passwd, "a better password");
     assert_eq!(changed, "changed the password of alice; 1 session ended\n");
-    refused(passwd, "\n", "tidings: no password was given\n");
-    let removed = said("user remove alice", "");
+    assert_fails(passwd, "\n", "tidings: no password was given\n");
+    let removed = run_ok("user remove alice", "");
     assert_eq!(removed, "removed alice; 0 sessions ended\n");
 
-    let key = said("key create my+shop --scope emit,read", "");
+    let key = run_ok("key create my+shop --scope emit,read", "");
     let id = key.split_whitespace().nth(1).unwrap();
-    let list = said("key list", "");
+    let list = run_ok("key list", "");
     assert!(list.contains(id), "{list}");
     assert!(list.contains("my shop  emit,read"), "{list}");
-    assert_eq!(said(&format!("key revoke {id}"), ""), "ended the key\n");
+    assert_eq!(run_ok(&format!("key revoke {id}"), ""), "ended the key\n");
     assert_eq!(json("key list --json"), serde_json::json!({"keys": []}));
 }
 
 #[test]
-fn accounts_without_a_daemon() {
-    let folder = tempfile::tempdir().unwrap();
-    accounts_are_kept(folder.path().to_str().unwrap());
+fn account_commands_work_without_daemon() {
+    let dir = tempfile::tempdir().unwrap();
+    exercise_account_commands(dir.path().to_str().unwrap());
 }
 
 #[test]
-fn accounts_of_a_running_daemon() {
-    let folder = tempfile::tempdir().unwrap();
-    let _daemon = Daemon::start(folder.path());
-    accounts_are_kept(folder.path().to_str().unwrap());
+fn account_commands_work_with_running_daemon() {
+    let dir = tempfile::tempdir().unwrap();
+    let _daemon = Daemon::start(dir.path());
+    exercise_account_commands(dir.path().to_str().unwrap());
 }
 
 #[test]
 fn many_sessions_are_listed_in_full() {
-    let folder = tempfile::tempdir().unwrap();
-    create_sessions(folder.path(), 1_001);
-    let _daemon = Daemon::start(folder.path());
-    let data_dir = folder.path().to_str().unwrap();
-    let list = said(&["session", "list", "--data-dir", data_dir], "");
+    let dir = tempfile::tempdir().unwrap();
+    create_sessions(dir.path(), 1_001);
+    let _daemon = Daemon::start(dir.path());
+    let data_dir = dir.path().to_str().unwrap();
+    let list = run_ok(&["session", "list", "--data-dir", data_dir], "");
     assert_eq!(list.lines().count(), 1 + 1_001);
 }
 
 #[test]
-fn a_node_that_cannot_be_reached_exits_69() {
-    let folder = tempfile::tempdir().unwrap();
-    let nowhere = folder.path().join("none");
+fn unreachable_node_exits_69() {
+    let dir = tempfile::tempdir().unwrap();
+    let nowhere = dir.path().join("none");
     let data_dir = nowhere.to_str().unwrap();
     let output = tidings(&["user", "list", "--data-dir", data_dir], "");
-    assert_eq!(code(&output), 69);
+    assert_eq!(exit_code(&output), 69);
     assert!(stderr(&output).contains("no daemon runs and there is no folder"));
     assert!(
         !nowhere.exists(),
@@ -274,13 +278,13 @@ fn a_node_that_cannot_be_reached_exits_69() {
     );
 
     // A daemon that takes the call and dies.
-    let socket = folder.path().join("tidings.sock");
+    let socket = dir.path().join("tidings.sock");
     let listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
     let dies = std::thread::spawn(move || drop(listener.accept().unwrap()));
-    let data_dir = folder.path().to_str().unwrap();
+    let data_dir = dir.path().to_str().unwrap();
     let output = tidings(&["user", "list", "--data-dir", data_dir], "");
     dies.join().unwrap();
-    assert_eq!(code(&output), 69);
+    assert_eq!(exit_code(&output), 69);
     assert!(
         stderr(&output).contains("did not answer"),
         "{}",
@@ -289,9 +293,9 @@ fn a_node_that_cannot_be_reached_exits_69() {
 }
 
 #[test]
-fn a_password_needs_a_terminal_or_leave() {
+fn password_requires_terminal_or_stdin_flag() {
     let output = tidings(&["user", "add", "alice"], "a long password\n");
-    assert_eq!(code(&output), 64);
+    assert_eq!(exit_code(&output), 64);
     assert!(stderr(&output).contains("--password-stdin"));
 }
 
@@ -322,10 +326,10 @@ impl Daemon {
             serve.env(format!("TIDINGS_LISTEN__{listener}"), "127.0.0.1:0");
         }
         let daemon = Self(serve.spawn().unwrap());
-        let begun = Instant::now();
+        let started_at = Instant::now();
         while UnixStream::connect(data_dir.join("tidings.sock")).is_err() {
             assert!(
-                begun.elapsed() < Duration::from_secs(60),
+                started_at.elapsed() < Duration::from_secs(60),
                 "it does not start"
             );
             std::thread::sleep(Duration::from_millis(20));

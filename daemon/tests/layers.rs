@@ -4,26 +4,26 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The folders of the crates that the house consists of.
-const CRATES: [&str; 4] = ["base/src", "config/src", "plane/src", "src"];
+const SOURCE_DIRS: [&str; 4] = ["base/src", "config/src", "plane/src", "src"];
 
 /// The modules from the ground up.
-fn floors() -> Vec<String> {
-    let lib = fs::read_to_string(here("src/lib.rs")).expect("the sources can be read");
+fn layer_order() -> Vec<String> {
+    let lib = fs::read_to_string(crate_path("src/lib.rs")).expect("the sources can be read");
     let rows = lib.lines().filter_map(|line| line.strip_prefix("//! | `"));
     let names = rows.filter_map(|row| row.split_once("` |"));
     let names = names.flat_map(|(names, _)| names.split("`, `").map(str::to_owned));
     names.collect()
 }
 
-fn here(path: &str) -> PathBuf {
+fn crate_path(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
 }
 
-fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).expect("the sources can be read") {
+fn collect_sources(dir: &Path, found: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(dir).expect("the sources can be read") {
         let path = entry.expect("the sources can be read").path();
         if path.is_dir() {
-            sources(&path, found);
+            collect_sources(&path, found);
         } else if path.extension().is_some_and(|kind| kind == "rs") {
             found.push(path);
         }
@@ -31,23 +31,23 @@ fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
 }
 
 /// The modules that a text names by `crate::`, in a `use` or in between.
-fn used(text: &str) -> Vec<String> {
+fn used_modules(text: &str) -> Vec<String> {
     let is_code = |line: &&str| !line.trim_start().starts_with("//");
     let code: Vec<&str> = text.lines().filter(is_code).collect();
     let code = code.join("\n");
     let paths = code.split("crate::").skip(1);
-    paths.flat_map(first_names).collect()
+    paths.flat_map(first_path_segments).collect()
 }
 
 /// The first name of a path, or of each in a group.
-fn first_names(paths: &str) -> Vec<String> {
-    let is_name = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
+fn first_path_segments(paths: &str) -> Vec<String> {
+    let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let Some(group) = paths.strip_prefix('{') else {
         return vec![paths.chars().take_while(|it| is_name(*it)).collect()];
     };
     let (mut names, mut depth, mut is_first) = (vec![String::new()], 0, true);
-    for letter in group.chars() {
-        match letter {
+    for c in group.chars() {
+        match c {
             '{' => depth += 1,
             '}' if depth == 0 => break,
             '}' => depth -= 1,
@@ -56,11 +56,8 @@ fn first_names(paths: &str) -> Vec<String> {
                 is_first = true;
             }
             ':' => is_first = false,
-            _ if depth == 0 && is_first && is_name(letter) => {
-                names
-                    .last_mut()
-                    .expect("the sources can be read")
-                    .push(letter);
+            _ if depth == 0 && is_first && is_name(c) => {
+                names.last_mut().expect("the sources can be read").push(c);
             }
             _ => {}
         }
@@ -69,16 +66,16 @@ fn first_names(paths: &str) -> Vec<String> {
 }
 
 #[test]
-fn each_module_uses_only_what_stands_below_it() {
-    let floors = floors();
-    let floor = |name: &str| floors.iter().position(|it| it == name);
-    let (mut files, mut wrong) = (0, Vec::new());
-    for folder in CRATES {
+fn modules_depend_only_on_lower_layers() {
+    let layers = layer_order();
+    let layer_of = |name: &str| layers.iter().position(|it| it == name);
+    let (mut files, mut violations) = (0, Vec::new());
+    for dir in SOURCE_DIRS {
         let mut paths = Vec::new();
-        sources(&here(folder), &mut paths);
+        collect_sources(&crate_path(dir), &mut paths);
         for path in paths {
             let inner = path
-                .strip_prefix(here(folder))
+                .strip_prefix(crate_path(dir))
                 .expect("the sources can be read");
             let first = inner
                 .iter()
@@ -89,16 +86,16 @@ fn each_module_uses_only_what_stands_below_it() {
             let module = match first.trim_end_matches(".rs") {
                 // The root of a crate names its modules.
                 "lib" | "main" => continue,
-                _ if folder.starts_with("config") => "config",
+                _ if dir.starts_with("config") => "config",
                 module => module,
             };
-            let own = floor(module);
+            let own = layer_of(module);
             let own = own.unwrap_or_else(|| panic!("{module} is not in the table of src/lib.rs"));
             files += 1;
-            for name in used(&fs::read_to_string(&path).expect("the sources can be read")) {
-                if let Some(above) = floor(&name).filter(|other| *other > own) {
-                    let above = &floors[above];
-                    wrong.push(format!(
+            for name in used_modules(&fs::read_to_string(&path).expect("the sources can be read")) {
+                if let Some(above) = layer_of(&name).filter(|other| *other > own) {
+                    let above = &layers[above];
+                    violations.push(format!(
                         "{} uses {above}, which stands above",
                         path.display()
                     ));
@@ -107,14 +104,14 @@ fn each_module_uses_only_what_stands_below_it() {
         }
     }
     assert!(files > 200, "{files}");
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 #[test]
-fn modules_are_found_however_they_are_named() {
+fn finds_modules_in_grouped_and_inline_paths() {
     let text = "use crate::{\n    app::{a, b},\n    hub,\n    node::Node,\n};\nuse crate::event::Event;\n\
                 // crate::cli\nfn f() { crate::http::g(); }";
-    let mut used = used(text);
-    used.retain(|name| !name.is_empty());
-    assert_eq!(used, ["app", "hub", "node", "event", "http"]);
+    let mut used_modules = used_modules(text);
+    used_modules.retain(|name| !name.is_empty());
+    assert_eq!(used_modules, ["app", "hub", "node", "event", "http"]);
 }

@@ -18,13 +18,13 @@
 
 mod decode;
 mod format;
+mod online;
 mod restore;
 mod scan;
-mod online;
 #[cfg(test)]
 mod tests;
 
 pub use decode::{BackupError, check_backup};
-pub use format::{About, Contents};
-pub use restore::{Choice, RestoreError, Restored, restore};
+pub use format::{BackupContents, BackupInfo};
 pub use online::Backup;
+pub use restore::{RestoreError, RestoreOptions, RestoreReport, restore};

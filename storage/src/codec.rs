@@ -3,18 +3,18 @@
 use crate::error::StoreError;
 
 /// Longest key that a caller may give.
-pub(crate) const MAX_KEY: usize = 4 * 1024;
+pub(crate) const MAX_KEY_BYTES: usize = 4 * 1024;
 
 /// Longest value that a caller may give. sled writes larger ones to a file each.
-pub(crate) const MAX_VALUE: usize = 16 * 1024 * 1024;
+pub(crate) const MAX_VALUE_BYTES: usize = 16 * 1024 * 1024;
 
 /// The version that every value written by this program starts with.
 const VERSION: u8 = 1;
 
 /// Builds a value.
-pub(crate) struct Writer(Vec<u8>);
+pub(crate) struct RowWriter(Vec<u8>);
 
-impl Writer {
+impl RowWriter {
     pub(crate) fn new() -> Self {
         Self(vec![VERSION])
     }
@@ -25,7 +25,7 @@ impl Writer {
     }
 
     /// A string that something follows.
-    pub(crate) fn text(self, value: &str) -> Self {
+    pub(crate) fn string(self, value: &str) -> Self {
         self.bytes(value.as_bytes())
     }
 
@@ -43,32 +43,35 @@ impl Writer {
         self.0
     }
 
-    pub(crate) fn done(self) -> Vec<u8> {
+    pub(crate) fn finish(self) -> Vec<u8> {
         self.0
     }
 }
 
 /// Takes a value apart. Every method fails rather than read past the end.
-pub(crate) struct Reader<'a> {
+pub(crate) struct RowReader<'a> {
     tree: &'static str,
-    left: &'a [u8],
+    remaining: &'a [u8],
 }
 
-impl<'a> Reader<'a> {
+impl<'a> RowReader<'a> {
     /// `tree` is only for the message.
     pub(crate) fn new(tree: &'static str, bytes: &'a [u8]) -> Result<Self, StoreError> {
         match bytes.split_first() {
-            Some((&VERSION, left)) => Ok(Self { tree, left }),
-            Some((found, _)) => Err(damaged(tree, format!("value version {found} is not known"))),
-            None => Err(damaged(tree, "it is empty".to_owned())),
+            Some((&VERSION, remaining)) => Ok(Self { tree, remaining }),
+            Some((found, _)) => Err(corrupt_row(
+                tree,
+                format!("value version {found} is not known"),
+            )),
+            None => Err(corrupt_row(tree, "it is empty".to_owned())),
         }
     }
 
     pub(crate) fn take(&mut self, len: usize) -> Result<&'a [u8], StoreError> {
-        let Some((head, left)) = self.left.split_at_checked(len) else {
-            return Err(damaged(self.tree, "it ends early".to_owned()));
+        let Some((head, remaining)) = self.remaining.split_at_checked(len) else {
+            return Err(corrupt_row(self.tree, "it ends early".to_owned()));
         };
-        self.left = left;
+        self.remaining = remaining;
         Ok(head)
     }
 
@@ -78,7 +81,7 @@ impl<'a> Reader<'a> {
         Ok(u64::from_be_bytes(bytes))
     }
 
-    pub(crate) fn count(&mut self) -> Result<usize, StoreError> {
+    pub(crate) fn length(&mut self) -> Result<usize, StoreError> {
         let mut bytes = [0; 4];
         bytes.copy_from_slice(self.take(4)?);
         Ok(u32::from_be_bytes(bytes) as usize)
@@ -86,55 +89,55 @@ impl<'a> Reader<'a> {
 
     /// What [`Writer::bytes`] wrote.
     pub(crate) fn bytes(&mut self) -> Result<&'a [u8], StoreError> {
-        let len = self.count()?;
+        let len = self.length()?;
         self.take(len)
     }
 
-    pub(crate) fn text(&mut self) -> Result<String, StoreError> {
+    pub(crate) fn string(&mut self) -> Result<String, StoreError> {
         let bytes = self.bytes()?;
-        text(self.tree, bytes)
+        decode_string(self.tree, bytes)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.left.is_empty()
+        self.remaining.is_empty()
     }
 
     pub(crate) fn rest(self) -> &'a [u8] {
-        self.left
+        self.remaining
     }
 
     /// Ends a value whose last field has a length of its own.
-    pub(crate) fn end(self) -> Result<(), StoreError> {
-        if self.left.is_empty() {
+    pub(crate) fn expect_end(self) -> Result<(), StoreError> {
+        if self.remaining.is_empty() {
             return Ok(());
         }
-        Err(damaged(
+        Err(corrupt_row(
             self.tree,
-            format!("{} bytes follow its end", self.left.len()),
+            format!("{} bytes follow its end", self.remaining.len()),
         ))
     }
 }
 
 /// A key or value as the string that it was stored as.
-pub(crate) fn text(tree: &'static str, bytes: &[u8]) -> Result<String, StoreError> {
-    String::from_utf8(bytes.to_vec()).map_err(|_| damaged(tree, "it is not UTF-8".to_owned()))
+pub(crate) fn decode_string(tree: &'static str, bytes: &[u8]) -> Result<String, StoreError> {
+    String::from_utf8(bytes.to_vec()).map_err(|_| corrupt_row(tree, "it is not UTF-8".to_owned()))
 }
 
-pub(crate) fn damaged(tree: &'static str, detail: String) -> StoreError {
-    StoreError::Damaged { tree, detail }
+pub(crate) fn corrupt_row(tree: &'static str, detail: String) -> StoreError {
+    StoreError::CorruptRow { tree, detail }
 }
 
 /// Refuses what is too long before anything is queued.
 pub(crate) fn check_key(what: &'static str, key: &[u8]) -> Result<(), StoreError> {
-    check(what, key.len(), MAX_KEY)
+    check_length(what, key.len(), MAX_KEY_BYTES)
 }
 
 /// As [`check_key`], for values.
 pub(crate) fn check_value(what: &'static str, value: &[u8]) -> Result<(), StoreError> {
-    check(what, value.len(), MAX_VALUE)
+    check_length(what, value.len(), MAX_VALUE_BYTES)
 }
 
-fn check(what: &'static str, len: usize, max: usize) -> Result<(), StoreError> {
+fn check_length(what: &'static str, len: usize, max: usize) -> Result<(), StoreError> {
     if len > max {
         return Err(StoreError::TooLong { what, len, max });
     }
@@ -144,57 +147,57 @@ fn check(what: &'static str, len: usize, max: usize) -> Result<(), StoreError> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{Strategy, any, proptest};
-    use tidings_bounds::{spoilt, within};
+    use tidings_bounds::{assert_memory_bound, mutated};
 
     use super::*;
 
     proptest! {
         #[test]
-        fn fields_come_back_as_they_went_in(a: u64, b: String, c: String, d: Vec<u8>) {
-            let bytes = Writer::new().u64(a).text(&b).text(&c).rest(&d);
-            let mut reader = Reader::new("t", &bytes).unwrap();
+        fn fields_round_trip(a: u64, b: String, c: String, d: Vec<u8>) {
+            let bytes = RowWriter::new().u64(a).string(&b).string(&c).rest(&d);
+            let mut reader = RowReader::new("t", &bytes).unwrap();
             assert_eq!(reader.u64().unwrap(), a);
-            assert_eq!(reader.text().unwrap(), b);
-            assert_eq!(reader.text().unwrap(), c);
+            assert_eq!(reader.string().unwrap(), b);
+            assert_eq!(reader.string().unwrap(), c);
             assert_eq!(reader.rest(), d);
         }
 
         #[test]
-        fn whatever_comes_takes_little_memory(
-            bytes in spoilt(any::<(u64, String, Vec<u8>)>()
-                .prop_map(|(a, b, c)| Writer::new().u64(a).text(&b).rest(&c))),
+        fn decoding_uses_bounded_memory(
+            bytes in mutated(any::<(u64, String, Vec<u8>)>()
+                .prop_map(|(a, b, c)| RowWriter::new().u64(a).string(&b).rest(&c))),
         ) {
-            within(4, &bytes, || {
-                let mut reader = Reader::new("t", &bytes).ok()?;
-                let _ = reader.text();
+            assert_memory_bound(4, &bytes, || {
+                let mut reader = RowReader::new("t", &bytes).ok()?;
+                let _ = reader.string();
                 reader.u64().ok()?;
-                reader.text().ok()
+                reader.string().ok()
             });
         }
 
         #[test]
-        fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
-            if let Ok(mut reader) = Reader::new("t", &bytes) {
-                let _ = reader.text();
+        fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
+            if let Ok(mut reader) = RowReader::new("t", &bytes) {
+                let _ = reader.string();
                 let _ = reader.u64();
-                let _ = reader.count();
-                let _ = reader.end();
+                let _ = reader.length();
+                let _ = reader.expect_end();
             }
         }
     }
 
     #[test]
-    fn a_value_of_a_later_version_is_not_guessed_at() {
+    fn unknown_version_is_rejected() {
         assert!(matches!(
-            Reader::new("t", &[2, 0]),
-            Err(StoreError::Damaged { tree: "t", .. })
+            RowReader::new("t", &[2, 0]),
+            Err(StoreError::CorruptRow { tree: "t", .. })
         ));
-        assert!(Reader::new("t", &[]).is_err());
+        assert!(RowReader::new("t", &[]).is_err());
     }
 
     #[test]
-    fn a_length_beyond_the_end_is_refused() {
+    fn length_past_end_is_rejected() {
         let bytes = [1, 0xff, 0xff, 0xff, 0xff, b'a'];
-        assert!(Reader::new("t", &bytes).unwrap().text().is_err());
+        assert!(RowReader::new("t", &bytes).unwrap().string().is_err());
     }
 }

@@ -38,13 +38,13 @@ pub(crate) mod keys;
 pub(crate) mod kinds;
 pub(crate) mod log;
 pub(crate) mod meta;
+pub(crate) mod mongo_sessions;
 pub(crate) mod opaque;
 pub(crate) mod persisted;
 pub(crate) mod replication;
 pub(crate) mod revocations;
 mod row_chunks;
 pub(crate) mod sessions;
-pub(crate) mod mongo_sessions;
 mod table;
 pub(crate) mod tables;
 #[cfg(test)]

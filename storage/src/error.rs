@@ -22,8 +22,8 @@ pub enum OpenError {
     /// The store is damaged and could not be rebuilt. A copy was kept before anything was tried;
     /// the folder itself may have lost its sled snapshot, which sled rebuilds from its log.
     #[error(
-        "the store in {path} is damaged ({detail}); {done}; a copy of it as it was found is in \
-         {kept}; restore a backup into an empty data folder, or move {path} away to begin empty"
+        "the store in {path} is damaged ({detail}); {attempted}; a copy of it as it was found is in \
+         {copy_path}; restore a backup into an empty data folder, or move {path} away to begin empty"
     )]
     Corrupt {
         /// The store's folder.
@@ -31,9 +31,9 @@ pub enum OpenError {
         /// What was found.
         detail: String,
         /// What was tried.
-        done: String,
+        attempted: String,
         /// Where the copy is.
-        kept: PathBuf,
+        copy_path: PathBuf,
     },
 
     /// sled did not come up in time. Nothing was concluded from that: a slow disk looks the same.
@@ -51,7 +51,7 @@ pub enum OpenError {
         "the store in {path} has format {found}, this program reads up to {supported}: \
          run the newer tidings that wrote it"
     )]
-    Version {
+    UnsupportedFormat {
         /// The store's folder.
         path: PathBuf,
         /// The format it has.
@@ -65,7 +65,7 @@ pub enum OpenError {
         "the store in {path} is damaged ({detail}) and a copy of it needs {needed} bytes where \
          {free} are free: make room and start again, nothing was changed"
     )]
-    Full {
+    DiskFull {
         /// The store's folder.
         path: PathBuf,
         /// What was found.
@@ -77,10 +77,10 @@ pub enum OpenError {
     },
 
     /// The operating system refused. What was being done is in `what`.
-    #[error("cannot {what} {path}: {source}")]
+    #[error("cannot {operation} {path}: {source}")]
     Io {
         /// What was being done, as a verb.
-        what: &'static str,
+        operation: &'static str,
         /// To which file or folder.
         path: PathBuf,
         /// What the system said.
@@ -93,7 +93,7 @@ pub enum OpenError {
 pub enum StoreError {
     /// The disk is nearly full, so the write was refused before sled saw it. Nothing changed.
     #[error("disk nearly full: {free} bytes free, {needed} must stay free")]
-    Full {
+    DiskFull {
         /// Bytes that are free.
         free: u64,
         /// Bytes that must stay free for this kind of write.
@@ -113,7 +113,7 @@ pub enum StoreError {
 
     /// A stored row cannot be read. Nothing changed; other rows are not affected.
     #[error("a row of {tree} cannot be read: {detail}")]
-    Damaged {
+    CorruptRow {
         /// The tree or file that holds it.
         tree: &'static str,
         /// What is wrong with it.
@@ -130,13 +130,13 @@ pub enum StoreError {
 
     /// Another backup is being taken. Nothing changed.
     #[error("another backup is being taken")]
-    Busy,
+    BackupInProgress,
 
     /// The storage thread has not moved for several seconds, or a write that must last waits for the disk. A call
     /// that was queued may still be applied later; one made while storage is stuck is refused, and
     /// changes nothing unless it removes something.
     #[error("storage is stuck")]
-    Stuck,
+    Stalled,
 
     /// The store was closed before the call was taken up. Nothing changed.
     #[error("the store is closed")]
@@ -180,13 +180,15 @@ impl From<std::io::Error> for StoreError {
 }
 
 /// Does something whose panic must not take its thread along.
-pub(crate) fn guarded<T, E: From<StoreError>>(work: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+pub(crate) fn catch_panic<T, E: From<StoreError>>(
+    work: impl FnOnce() -> Result<T, E>,
+) -> Result<T, E> {
     let outcome = catch_unwind(AssertUnwindSafe(work));
-    outcome.unwrap_or_else(|panic| Err(panicked(&*panic).into()))
+    outcome.unwrap_or_else(|panic| Err(panic_to_error(&*panic).into()))
 }
 
 /// What a caught panic said.
-fn panicked(panic: &(dyn std::any::Any + Send)) -> StoreError {
+fn panic_to_error(panic: &(dyn std::any::Any + Send)) -> StoreError {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
     let reason = format!(

@@ -7,19 +7,19 @@ use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use crate::{codec::damaged, error::StoreError};
+use crate::{codec::corrupt_row, error::StoreError};
 
 /// Where things are inside a store's folder.
 #[derive(Debug, Clone)]
-pub(crate) struct Files {
+pub(crate) struct StorePaths {
     pub(crate) root: PathBuf,
 }
 
-impl Files {
+impl StorePaths {
     /// Absolute and without a slash at its end, so that there is a parent and a name to add to.
     pub(crate) fn new(root: &Path) -> io::Result<Self> {
         let root = std::path::absolute(root)?.components().collect();
-        Ok(Files { root })
+        Ok(StorePaths { root })
     }
 
     pub(crate) fn sled(&self) -> PathBuf {
@@ -44,7 +44,7 @@ impl Files {
         self.root.join("lock")
     }
 
-    pub(crate) fn damaged(&self) -> PathBuf {
+    pub(crate) fn damaged_marker(&self) -> PathBuf {
         self.root.join("damaged")
     }
 
@@ -59,51 +59,51 @@ impl Files {
 
     /// Where a restore writes until the store is whole.
     pub(crate) fn restoring(&self) -> PathBuf {
-        self.beside(".restoring")
+        self.sibling(".restoring")
     }
 
     /// What lies beside the folder, with this ending to its name.
-    pub(crate) fn beside(&self, ending: &str) -> PathBuf {
+    pub(crate) fn sibling(&self, suffix: &str) -> PathBuf {
         let mut name = self.root.as_os_str().to_owned();
-        name.push(ending);
+        name.push(suffix);
         PathBuf::from(name)
     }
 
     /// Present from a start after which rows may be missing until a slot table takes account of it,
     /// however many starts lie between.
-    pub(crate) fn unproved(&self) -> PathBuf {
+    pub(crate) fn possible_loss_marker(&self) -> PathBuf {
         self.root.join("unproved")
     }
 }
 
 /// What is known of the last run, in `state`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct State {
+pub(crate) struct RunState {
     /// Kernel boot id under which the store was last opened; empty if it could not be read.
     pub(crate) boot_id: String,
     /// Whether it was closed after that.
     pub(crate) clean: bool,
 }
 
-impl State {
+impl RunState {
     /// `None` if there is no such file or it does not read as one: then nothing is claimed.
-    pub(crate) fn read(files: &Files) -> Option<State> {
-        Self::parse(&fs::read_to_string(files.state()).ok()?)
+    pub(crate) fn read(paths: &StorePaths) -> Option<RunState> {
+        Self::parse(&fs::read_to_string(paths.state()).ok()?)
     }
 
-    fn parse(text: &str) -> Option<State> {
-        let (boot_id, ending) = text.strip_prefix("tidings-store 1\n")?.split_once('\n')?;
-        Some(State {
+    fn parse(text: &str) -> Option<RunState> {
+        let (boot_id, status) = text.strip_prefix("tidings-store 1\n")?.split_once('\n')?;
+        Some(RunState {
             boot_id: boot_id.to_owned(),
-            clean: ending == "clean\n",
+            clean: status == "clean\n",
         })
     }
 
     /// Notes that this run of the machine has the store open, or has closed it.
-    pub(crate) fn write(files: &Files, clean: bool) -> io::Result<()> {
-        let ending = if clean { "clean" } else { "open" };
-        let text = format!("tidings-store 1\n{}\n{ending}\n", boot_id());
-        replace(&files.state(), text.as_bytes())
+    pub(crate) fn write(paths: &StorePaths, clean: bool) -> io::Result<()> {
+        let status = if clean { "clean" } else { "open" };
+        let text = format!("tidings-store 1\n{}\n{status}\n", boot_id());
+        write_atomically(&paths.state(), text.as_bytes())
     }
 }
 
@@ -114,68 +114,79 @@ pub(crate) fn boot_id() -> String {
 }
 
 /// A small file that is written whole, with what shows later that it still is.
-pub(crate) struct Sealed {
+pub(crate) struct ChecksummedFile {
     name: &'static str,
     /// Begins it, so that a file of something else is not taken for it.
     magic: &'static [u8; 8],
-    what: &'static str,
+    description: &'static str,
 }
 
-pub(crate) const SLOTS: Sealed = Sealed {
+pub(crate) const SLOTS_FILE: ChecksummedFile = ChecksummedFile {
     name: "slots",
     magic: b"tdslots1",
-    what: "slot table",
+    description: "slot table",
 };
 
-pub(crate) const ROSTER: Sealed = Sealed {
+pub(crate) const ROSTER_FILE: ChecksummedFile = ChecksummedFile {
     name: "roster",
     magic: b"tdroste1",
-    what: "roster",
+    description: "roster",
 };
 
-impl Sealed {
-    pub(crate) fn write(&self, files: &Files, content: &[u8]) -> Result<(), StoreError> {
+impl ChecksummedFile {
+    pub(crate) fn write(&self, paths: &StorePaths, content: &[u8]) -> Result<(), StoreError> {
         let sum = checksum(content).to_be_bytes();
         let bytes = [&self.magic[..], &sum, content].concat();
-        replace(&files.root.join(self.name), &bytes).map_err(|error| self.failed("write", &error))
+        write_atomically(&paths.root.join(self.name), &bytes)
+            .map_err(|error| self.io_error("write", &error))
     }
 
-    pub(crate) fn read(&self, files: &Files) -> Result<Option<Vec<u8>>, StoreError> {
-        match fs::read(files.root.join(self.name)) {
+    pub(crate) fn read(&self, paths: &StorePaths) -> Result<Option<Vec<u8>>, StoreError> {
+        match fs::read(paths.root.join(self.name)) {
             Ok(bytes) => self.parse(&bytes).map(|content| Some(content.to_vec())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(self.failed("read", &error)),
+            Err(error) => Err(self.io_error("read", &error)),
         }
     }
 
     fn parse<'a>(&self, bytes: &'a [u8]) -> Result<&'a [u8], StoreError> {
-        let what = self.what;
+        let description = self.description;
         let rest = bytes.strip_prefix(self.magic);
         let Some((sum, content)) = rest.and_then(<[u8]>::split_first_chunk::<8>) else {
-            return Err(damaged(what, format!("it does not begin like a {what}")));
+            return Err(corrupt_row(
+                description,
+                format!("it does not begin like a {description}"),
+            ));
         };
         if u64::from_be_bytes(*sum) != checksum(content) {
-            return Err(damaged(what, "its checksum does not match".to_owned()));
+            return Err(corrupt_row(
+                description,
+                "its checksum does not match".to_owned(),
+            ));
         }
         Ok(content)
     }
 
     /// The old file stays whole when a write fails, but whether the new one took its place is unknown.
-    fn failed(&self, act: &str, error: &io::Error) -> StoreError {
-        StoreError::failed(format!("cannot {act} the {}: {error}", self.what))
+    fn io_error(&self, operation: &str, error: &io::Error) -> StoreError {
+        StoreError::failed(format!(
+            "cannot {operation} the {}: {error}",
+            self.description
+        ))
     }
 }
 
 /// Writes the slot table. With it the log's owner has taken account of what the open report said.
-pub(crate) fn write_slots(files: &Files, table: &[u8]) -> Result<(), StoreError> {
-    SLOTS.write(files, table)?;
-    remove(&files.unproved()).map_err(|error| SLOTS.failed("write", &error))
+pub(crate) fn write_slots(paths: &StorePaths, table: &[u8]) -> Result<(), StoreError> {
+    SLOTS_FILE.write(paths, table)?;
+    remove_durably(&paths.possible_loss_marker())
+        .map_err(|error| SLOTS_FILE.io_error("write", &error))
 }
 
 /// Removes a file for good, if it is there.
-pub(crate) fn remove(path: &Path) -> io::Result<()> {
+pub(crate) fn remove_durably(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
-        Ok(()) => sync_folder_of(path),
+        Ok(()) => sync_parent_dir(path),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
     }
@@ -190,18 +201,18 @@ fn checksum(bytes: &[u8]) -> u64 {
 
 /// Puts `bytes` in the place of `path` so that after a power cut it holds the old or the new bytes
 /// whole, and after the return the new ones.
-pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub(crate) fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let new = path.with_extension("new");
     let mut file = File::create(&new)?;
     file.write_all(bytes)?;
     file.sync_all()?;
     fs::rename(&new, path)?;
-    sync_folder_of(path)
+    sync_parent_dir(path)
 }
 
 /// Makes a folder, and those above it that are missing, for this user alone: it will hold session
 /// ids and password hashes. One that exists keeps the mode that its owner gave it.
-pub(crate) fn make_folder(path: &Path) -> io::Result<()> {
+pub(crate) fn create_private_dir(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
@@ -209,7 +220,7 @@ pub(crate) fn make_folder(path: &Path) -> io::Result<()> {
 }
 
 /// Removes a folder, if it is there.
-pub(crate) fn remove_folder(path: &Path) -> io::Result<()> {
+pub(crate) fn remove_dir_if_exists(path: &Path) -> io::Result<()> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -217,20 +228,20 @@ pub(crate) fn remove_folder(path: &Path) -> io::Result<()> {
 }
 
 /// Makes what was created, renamed or removed in a file's folder survive a power cut.
-pub(crate) fn sync_folder_of(path: &Path) -> io::Result<()> {
+pub(crate) fn sync_parent_dir(path: &Path) -> io::Result<()> {
     File::open(path.parent().unwrap_or(path))?.sync_all()
 }
 
 /// Takes all files of a folder to the disk, and that they are there.
-pub(crate) fn sync_all_in(folder: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(folder)? {
+pub(crate) fn sync_dir_contents(dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         if path.is_file() {
             File::open(path)?.sync_all()?;
         }
     }
-    File::open(folder)?.sync_all()?;
-    sync_folder_of(folder)
+    File::open(dir)?.sync_all()?;
+    sync_parent_dir(dir)
 }
 
 /// Bytes that this process may still write to the disk that holds `path`.
@@ -247,51 +258,51 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..48)) {
-            let _ = SLOTS.parse(&bytes);
-            let bytes = [&SLOTS.magic[..], &bytes].concat();
-            let _ = SLOTS.parse(&bytes);
-            let _ = State::parse(&String::from_utf8_lossy(&bytes));
+        fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..48)) {
+            let _ = SLOTS_FILE.parse(&bytes);
+            let bytes = [&SLOTS_FILE.magic[..], &bytes].concat();
+            let _ = SLOTS_FILE.parse(&bytes);
+            let _ = RunState::parse(&String::from_utf8_lossy(&bytes));
         }
     }
 
-    fn files() -> (tempfile::TempDir, Files) {
+    fn paths() -> (tempfile::TempDir, StorePaths) {
         let dir = tempfile::tempdir().unwrap();
-        let files = Files::new(dir.path()).unwrap();
-        (dir, files)
+        let paths = StorePaths::new(dir.path()).unwrap();
+        (dir, paths)
     }
 
     #[test]
-    fn the_slot_table_comes_back_and_damage_is_noticed() {
-        let (dir, files) = files();
+    fn slot_table_round_trips_and_detects_corruption() {
+        let (dir, paths) = paths();
         let path = dir.path().join("slots");
-        assert_eq!(SLOTS.read(&files), Ok(None));
-        write_slots(&files, b"first").unwrap();
-        write_slots(&files, b"second").unwrap();
+        assert_eq!(SLOTS_FILE.read(&paths), Ok(None));
+        write_slots(&paths, b"first").unwrap();
+        write_slots(&paths, b"second").unwrap();
         // One that was half written does not hide it.
         fs::write(path.with_extension("new"), b"tdslo").unwrap();
-        assert_eq!(SLOTS.read(&files), Ok(Some(b"second".to_vec())));
+        assert_eq!(SLOTS_FILE.read(&paths), Ok(Some(b"second".to_vec())));
 
         let mut changed = fs::read(&path).unwrap();
         *changed.last_mut().unwrap() ^= 1;
         for bytes in [&changed[..], b""] {
             fs::write(&path, bytes).unwrap();
-            let read = SLOTS.read(&files);
+            let read = SLOTS_FILE.read(&paths);
             let tree = "slot table";
-            assert!(matches!(read, Err(StoreError::Damaged { tree: it, .. }) if it == tree));
+            assert!(matches!(read, Err(StoreError::CorruptRow { tree: it, .. }) if it == tree));
         }
     }
 
     #[test]
-    fn the_state_comes_back_and_nonsense_claims_nothing() {
-        let (_dir, files) = files();
-        assert_eq!(State::read(&files), None);
+    fn run_state_round_trips_and_ignores_garbage() {
+        let (_dir, paths) = paths();
+        assert_eq!(RunState::read(&paths), None);
         for clean in [false, true] {
-            State::write(&files, clean).unwrap();
+            RunState::write(&paths, clean).unwrap();
             let boot_id = boot_id();
-            assert_eq!(State::read(&files), Some(State { boot_id, clean }));
+            assert_eq!(RunState::read(&paths), Some(RunState { boot_id, clean }));
         }
-        fs::write(files.state(), "clean\n").unwrap();
-        assert_eq!(State::read(&files), None);
+        fs::write(paths.state(), "clean\n").unwrap();
+        assert_eq!(RunState::read(&paths), None);
     }
 }

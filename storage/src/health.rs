@@ -9,68 +9,68 @@ use std::time::Duration;
 use crate::error::StoreError;
 
 /// How often the watcher looks at the pulse.
-pub(crate) const WATCH_EVERY: Duration = Duration::from_millis(500);
+pub(crate) const WATCHDOG_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A storage thread that has not moved for this long is stuck.
-pub(crate) const STUCK_AFTER: Duration = Duration::from_secs(5);
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The same of the thread that writes to sled. It waits for the disk, which may be slow, and who reads does not
 /// wait for it.
-const WRITER_STUCK_AFTER: Duration = Duration::from_secs(15);
+const WRITER_STALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Whether a thread moves.
 #[derive(Default)]
-struct Steps {
+struct Heartbeat {
     /// At least one in a second, even while there is no work.
-    taken: AtomicU64,
+    count: AtomicU64,
     /// The steps at the watcher's last look, and how many looks since have found no other. Looks
     /// are counted and not time: after a pause of the whole process, or of its machine, a clock
     /// would say that the thread has been still for as long.
-    seen: AtomicU64,
-    still: AtomicU64,
+    last_sampled: AtomicU64,
+    stalled_samples: AtomicU64,
 }
 
-impl Steps {
+impl Heartbeat {
     /// Only the thread itself says so.
-    fn take(&self) {
-        self.taken.store(self.taken.load(Relaxed) + 1, Relaxed);
+    fn increment(&self) {
+        self.count.store(self.count.load(Relaxed) + 1, Relaxed);
     }
 
-    fn look(&self) {
-        let steps = self.taken.load(Relaxed);
-        if self.seen.swap(steps, Relaxed) != steps {
-            self.still.store(0, Relaxed);
+    fn sample(&self) {
+        let steps = self.count.load(Relaxed);
+        if self.last_sampled.swap(steps, Relaxed) != steps {
+            self.stalled_samples.store(0, Relaxed);
         } else {
-            self.still.fetch_add(1, Relaxed);
+            self.stalled_samples.fetch_add(1, Relaxed);
         }
     }
 
     /// How long the thread has been in one step while the process ran, as of the last look.
-    fn still_for(&self) -> Duration {
-        let looks = u32::try_from(self.still.load(Relaxed));
-        WATCH_EVERY.saturating_mul(looks.unwrap_or(u32::MAX))
+    fn stalled_for(&self) -> Duration {
+        let samples = u32::try_from(self.stalled_samples.load(Relaxed));
+        WATCHDOG_INTERVAL.saturating_mul(samples.unwrap_or(u32::MAX))
     }
 }
 
 /// Why the store does not do its work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Trouble<'a> {
+pub(crate) enum StorageFault<'a> {
     /// It failed, which is for good; says why.
     Failed(&'a str),
     /// The storage thread has been in one step for so long: nobody is answered.
-    Thread(Duration),
+    ThreadStalled(Duration),
     /// The one that writes to sled has: who waits until something is kept is not answered.
-    Writer(Duration),
+    WriterStalled(Duration),
 }
 
 /// Shared by the storage thread, the one that writes to sled, the watcher and every handle.
-pub(crate) struct Pulse {
-    thread: Steps,
-    writer: Steps,
+pub(crate) struct StorageHealth {
+    thread: Heartbeat,
+    writer: Heartbeat,
     /// Free bytes when last looked.
-    free: AtomicU64,
+    free_bytes: AtomicU64,
     /// Free bytes below which writes are refused.
-    min_free: u64,
+    min_free_bytes: u64,
     /// Calls applied and flushes made since the start.
     calls: AtomicU64,
     flushes: AtomicU64,
@@ -78,13 +78,13 @@ pub(crate) struct Pulse {
     failure: OnceLock<String>,
 }
 
-impl Pulse {
-    pub(crate) fn new(min_free: u64) -> Self {
+impl StorageHealth {
+    pub(crate) fn new(min_free_bytes: u64) -> Self {
         Self {
-            thread: Steps::default(),
-            writer: Steps::default(),
-            free: AtomicU64::new(u64::MAX),
-            min_free,
+            thread: Heartbeat::default(),
+            writer: Heartbeat::default(),
+            free_bytes: AtomicU64::new(u64::MAX),
+            min_free_bytes,
             calls: AtomicU64::new(0),
             flushes: AtomicU64::new(0),
             failure: OnceLock::new(),
@@ -93,45 +93,45 @@ impl Pulse {
 
     /// The storage thread moves, or has no work. Only that thread says so, again and again: it may hang
     /// without work, too, while it looks at the disk, or if nobody can wake it.
-    pub(crate) fn beat(&self) {
-        self.thread.take();
+    pub(crate) fn heartbeat(&self) {
+        self.thread.increment();
     }
 
     /// The thread that writes to sled moves, or has no work. Only that thread says so.
-    pub(crate) fn beat_writer(&self) {
-        self.writer.take();
+    pub(crate) fn writer_heartbeat(&self) {
+        self.writer.increment();
     }
 
     /// Rises while the thread that writes to sled gets on.
-    pub(crate) fn writer_steps(&self) -> u64 {
-        self.writer.taken.load(Relaxed)
+    pub(crate) fn writer_heartbeats(&self) -> u64 {
+        self.writer.count.load(Relaxed)
     }
 
     /// The watcher looks, every [`WATCH_EVERY`].
-    pub(crate) fn look(&self) {
-        self.thread.look();
-        self.writer.look();
+    pub(crate) fn sample(&self) {
+        self.thread.sample();
+        self.writer.sample();
     }
 
     /// What is wrong, as of the last look.
-    pub(crate) fn trouble(&self) -> Option<Trouble<'_>> {
+    pub(crate) fn fault(&self) -> Option<StorageFault<'_>> {
         if let Some(reason) = self.failure() {
-            return Some(Trouble::Failed(reason));
+            return Some(StorageFault::Failed(reason));
         }
-        let (thread, writer) = (self.thread.still_for(), self.writer.still_for());
-        if thread >= STUCK_AFTER {
-            return Some(Trouble::Thread(thread));
+        let (thread, writer) = (self.thread.stalled_for(), self.writer.stalled_for());
+        if thread >= STALL_TIMEOUT {
+            return Some(StorageFault::ThreadStalled(thread));
         }
-        (writer >= WRITER_STUCK_AFTER).then_some(Trouble::Writer(writer))
+        (writer >= WRITER_STALL_TIMEOUT).then_some(StorageFault::WriterStalled(writer))
     }
 
-    pub(crate) fn set_free(&self, free: u64) {
-        self.free.store(free, Relaxed);
+    pub(crate) fn set_free_bytes(&self, free_bytes: u64) {
+        self.free_bytes.store(free_bytes, Relaxed);
     }
 
     /// Free bytes, and how many must stay free.
-    pub(crate) fn space(&self) -> (u64, u64) {
-        (self.free.load(Relaxed), self.min_free)
+    pub(crate) fn disk_space(&self) -> (u64, u64) {
+        (self.free_bytes.load(Relaxed), self.min_free_bytes)
     }
 
     pub(crate) fn count_call(&self) {
@@ -173,44 +173,44 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thread_that_does_not_move_is_stuck_with_or_without_work() {
-        let pulse = Pulse::new(0);
+    fn missing_heartbeat_is_a_stall() {
+        let health = StorageHealth::new(0);
         let both = || {
-            pulse.beat();
-            pulse.beat_writer();
-            pulse.look();
-            assert_eq!(pulse.trouble(), None, "both move");
+            health.heartbeat();
+            health.writer_heartbeat();
+            health.sample();
+            assert_eq!(health.fault(), None, "both move");
         };
-        let check = |moves: fn(&Pulse), after: Duration, stuck: Trouble<'_>| {
-            let looks = after.as_millis() / WATCH_EVERY.as_millis();
-            for _ in 0..2 * looks {
+        let check = |heartbeat: fn(&StorageHealth), after: Duration, stuck: StorageFault<'_>| {
+            let samples = after.as_millis() / WATCHDOG_INTERVAL.as_millis();
+            for _ in 0..2 * samples {
                 both();
             }
             // One of them is not enough.
-            for _ in 1..looks {
-                moves(&pulse);
-                pulse.look();
-                assert_eq!(pulse.trouble(), None);
+            for _ in 1..samples {
+                heartbeat(&health);
+                health.sample();
+                assert_eq!(health.fault(), None);
             }
-            moves(&pulse);
-            pulse.look();
-            assert_eq!(pulse.trouble(), Some(stuck));
+            heartbeat(&health);
+            health.sample();
+            assert_eq!(health.fault(), Some(stuck));
         };
         check(
-            Pulse::beat_writer,
-            STUCK_AFTER,
-            Trouble::Thread(STUCK_AFTER),
+            StorageHealth::writer_heartbeat,
+            STALL_TIMEOUT,
+            StorageFault::ThreadStalled(STALL_TIMEOUT),
         );
-        let by_writer = Trouble::Writer(WRITER_STUCK_AFTER);
-        check(Pulse::beat, WRITER_STUCK_AFTER, by_writer);
+        let by_writer = StorageFault::WriterStalled(WRITER_STALL_TIMEOUT);
+        check(StorageHealth::heartbeat, WRITER_STALL_TIMEOUT, by_writer);
         both();
     }
 
     #[test]
-    fn the_first_failure_stands() {
-        let pulse = Pulse::new(0);
-        pulse.fail("first");
-        pulse.fail("second");
-        assert_eq!(pulse.failure(), Some("first"));
+    fn first_failure_is_retained() {
+        let health = StorageHealth::new(0);
+        health.fail("first");
+        health.fail("second");
+        assert_eq!(health.failure(), Some("first"));
     }
 }

@@ -6,35 +6,35 @@ use std::{
 };
 
 use crate::{
-    files::{Files, State},
+    files::{RunState, StorePaths},
     open::copies,
 };
 
 /// What is seen.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Look {
+pub struct StoreInspection {
     /// There is a store.
-    pub there: bool,
+    pub exists: bool,
     /// Damage was found and is not repaired.
-    pub damaged: bool,
+    pub is_corrupt: bool,
     /// The last run closed it.
-    pub clean: bool,
+    pub closed_cleanly: bool,
     /// How many copies of a damaged store lie beside it.
-    pub kept: usize,
+    pub corrupt_copies: usize,
     /// What a restore is writing, or has left when it was killed.
-    pub restoring: Option<PathBuf>,
+    pub restore_dir: Option<PathBuf>,
 }
 
 /// Looks at a store's folder.
-pub fn look(path: &Path) -> io::Result<Look> {
-    let files = Files::new(path)?;
-    let state = State::read(&files);
+pub fn inspect_store(path: &Path) -> io::Result<StoreInspection> {
+    let files = StorePaths::new(path)?;
+    let state = RunState::read(&files);
     let restoring = files.restoring();
-    Ok(Look {
-        there: files.sled_log().try_exists()?,
-        damaged: files.damaged().try_exists()?,
-        clean: state.is_some_and(|state| state.clean),
-        kept: copies(&files).unwrap_or_default().len(),
-        restoring: restoring.try_exists()?.then_some(restoring),
+    Ok(StoreInspection {
+        exists: files.sled_log().try_exists()?,
+        is_corrupt: files.damaged_marker().try_exists()?,
+        closed_cleanly: state.is_some_and(|state| state.clean),
+        corrupt_copies: copies(&files).unwrap_or_default().len(),
+        restore_dir: restoring.try_exists()?.then_some(restoring),
     })
 }

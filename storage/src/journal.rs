@@ -18,6 +18,7 @@
 //! **Invariant:** files go in the order in which they were written. What says that a row was removed
 //! goes after the row.
 
+mod compact;
 pub(crate) mod index;
 mod load;
 mod record;
@@ -25,7 +26,6 @@ mod scan;
 pub(crate) mod syncer;
 #[cfg(test)]
 mod tests;
-mod compact;
 
 use std::collections::VecDeque;
 use std::fs::OpenOptions;
@@ -34,39 +34,39 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::files::{make_folder, remove_folder};
-pub(crate) use load::{Flaw, Leniency};
+use crate::files::{create_private_dir, remove_dir_if_exists};
+use compact::Compaction;
+pub(crate) use load::{LoadError, RecoveryMode};
 use record::MAGIC;
-pub(crate) use record::Write;
-use syncer::{Synced, Syncer};
-use compact::Tidying;
+pub(crate) use record::RowWrite;
+use syncer::{SyncedFile, Syncer};
 
 /// A file that is longer gets a successor. Tests see more of them.
-const FILE: u64 = if cfg!(test) { 2 << 10 } else { 4 << 20 };
+const MAX_SEGMENT_BYTES: u64 = if cfg!(test) { 2 << 10 } else { 4 << 20 };
 
 /// Bytes that may wait to be written before the calls that wait for them are done.
-const PENDING: usize = 1 << 20;
+const MAX_PENDING_BYTES: usize = 1 << 20;
 
 /// Where a value stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct Position {
     /// The number of the file.
-    pub(crate) file: u32,
+    pub(crate) segment: u32,
     /// How many bytes stand before it.
-    pub(crate) at: u32,
+    pub(crate) offset: u32,
 }
 
 /// The rows of a journal, as they are in memory.
-pub(crate) trait Rows {
+pub(crate) trait JournalIndex {
     /// Makes a change that stands at `place`. Says how long the value was that does not count any
     /// more, if there was one.
-    fn apply(&mut self, write: Write<'_>, place: Place) -> Option<usize>;
+    fn apply(&mut self, write: RowWrite<'_>, position: Position) -> Option<usize>;
 
     /// Whether a row still is what stands at `place`.
-    fn counts(&self, write: Write<'_>, place: Place) -> bool;
+    fn is_live(&self, write: RowWrite<'_>, position: Position) -> bool;
 
     /// A row that counts was written anew at `place`.
-    fn moved(&mut self, write: Write<'_>, place: Place);
+    fn relocate(&mut self, write: RowWrite<'_>, position: Position);
 }
 
 /// One of the files.
@@ -77,127 +77,130 @@ struct Segment {
 }
 
 /// Rows, and what they take on the disk.
-pub(crate) struct Counted<R> {
+pub(crate) struct SizedIndex<R> {
     pub(crate) rows: R,
     /// Bytes of rows that count.
-    bytes: u64,
+    live_bytes: u64,
 }
 
 /// A journal that is open.
 pub(crate) struct Journal<R> {
-    counted: Counted<R>,
-    folder: PathBuf,
+    index: SizedIndex<R>,
+    dir: PathBuf,
     /// The files that are complete, oldest first.
-    older: VecDeque<Segment>,
+    sealed: VecDeque<Segment>,
     /// The one that is written to, without what is pending.
-    last: Segment,
-    file: Arc<Synced>,
+    active: Segment,
+    file: Arc<SyncedFile>,
     /// What is to be written next, at the end of the last file.
     pending: Vec<u8>,
-    tidying: Option<Tidying>,
+    compaction: Option<Compaction>,
     /// Bytes written since the last step of tidying.
-    written: u64,
+    written_since_compaction: u64,
     syncer: Syncer,
 }
 
-impl<R: Rows> Counted<R> {
+impl<R: JournalIndex> SizedIndex<R> {
     fn new(rows: R) -> Self {
-        Self { rows, bytes: 0 }
+        Self {
+            rows,
+            live_bytes: 0,
+        }
     }
 
-    fn apply(&mut self, write: Write<'_>, place: Place) {
+    fn apply(&mut self, write: RowWrite<'_>, position: Position) {
         let key = write.key.len();
-        if let Some(value) = self.rows.apply(write, place) {
-            self.bytes -= record::cost(key, value);
+        if let Some(value) = self.rows.apply(write, position) {
+            self.live_bytes -= record::encoded_len(key, value);
         }
         if let Some(value) = write.value {
-            self.bytes += record::cost(key, value.len());
+            self.live_bytes += record::encoded_len(key, value.len());
         }
     }
 }
 
-impl<R: Rows> Journal<R> {
+impl<R: JournalIndex> Journal<R> {
     /// Makes a new one in the place of whatever a start that was cut short has left.
-    pub(crate) fn create(folder: &Path, rows: R, syncer: Syncer) -> io::Result<Self> {
-        remove_folder(folder)?;
-        make_folder(folder)?;
-        syncer.name(folder);
-        let (last, file) = start(folder, 1, &syncer)?;
+    pub(crate) fn create(dir: &Path, rows: R, syncer: Syncer) -> io::Result<Self> {
+        remove_dir_if_exists(dir)?;
+        create_private_dir(dir)?;
+        syncer.sync_parent(dir);
+        let (active, file) = create_segment(dir, 1, &syncer)?;
         Ok(Self::new(
-            folder,
-            Counted::new(rows),
+            dir,
+            SizedIndex::new(rows),
             VecDeque::new(),
-            last,
+            active,
             file,
             syncer,
         ))
     }
 
     fn new(
-        folder: &Path,
-        counted: Counted<R>,
-        older: VecDeque<Segment>,
-        last: Segment,
-        file: Arc<Synced>,
+        dir: &Path,
+        index: SizedIndex<R>,
+        sealed: VecDeque<Segment>,
+        active: Segment,
+        file: Arc<SyncedFile>,
         syncer: Syncer,
     ) -> Self {
         Self {
-            counted,
-            folder: folder.to_owned(),
-            older,
-            last,
+            index,
+            dir: dir.to_owned(),
+            sealed,
+            active,
             file,
             pending: Vec::new(),
-            tidying: None,
-            written: 0,
+            compaction: None,
+            written_since_compaction: 0,
             syncer,
         }
     }
 
     /// The rows as they are now.
     pub(crate) fn rows(&self) -> &R {
-        &self.counted.rows
+        &self.index.rows
     }
 
     /// Makes changes that are kept all together or not at all. They are on their way to the disk
     /// after the next [`Journal::flush`].
-    pub(crate) fn commit(&mut self, writes: &[Write<'_>]) -> io::Result<()> {
-        let places = self.append(writes)?;
-        for (write, place) in writes.iter().zip(places) {
-            self.counted.apply(*write, place);
+    pub(crate) fn commit(&mut self, writes: &[RowWrite<'_>]) -> io::Result<()> {
+        let positions = self.append(writes)?;
+        for (write, position) in writes.iter().zip(positions) {
+            self.index.apply(*write, position);
         }
         Ok(())
     }
 
     /// Writes a record; says where its values stand.
-    fn append(&mut self, writes: &[Write<'_>]) -> io::Result<Vec<Place>> {
-        let start = self.begin()?;
-        let places = writes.iter().map(|write| self.put(*write));
-        let places = places.collect::<io::Result<_>>()?;
+    fn append(&mut self, writes: &[RowWrite<'_>]) -> io::Result<Vec<Position>> {
+        let start = self.begin_record()?;
+        let positions = writes.iter().map(|write| self.put(*write));
+        let positions = positions.collect::<io::Result<_>>()?;
         record::end(&mut self.pending, start);
-        Ok(places)
+        Ok(positions)
     }
 
     /// Begins a record, in a new file if this one is long enough.
-    fn begin(&mut self) -> io::Result<usize> {
-        if self.pending.len() >= PENDING {
+    fn begin_record(&mut self) -> io::Result<usize> {
+        if self.pending.len() >= MAX_PENDING_BYTES {
             self.flush()?;
         }
-        if self.last.length + self.pending.len() as u64 >= FILE {
+        if self.active.length + self.pending.len() as u64 >= MAX_SEGMENT_BYTES {
             self.flush()?;
-            let (next, file) = start(&self.folder, self.last.number + 1, &self.syncer)?;
-            self.older.push_back(self.last);
-            (self.last, self.file) = (next, file);
+            let (next, file) = create_segment(&self.dir, self.active.number + 1, &self.syncer)?;
+            self.sealed.push_back(self.active);
+            (self.active, self.file) = (next, file);
         }
         Ok(record::begin(&mut self.pending))
     }
 
     /// Adds a write to the record that was begun; says where its value stands.
-    fn put(&mut self, write: Write<'_>) -> io::Result<Place> {
-        let at = self.last.length + record::put(&mut self.pending, write) as u64;
-        let at = u32::try_from(at).map_err(io::Error::other)?;
-        let file = self.last.number;
-        Ok(Place { file, at })
+    fn put(&mut self, write: RowWrite<'_>) -> io::Result<Position> {
+        let offset = self.active.length + record::put(&mut self.pending, write) as u64;
+        let offset = u32::try_from(offset).map_err(io::Error::other)?;
+        let segment = self.active.number;
+        Ok(Position { segment, offset })
     }
 
     /// Hands what is pending to the system: it survives the death of the process.
@@ -205,25 +208,26 @@ impl<R: Rows> Journal<R> {
         if self.pending.is_empty() {
             return Ok(());
         }
-        self.file.write(&self.pending, self.last.length)?;
+        self.file.write(&self.pending, self.active.length)?;
         self.syncer.sync(&self.file);
-        self.last.length += self.pending.len() as u64;
-        self.written += self.pending.len() as u64;
+        self.active.length += self.pending.len() as u64;
+        self.written_since_compaction += self.pending.len() as u64;
         self.pending.clear();
-        self.pending.shrink_to(PENDING);
+        self.pending.shrink_to(MAX_PENDING_BYTES);
         Ok(())
     }
 
     /// Reads a value.
-    pub(crate) fn read(&self, place: Place, length: usize) -> io::Result<Vec<u8>> {
+    pub(crate) fn read(&self, position: Position, length: usize) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; length];
-        let at = u64::from(place.at);
-        if place.file != self.last.number {
-            Synced::new(std::fs::File::open(self.path(place.file))?).read(&mut bytes, at)?;
-        } else if at < self.last.length {
-            self.file.read(&mut bytes, at)?;
+        let offset = u64::from(position.offset);
+        if position.segment != self.active.number {
+            SyncedFile::new(std::fs::File::open(self.path(position.segment))?)
+                .read(&mut bytes, offset)?;
+        } else if offset < self.active.length {
+            self.file.read(&mut bytes, offset)?;
         } else {
-            let from = (at - self.last.length) as usize;
+            let from = (offset - self.active.length) as usize;
             bytes.copy_from_slice(&self.pending[from..from + length]);
         }
         Ok(bytes)
@@ -231,29 +235,33 @@ impl<R: Rows> Journal<R> {
 
     /// Bytes of all files.
     fn length(&self) -> u64 {
-        let older: u64 = self.older.iter().map(|segment| segment.length).sum();
-        older + self.last.length + self.pending.len() as u64
+        let sealed: u64 = self.sealed.iter().map(|segment| segment.length).sum();
+        sealed + self.active.length + self.pending.len() as u64
     }
 
     fn path(&self, number: u32) -> PathBuf {
-        path(&self.folder, number)
+        path(&self.dir, number)
     }
 }
 
 /// Makes a file to write to.
-fn start(folder: &Path, number: u32, syncer: &Syncer) -> io::Result<(Segment, Arc<Synced>)> {
-    let path = path(folder, number);
+fn create_segment(
+    dir: &Path,
+    number: u32,
+    syncer: &Syncer,
+) -> io::Result<(Segment, Arc<SyncedFile>)> {
+    let path = path(dir, number);
     let mut options = OpenOptions::new();
     options.read(true).write(true).create_new(true).mode(0o600);
-    let file = Synced::new(options.open(&path)?);
+    let file = SyncedFile::new(options.open(&path)?);
     file.write(MAGIC, 0)?;
-    syncer.name(&path);
+    syncer.sync_parent(&path);
     syncer.sync(&file);
     let length = MAGIC.len() as u64;
     Ok((Segment { number, length }, file))
 }
 
 /// Names sort by number.
-fn path(folder: &Path, number: u32) -> PathBuf {
-    folder.join(format!("{number:010}"))
+fn path(dir: &Path, number: u32) -> PathBuf {
+    dir.join(format!("{number:010}"))
 }

@@ -18,13 +18,13 @@ pub fn members<'a, const N: usize>(
         return serde_json::from_str::<IgnoredAny>(text).map(|_| [None; N]);
     }
     let mut json = serde_json::Deserializer::from_str(text);
-    let found = json.deserialize_map(Members(names))?;
+    let found = json.deserialize_map(MembersVisitor(names))?;
     json.end().map(|()| found)
 }
 
-struct Members<'n, const N: usize>([&'n str; N]);
+struct MembersVisitor<'n, const N: usize>([&'n str; N]);
 
-impl<'de, const N: usize> Visitor<'de> for Members<'_, N> {
+impl<'de, const N: usize> Visitor<'de> for MembersVisitor<'_, N> {
     type Value = [Option<&'de RawValue>; N];
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -33,9 +33,9 @@ impl<'de, const N: usize> Visitor<'de> for Members<'_, N> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
         let mut found = [None; N];
-        while let Some(nth) = map.next_key_seed(Nth(&self.0))? {
-            match nth {
-                Some(nth) => found[nth] = Some(map.next_value()?),
+        while let Some(index) = map.next_key_seed(KeyIndex(&self.0))? {
+            match index {
+                Some(index) => found[index] = Some(map.next_value()?),
                 None => _ = map.next_value::<IgnoredAny>()?,
             }
         }
@@ -44,9 +44,9 @@ impl<'de, const N: usize> Visitor<'de> for Members<'_, N> {
 }
 
 /// Which of the names a key is, if any. As bytes: a key may hold half an emoji, too.
-struct Nth<'n>(&'n [&'n str]);
+struct KeyIndex<'n>(&'n [&'n str]);
 
-impl<'de> DeserializeSeed<'de> for Nth<'_> {
+impl<'de> DeserializeSeed<'de> for KeyIndex<'_> {
     type Value = Option<usize>;
 
     fn deserialize<D: Deserializer<'de>>(self, key: D) -> Result<Self::Value, D::Error> {
@@ -54,7 +54,7 @@ impl<'de> DeserializeSeed<'de> for Nth<'_> {
     }
 }
 
-impl Visitor<'_> for Nth<'_> {
+impl Visitor<'_> for KeyIndex<'_> {
     type Value = Option<usize>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -79,17 +79,23 @@ mod tests {
     }
 
     #[test]
-    fn members_are_found_whatever_stands_beside_them() {
+    fn unrepresentable_siblings_are_ignored() {
         let deep = "[".repeat(10_000) + &"]".repeat(10_000);
-        for beside in [
+        for other_value in [
             r#""half an emoji \ud83d""#,
             r#"{"\udc00": 1}"#,
             "1e999",
             &deep,
         ] {
-            let text = format!(r#" {{"a": {beside}, "b" : {{"c": 1.50}} , "\ud83d": {beside}}} "#);
-            assert_eq!(member(&text, "b"), Some(r#"{"c": 1.50}"#), "{beside:.20}");
-            assert_eq!(member(&text, "a"), Some(beside), "{beside:.20}");
+            let text = format!(
+                r#" {{"a": {other_value}, "b" : {{"c": 1.50}} , "\ud83d": {other_value}}} "#
+            );
+            assert_eq!(
+                member(&text, "b"),
+                Some(r#"{"c": 1.50}"#),
+                "{other_value:.20}"
+            );
+            assert_eq!(member(&text, "a"), Some(other_value), "{other_value:.20}");
             assert_eq!(member(&text, "c"), None);
         }
         assert_eq!(member(r#"{"a":1,"\u0061":2}"#, "a"), Some("2"));
@@ -99,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_json_is_an_error() {
+    fn invalid_json_is_an_error() {
         for text in ["", "{", "{}x", r#"{"a":}"#, "[1,]", r#"{"a":1}{"#, "{a:1}"] {
             assert!(members(text, ["a"]).is_err(), "{text}");
         }
@@ -108,19 +114,19 @@ mod tests {
     proptest! {
         #[test]
         fn agrees_with_a_full_parse(text in r#"\{("[ab]":([0-9]|"a"|\{\}|x),?){0,3}\}"#) {
-            let whole = serde_json::from_str::<Value>(&text);
+            let parsed = serde_json::from_str::<Value>(&text);
             let found = members(&text, ["a", "b"]);
-            prop_assert_eq!(whole.is_ok(), found.is_ok());
-            if let (Ok(whole), Ok([a, b])) = (whole, found) {
+            prop_assert_eq!(parsed.is_ok(), found.is_ok());
+            if let (Ok(parsed), Ok([a, b])) = (parsed, found) {
                 for (name, found) in [("a", a), ("b", b)] {
                     let found = found.map(|it| serde_json::from_str::<Value>(it.get()).unwrap());
-                    prop_assert_eq!(whole.get(name), found.as_ref());
+                    prop_assert_eq!(parsed.get(name), found.as_ref());
                 }
             }
         }
 
         #[test]
-        fn never_panics(text: String) {
+        fn arbitrary_input_never_panics(text: String) {
             let _ = members(&text, ["a"]);
         }
     }

@@ -46,30 +46,33 @@ mod codec;
 mod embedded;
 mod error;
 mod files;
+mod health;
+mod inspect;
 mod journal;
 pub mod json;
-mod inspect;
 #[cfg_attr(not(feature = "mongodb"), path = "mongo/stub.rs")]
 pub mod mongo;
 mod open;
-mod health;
 mod store;
 
 pub use backup::{
-    About, Backup, BackupError, Choice, Contents, RestoreError, Restored, check_backup, restore,
+    Backup, BackupContents, BackupError, BackupInfo, RestoreError, RestoreOptions, RestoreReport,
+    check_backup, restore,
 };
 pub use embedded::accounts::{AccountChange, AccountRecord, AccountTable};
 pub use embedded::digests::{Digest, ReplicatedTable, group_of, window_of};
-pub use embedded::expiry::Swept;
+pub use embedded::expiry::SweepStats;
 pub use embedded::keys::ApiKey;
 pub use embedded::log::{LogBatch, LogDump};
-pub use embedded::opaque::{Counter, Pair, Stay, StayChange};
-pub use embedded::replication::{Merged, Record, RecordPage, Scan, ScanPosition};
+pub use embedded::mongo_sessions::CachedMongoSession;
+pub use embedded::opaque::{ConnectionRecord, CounterRow, KeyValue, RowChange};
+pub use embedded::replication::{
+    MergeOutcome, RecordPage, ReplicatedRecord, ScanPosition, ScanRequest,
+};
 pub use embedded::revocations::{Revocation, RevocationPage};
-pub use embedded::sessions::{SESSION_KEPT_MS, Session};
-pub use embedded::mongo_sessions::SharedSession;
+pub use embedded::sessions::{EXPIRED_SESSION_RETENTION_MS, Session};
 pub use embedded::users::User;
 pub use error::{OpenError, StoreError};
-pub use inspect::{Look, look};
+pub use inspect::{StoreInspection, inspect_store};
 pub use open::{OpenReport, StoreConfig};
-pub use store::{Health, Stats, Store, replication::SYNCHRONIZED};
+pub use store::{Health, Store, StoreStats, replication::SYNCHRONIZED_KEY};

@@ -23,20 +23,20 @@
 //! stream while the server is searching for it: a MongoDB that is
 //! away, slow or refusing costs its callers that long and nobody else anything.
 
-mod types;
 mod changes;
 mod driver_error;
 mod error;
-mod metrics;
 mod filter;
 mod find;
 mod health;
 mod indexes;
 mod lease;
-mod to_json;
+mod metrics;
 mod privileges;
 pub mod session;
 mod session_reader;
+mod to_json;
+mod types;
 mod uri;
 mod uri_options;
 
@@ -51,57 +51,58 @@ use mongodb::options::{ClientOptions, ReadPreference, SelectionCriteria};
 use mongodb::{Client, Database};
 use tokio::sync::{OnceCell, Semaphore};
 
-pub use types::{
-    About, Change, ChangesError, Find, FindError, FindValue, Index, LEASES, LeaseKeep, LeaseRow,
-    MongoConfig, READING_CHANGES, ReadError, SessionChange, Step, Watch, WatchError,
-};
-pub use changes::{Changes, Row};
+pub use changes::{ChangeReader, ChangedDocument};
 pub use error::MongoError;
-pub use metrics::MongoFigures;
 pub use health::MongoHealth;
-pub use lease::Token;
-pub use privileges::Rights;
+pub use lease::ResumePoint;
+pub use metrics::MongoMetrics;
+pub use privileges::Privileges;
 pub use session_reader::{MongoSessions, SessionStream};
-pub use uri::{UriError, read_uri, tls_files, uri_warnings};
+pub use types::{
+    ChangeEvent, ChangeStep, ChangeStreamError, FieldValue, FindError, FindQuery, Index,
+    LEASES_COLLECTION, LeaseDocument, LeaseUpdate, MongoConfig, MongoSessionError,
+    READ_CHANGES_OPERATION, ServerInfo, SessionChange, SessionWatchError, WatchSpec,
+};
+pub use uri::{UriError, parse_uri, tls_files, uri_warnings};
 
-use health::Ledger;
+use health::HealthTracker;
 
 /// Why no MongoDB can be used, in a program that is built without the driver.
-pub const MISSING: Option<UriError> = None;
+pub const UNAVAILABLE_REASON: Option<UriError> = None;
 
 /// What operations return.
 type Reply<'a, T, E = MongoError> = BoxFuture<'a, Result<T, E>>;
 
 /// The share of the connections that operations may take; further ones wait. The rest is for what
 /// must not wait behind what many clients ask for.
-const SHARE: (usize, usize) = (4, 5);
+const POOL_SHARE: (usize, usize) = (4, 5);
 
 /// Taken for the number of connections where the connection string sets no bound.
-const UNBOUNDED: u32 = 512;
+const UNBOUNDED_POOL_SIZE: u32 = 512;
 
 /// Operations that may wait; further ones are refused.
-const WAITING: usize = 16_384;
+const MAX_QUEUED_OPERATIONS: usize = 16_384;
 
 /// Operations under way at once that do not wait behind those: there are never more of them.
-const FIRST: usize = 64;
+const MAX_PRIORITY_OPERATIONS: usize = 64;
 
 /// Connections to one server unless the connection string says otherwise. The driver's default of
 /// 10 would make sessions wait for snapshots.
-const POOL: u32 = 50;
+const DEFAULT_POOL_SIZE: u32 = 50;
 
 /// How often the driver looks at a server. After an error it may take so long until it uses the server
 /// again; its default is 10 s.
-const HEARTBEAT: Duration = Duration::from_secs(2);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What MongoDB's log calls this program, unless the connection string names it.
 const APP_NAME: &str = "tidings";
 
 /// How often MongoDB is asked whether it is there: it is known to be away, or back, without anybody
 /// needing it.
-const PING_EVERY: Duration = Duration::from_secs(2);
+const PING_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long most members of a replica set may lack a write and take in no other.
-const LAG: Duration = Duration::from_secs(3);
+const MAX_MAJORITY_LAG: Duration = Duration::from_secs(3);
 
 /// A cheap handle; clones share connections, health and counts.
 #[derive(Clone)]
@@ -113,20 +114,20 @@ struct Inner {
     /// Made at the first use: `mongodb+srv` asks name servers, which may be away too.
     client: OnceCell<Client>,
     /// Has room once there is a client, which knows how much.
-    room: Semaphore,
-    at_once: OnceLock<usize>,
-    waiting: Semaphore,
-    first: Semaphore,
-    ledger: Mutex<Ledger>,
+    permits: Semaphore,
+    max_concurrent: OnceLock<usize>,
+    queue_permits: Semaphore,
+    priority_permits: Semaphore,
+    health_tracker: Mutex<HealthTracker>,
     is_lagging: AtomicBool,
     /// Without those that are under way.
-    figures: Mutex<MongoFigures>,
+    metrics: Mutex<MongoMetrics>,
 }
 
 impl Mongo {
     /// A handle to the MongoDB of a connection string, which need not be there yet.
     pub fn open(mut config: MongoConfig) -> Result<Mongo, UriError> {
-        let named = read_uri(&config.uri)?;
+        let named = parse_uri(&config.uri)?;
         config.uri = uri_options::sanitize(&config.uri)?.uri;
         let database = config.database.clone().or(named);
         let database = database.ok_or(UriError::NoDatabase)?;
@@ -134,13 +135,13 @@ impl Mongo {
             config,
             database,
             client: OnceCell::new(),
-            room: Semaphore::new(0),
-            at_once: OnceLock::new(),
-            waiting: Semaphore::new(WAITING),
-            first: Semaphore::new(FIRST),
-            ledger: Mutex::default(),
+            permits: Semaphore::new(0),
+            max_concurrent: OnceLock::new(),
+            queue_permits: Semaphore::new(MAX_QUEUED_OPERATIONS),
+            priority_permits: Semaphore::new(MAX_PRIORITY_OPERATIONS),
+            health_tracker: Mutex::default(),
             is_lagging: AtomicBool::new(false),
-            figures: Mutex::default(),
+            metrics: Mutex::default(),
         })))
     }
 
@@ -151,67 +152,67 @@ impl Mongo {
     /// waiting for an answer, so this leaves nothing behind; whether a write took place is unknown.
     pub async fn run<T, F>(
         &self,
-        what: &'static str,
+        operation: &'static str,
         work: impl FnOnce(Database) -> F,
     ) -> Result<T, MongoError>
     where
         F: Future<Output = mongodb::error::Result<T>>,
     {
-        let begun = Instant::now();
-        let Ok(waiting) = self.0.waiting.try_acquire() else {
-            return self.busy();
+        let started = Instant::now();
+        let Ok(queued) = self.0.queue_permits.try_acquire() else {
+            return self.reject_busy();
         };
-        let taking = async {
+        let acquire = async {
             self.database().await?;
-            self.0.room.acquire().await.map_err(|_| MongoError::Busy)
+            self.0.permits.acquire().await.map_err(|_| MongoError::Busy)
         };
-        let room = tokio::time::timeout(self.timeout(), taking).await;
-        drop(waiting);
-        let _room = match room {
-            Ok(Ok(room)) => room,
+        let permit = tokio::time::timeout(self.timeout(), acquire).await;
+        drop(queued);
+        let _permit = match permit {
+            Ok(Ok(permit)) => permit,
             Ok(Err(error)) => {
-                self.note(what, Err(&error));
+                self.record_outcome(operation, Err(&error));
                 return Err(error);
             }
-            Err(_) => return self.busy(),
+            Err(_) => return self.reject_busy(),
         };
-        let rest = self.timeout().saturating_sub(begun.elapsed());
-        self.run_within(rest, what, work).await
+        let remaining = self.timeout().saturating_sub(started.elapsed());
+        self.run_with_timeout(remaining, operation, work).await
     }
 
     /// As [`Mongo::run`], but does not wait behind what many clients ask for.
-    pub(super) async fn run_first<T, F>(
+    pub(super) async fn run_priority<T, F>(
         &self,
-        what: &'static str,
+        operation: &'static str,
         work: impl FnOnce(Database) -> F,
     ) -> Result<T, MongoError>
     where
         F: Future<Output = mongodb::error::Result<T>>,
     {
-        let Ok(_room) = self.0.first.try_acquire() else {
-            return self.busy();
+        let Ok(_permit) = self.0.priority_permits.try_acquire() else {
+            return self.reject_busy();
         };
-        self.run_within(self.timeout(), what, work).await
+        self.run_with_timeout(self.timeout(), operation, work).await
     }
 
-    async fn run_within<T, F>(
+    async fn run_with_timeout<T, F>(
         &self,
         time: Duration,
-        what: &'static str,
+        operation: &'static str,
         work: impl FnOnce(Database) -> F,
     ) -> Result<T, MongoError>
     where
         F: Future<Output = mongodb::error::Result<T>>,
     {
-        let doing = async { Ok(work(self.database().await?).await?) };
-        let done = tokio::time::timeout(time, doing).await;
-        let outcome = done.unwrap_or(Err(MongoError::Deadline(self.timeout())));
-        self.note(what, outcome.as_ref().map(|_| ()));
+        let task = async { Ok(work(self.database().await?).await?) };
+        let done = tokio::time::timeout(time, task).await;
+        let outcome = done.unwrap_or(Err(MongoError::Timeout(self.timeout())));
+        self.record_outcome(operation, outcome.as_ref().map(|_| ()));
         outcome
     }
 
     /// Too much is under way. That says nothing of MongoDB: what is under way does.
-    fn busy<T>(&self) -> Result<T, MongoError> {
+    fn reject_busy<T>(&self) -> Result<T, MongoError> {
         self.count(Err(&MongoError::Busy));
         Err(MongoError::Busy)
     }
@@ -223,10 +224,10 @@ impl Mongo {
             let inner = &self.0;
             let client = inner.client.get_or_try_init(|| async {
                 let (client, pool) = connect(&inner.config).await?;
-                let at_once = inner
-                    .at_once
-                    .get_or_init(|| (pool * SHARE.0 / SHARE.1).max(1));
-                inner.room.add_permits(*at_once);
+                let max_concurrent = inner
+                    .max_concurrent
+                    .get_or_init(|| (pool * POOL_SHARE.0 / POOL_SHARE.1).max(1));
+                inner.permits.add_permits(*max_concurrent);
                 Ok::<_, MongoError>(client)
             });
             Ok(client.await?.database(&inner.database))
@@ -234,55 +235,61 @@ impl Mongo {
     }
 
     /// Notes how something went, for health and metrics; [`Mongo::run`] does it by itself.
-    pub fn note(&self, what: &'static str, outcome: Result<(), &MongoError>) {
+    pub fn record_outcome(&self, operation: &'static str, outcome: Result<(), &MongoError>) {
         self.count(outcome);
         match outcome {
-            Err(error) if error.is_trouble() => self.trouble(what, &error.to_string()),
-            _ => self.works(what),
+            Err(error) if error.is_unhealthy() => {
+                self.record_failure(operation, &error.to_string())
+            }
+            _ => self.record_success(operation),
         }
     }
 
     /// Notes that something does not work, for health alone.
-    pub fn trouble(&self, what: &'static str, why: &str) {
-        let changed = self.ledger().failed(what, why, now_ms());
-        self.tell_if(changed);
+    pub fn record_failure(&self, operation: &'static str, reason: &str) {
+        let changed = self
+            .health_tracker()
+            .record_failure(operation, reason, now_ms());
+        self.log_health_if(changed);
     }
 
     /// Notes that it works, for health alone.
-    pub fn works(&self, what: &'static str) {
-        let changed = self.ledger().worked(what);
-        self.tell_if(changed);
+    pub fn record_success(&self, operation: &'static str) {
+        let changed = self.health_tracker().record_success(operation);
+        self.log_health_if(changed);
     }
 
-    fn tell_if(&self, changed: bool) {
+    fn log_health_if(&self, changed: bool) {
         if changed {
             match self.health() {
-                MongoHealth::Degraded { why, .. } => tracing::warn!(why, "MongoDB is in trouble"),
-                MongoHealth::Untried | MongoHealth::Up => tracing::info!("MongoDB is there"),
+                MongoHealth::Degraded { reason, .. } => {
+                    tracing::warn!(reason, "MongoDB is in trouble")
+                }
+                MongoHealth::Unknown | MongoHealth::Up => tracing::info!("MongoDB is there"),
             }
         }
     }
 
     /// What is known of MongoDB, without asking it.
     pub fn health(&self) -> MongoHealth {
-        self.ledger().health()
+        self.health_tracker().health()
     }
 
     /// What was done, for metrics.
-    pub fn figures(&self) -> MongoFigures {
-        let free = self.0.room.available_permits() + self.0.first.available_permits();
-        let under_way = self.0.at_once.get().unwrap_or(&0) + FIRST;
+    pub fn metrics(&self) -> MongoMetrics {
+        let free = self.0.permits.available_permits() + self.0.priority_permits.available_permits();
+        let in_flight = self.0.max_concurrent.get().unwrap_or(&0) + MAX_PRIORITY_OPERATIONS;
         // The two are not read in one step.
-        let under_way = under_way.saturating_sub(free);
-        let figures = *locked(&self.0.figures);
-        MongoFigures {
-            under_way,
-            ..figures
+        let in_flight = in_flight.saturating_sub(free);
+        let metrics = *locked(&self.0.metrics);
+        MongoMetrics {
+            in_flight,
+            ..metrics
         }
     }
 
     fn count(&self, outcome: Result<(), &MongoError>) {
-        locked(&self.0.figures).count(outcome);
+        locked(&self.0.metrics).count(outcome);
     }
 
     /// The database's name.
@@ -300,10 +307,10 @@ impl Mongo {
     pub fn close(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             /// A server that is away forgets it all in half an hour.
-            const PATIENCE: Duration = Duration::from_millis(500);
+            const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
             if let Some(client) = self.0.client.get() {
-                let ending = client.clone().shutdown().immediate(true);
-                let _ = tokio::time::timeout(PATIENCE, ending).await;
+                let shutdown = client.clone().shutdown().immediate(true);
+                let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, shutdown).await;
             }
             // Nor does it begin when the last handle goes.
             std::mem::forget(self);
@@ -313,24 +320,24 @@ impl Mongo {
     /// Asks MongoDB again and again whether it is there; has no end.
     pub fn watch_health(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let mut lag = Lag::default();
+            let mut lag = LagTracker::default();
             loop {
-                let asked = self.run_first("ping", |database| async move {
+                let ping = self.run_priority("ping", |database| async move {
                     /// Servers before 4.4.2 know no `hello`.
-                    const UNKNOWN: i32 = 59;
-                    let said = database.run_command(doc! { "hello": 1 }).await;
-                    match said.as_ref().map_err(|error| &*error.kind) {
-                        Err(ErrorKind::Command(error)) if error.code == UNKNOWN => {
+                    const COMMAND_NOT_FOUND: i32 = 59;
+                    let response = database.run_command(doc! { "hello": 1 }).await;
+                    match response.as_ref().map_err(|error| &*error.kind) {
+                        Err(ErrorKind::Command(error)) if error.code == COMMAND_NOT_FOUND => {
                             database.run_command(doc! { "ping": 1 }).await
                         }
-                        _ => said,
+                        _ => response,
                     }
                 });
-                if let Ok(said) = asked.await {
-                    self.ledger().is_there(now_ms());
-                    self.note_lag(lag.look(&said, Instant::now()));
+                if let Ok(response) = ping.await {
+                    self.health_tracker().expire_stale_failures(now_ms());
+                    self.record_lag(lag.observe(&response, Instant::now()));
                 }
-                tokio::time::sleep(PING_EVERY).await;
+                tokio::time::sleep(PING_INTERVAL).await;
             }
         })
     }
@@ -341,21 +348,21 @@ impl Mongo {
         self.0.is_lagging.load(Relaxed)
     }
 
-    fn note_lag(&self, lag: Duration) {
-        let is_lagging = lag >= LAG;
+    fn record_lag(&self, lag: Duration) {
+        let is_lagging = lag >= MAX_MAJORITY_LAG;
         self.0.is_lagging.store(is_lagging, Relaxed);
         if is_lagging {
             let seconds = lag.as_secs();
-            let why =
+            let reason =
                 format!("most members are {seconds} s behind: changes are told late or not at all");
-            self.trouble("replica set", &why);
+            self.record_failure("replica set", &reason);
         } else {
-            self.works("replica set");
+            self.record_success("replica set");
         }
     }
 
-    fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        locked(&self.0.ledger)
+    fn health_tracker(&self) -> MutexGuard<'_, HealthTracker> {
+        locked(&self.0.health_tracker)
     }
 }
 
@@ -366,26 +373,26 @@ fn locked<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// How long most members of a replica set have been behind its primary, by what that says of itself.
 #[derive(Default)]
-struct Lag {
+struct LagTracker {
     /// If they were behind at the last look, the last write that most of them had, and since when.
-    had: Option<(Timestamp, Instant)>,
+    stalled_at: Option<(Timestamp, Instant)>,
 }
 
-impl Lag {
+impl LagTracker {
     /// Nothing while they get on: an idle set writes every ten seconds, and is behind for a moment then.
-    fn look(&mut self, hello: &Document, now: Instant) -> Duration {
+    fn observe(&mut self, hello: &Document, now: Instant) -> Duration {
         let at = |name| {
             let last = hello.get_document("lastWrite").ok()?;
             last.get_document(name).ok()?.get_timestamp("ts").ok()
         };
         let known = at("opTime").zip(at("majorityOpTime"));
-        let behind = known.filter(|(written, has)| written > has);
-        let before = self.had.take();
-        self.had = behind.map(|(_, has)| match before {
-            Some((had, since)) if had == has => (had, since),
-            _ => (has, now),
+        let behind = known.filter(|(written, majority)| written > majority);
+        let before = self.stalled_at.take();
+        self.stalled_at = behind.map(|(_, majority)| match before {
+            Some((previous, since)) if previous == majority => (previous, since),
+            _ => (majority, now),
         });
-        self.had
+        self.stalled_at
             .map_or(Duration::ZERO, |(_, since)| now.duration_since(since))
     }
 }
@@ -395,13 +402,13 @@ impl Lag {
 async fn connect(config: &MongoConfig) -> Result<(Client, usize), MongoError> {
     let mut options = ClientOptions::parse(&config.uri).await?;
     // A bit less than the deadline: then the driver can still say which server it did not reach.
-    let patience = config.timeout * 3 / 4;
-    options.server_selection_timeout.get_or_insert(patience);
-    options.connect_timeout.get_or_insert(patience);
-    options.heartbeat_freq.get_or_insert(HEARTBEAT);
-    let pool = match options.max_pool_size.unwrap_or(POOL) {
+    let timeout = config.timeout * 3 / 4;
+    options.server_selection_timeout.get_or_insert(timeout);
+    options.connect_timeout.get_or_insert(timeout);
+    options.heartbeat_freq.get_or_insert(HEARTBEAT_INTERVAL);
+    let pool = match options.max_pool_size.unwrap_or(DEFAULT_POOL_SIZE) {
         // It stands for no bound, which the driver refuses.
-        0 => UNBOUNDED,
+        0 => UNBOUNDED_POOL_SIZE,
         pool => pool,
     };
     options.max_pool_size = Some(pool);
@@ -411,12 +418,12 @@ async fn connect(config: &MongoConfig) -> Result<(Client, usize), MongoError> {
 }
 
 /// What comes of some work within this time.
-async fn within<T>(
+async fn with_timeout<T>(
     time: Duration,
     work: impl Future<Output = Result<T, MongoError>>,
 ) -> Result<T, MongoError> {
     let done = tokio::time::timeout(time, work).await;
-    done.unwrap_or(Err(MongoError::Deadline(time)))
+    done.unwrap_or(Err(MongoError::Timeout(time)))
 }
 
 /// Who is asked, whatever the connection string says: others may not have what was written last.
@@ -434,21 +441,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_lag_only_if_they_do_not_get_on() {
-        let (mut lag, start) = (Lag::default(), Instant::now());
+    fn lag_is_reported_only_without_progress() {
+        let (mut lag, start) = (LagTracker::default(), Instant::now());
         // Two writes of one second are told apart.
-        let mut look = |seconds, written, has| {
+        let mut observe = |seconds, written, majority| {
             let at = |increment| doc! { "ts": Timestamp { time: 7, increment }, "t": 1_i64 };
-            let last = doc! { "opTime": at(written), "majorityOpTime": at(has) };
+            let last = doc! { "opTime": at(written), "majorityOpTime": at(majority) };
             let now = start + Duration::from_secs(seconds);
-            lag.look(&doc! { "lastWrite": last }, now).as_secs()
+            lag.observe(&doc! { "lastWrite": last }, now).as_secs()
         };
         // A write every ten seconds, of which most members know a moment later.
-        assert_eq!([look(0, 1, 1), look(2, 2, 1), look(4, 2, 2)], [0; 3]);
+        assert_eq!(
+            [observe(0, 1, 1), observe(2, 2, 1), observe(4, 2, 2)],
+            [0; 3]
+        );
         // They are behind, but get on.
-        assert_eq!([look(10, 5, 2), look(12, 7, 4), look(14, 7, 5)], [0; 3]);
-        assert_eq!([look(16, 7, 5), look(18, 9, 5), look(20, 9, 9)], [2, 4, 0]);
+        assert_eq!(
+            [observe(10, 5, 2), observe(12, 7, 4), observe(14, 7, 5)],
+            [0; 3]
+        );
+        assert_eq!(
+            [observe(16, 7, 5), observe(18, 9, 5), observe(20, 9, 9)],
+            [2, 4, 0]
+        );
         let silent = doc! { "ok": 1 };
-        assert_eq!(Lag::default().look(&silent, start), Duration::ZERO);
+        assert_eq!(
+            LagTracker::default().observe(&silent, start),
+            Duration::ZERO
+        );
     }
 }

@@ -8,8 +8,8 @@
 //! start goes on from the `damaged` mark and the finished copy.
 
 mod attempt;
-mod quarantine;
 pub(crate) mod lock;
+mod quarantine;
 mod upgrade;
 
 use std::fs;
@@ -23,14 +23,17 @@ use std::time::{Duration, Instant};
 use crate::{
     embedded::trees::Trees,
     error::{OpenError, StoreError},
-    files::{Files, State, boot_id, make_folder, remove, replace, sync_all_in, sync_folder_of},
-    journal::Leniency,
-    health::Pulse,
+    files::{
+        RunState, StorePaths, boot_id, create_private_dir, remove_durably, sync_dir_contents,
+        sync_parent_dir, write_atomically,
+    },
+    health::StorageHealth,
+    journal::RecoveryMode,
 };
-pub(crate) use attempt::settings;
-use attempt::{CameUp, Damage, Expected, Fault, attempt};
+pub(crate) use attempt::sled_config;
+use attempt::{AttemptError, Corruption, Expectations, LoadedStore, attempt};
+use lock::{LockError, StoreLock};
 pub(crate) use quarantine::copies;
-use lock::{Lock, LockError};
 pub(crate) use upgrade::sync_sled;
 
 /// Where the store is and how it is opened.
@@ -89,70 +92,70 @@ pub struct OpenReport {
 }
 
 /// An open store on its way to the storage thread.
-pub(crate) struct Opened {
+pub(crate) struct OpenedStore {
     pub(crate) trees: Trees,
-    pub(crate) files: Files,
+    pub(crate) files: StorePaths,
     /// Shared with an opening thread that never came back, which then keeps it.
-    pub(crate) lock: Arc<Lock>,
+    pub(crate) lock: Arc<StoreLock>,
 }
 
-pub(crate) fn open(config: StoreConfig) -> Result<(Opened, OpenReport), OpenError> {
+pub(crate) fn open(config: StoreConfig) -> Result<(OpenedStore, OpenReport), OpenError> {
     let started = Instant::now();
-    let files = Files::new(&config.path).map_err(io_error("find", &config.path))?;
-    make_folder(&files.root).map_err(io_error("create", &files.root))?;
+    let files = StorePaths::new(&config.path).map_err(io_error("find", &config.path))?;
+    create_private_dir(&files.root).map_err(io_error("create", &files.root))?;
     let lock = Arc::new(take_lock(&files)?);
     quarantine::remove_unfinished(&files).map_err(io_error("clear up beside", &files.root))?;
     upgrade::finish(&files).map_err(io_error("bring to today's format", &files.root))?;
-    let last = State::read(&files);
-    let earlier = quarantine::noted(&files);
+    let last = RunState::read(&files);
+    let existing_copy = quarantine::existing_copy(&files);
     let boot_id = boot_id();
     let clean = last.as_ref().is_some_and(|last| last.clean);
     let same = last.as_ref();
     let same = same.is_some_and(|last| !boot_id.is_empty() && last.boot_id == boot_id);
 
-    let opening = Opening {
+    let opener = Opener {
         config: &config,
         files: &files,
         lock: &lock,
-        known: Expected {
+        expected: Expectations {
             has_rows: last.is_some(),
-            leniency: match clean || same {
-                true => Leniency::Killed,
-                false => Leniency::PowerCut,
+            recovery_mode: match clean || same {
+                true => RecoveryMode::ProcessCrash,
+                false => RecoveryMode::PowerLoss,
             },
         },
     };
-    let (came_up, rebuilt) = match opening.attempt(opening.known) {
-        Ok(came_up) => (came_up, earlier),
-        Err(Fault::Damaged(damage)) => {
-            let (came_up, kept) = opening.rebuild(damage, earlier)?;
-            (came_up, Some(kept))
+    let (loaded, rebuilt) = match opener.attempt(opener.expected) {
+        Ok(loaded) => (loaded, existing_copy),
+        Err(AttemptError::Corrupt(damage)) => {
+            let (loaded, copy_path) = opener.rebuild(damage, existing_copy)?;
+            (loaded, Some(copy_path))
         }
-        Err(Fault::Refused(error)) => return Err(error),
+        Err(AttemptError::Other(error)) => return Err(error),
     };
 
-    let fresh = came_up.fresh;
-    let unproved = files.unproved().exists();
+    let fresh = loaded.fresh;
+    let may_have_lost_rows = files.possible_loss_marker().exists();
     let report = OpenReport {
         fresh,
-        clean_stop: fresh || (clean && !unproved),
-        same_boot: fresh || (same && !unproved),
+        clean_stop: fresh || (clean && !may_have_lost_rows),
+        same_boot: fresh || (same && !may_have_lost_rows),
         rebuilt,
         took: started.elapsed(),
     };
     if fresh {
         // Once the state says that there are rows, a history that is missing is damage.
-        sync_all_in(&files.history()).map_err(io_error("begin", &files.root))?;
+        sync_dir_contents(&files.history()).map_err(io_error("begin", &files.root))?;
     }
     if report.rebuilt.is_some() || !(report.clean_stop || report.same_boot) {
         // Said again at each start until the slot table is written: this one may be cut short.
-        replace(&files.unproved(), b"rows may be missing\n")
+        write_atomically(&files.possible_loss_marker(), b"rows may be missing\n")
             .map_err(io_error("mark", &files.root))?;
     }
     mark_open(&files).map_err(io_error("mark as open", &files.root))?;
     Ok((
-        Opened {
-            trees: came_up.trees,
+        OpenedStore {
+            trees: loaded.trees,
             files,
             lock,
         },
@@ -161,28 +164,28 @@ pub(crate) fn open(config: StoreConfig) -> Result<(Opened, OpenReport), OpenErro
 }
 
 /// A new store that is only written, until it is said that all is there.
-pub(crate) fn begin_store(files: &Files) -> Result<Trees, StoreError> {
-    let db = settings(files).open()?;
-    let pulse = Arc::new(Pulse::new(0));
-    Ok(Trees::open(db, files, None, pulse, &|| {})?)
+pub(crate) fn create_store(files: &StorePaths) -> Result<Trees, StoreError> {
+    let db = sled_config(files).open()?;
+    let health = Arc::new(StorageHealth::new(0));
+    Ok(Trees::open(db, files, None, health, &|| {})?)
 }
 
 /// The rows are synced before the state says that there are some.
-fn mark_open(files: &Files) -> io::Result<()> {
+fn mark_open(files: &StorePaths) -> io::Result<()> {
     fs::File::open(files.sled_log())?.sync_all()?;
-    sync_folder_of(&files.sled_log())?;
-    State::write(files, false)?;
-    remove(&files.damaged())
+    sync_parent_dir(&files.sled_log())?;
+    RunState::write(files, false)?;
+    remove_durably(&files.damaged_marker())
 }
 
-fn take_lock(files: &Files) -> Result<Lock, OpenError> {
-    Lock::take(&files.lock()).map_err(|error| match error {
+fn take_lock(files: &StorePaths) -> Result<StoreLock, OpenError> {
+    StoreLock::acquire(&files.lock()).map_err(|error| match error {
         LockError::Held(holder) => OpenError::Locked {
             file: files.lock(),
             holder,
         },
         LockError::Io(source) => OpenError::Io {
-            what: "lock",
+            operation: "lock",
             path: files.lock(),
             source,
         },
@@ -190,19 +193,19 @@ fn take_lock(files: &Files) -> Result<Lock, OpenError> {
 }
 
 /// One start's attempts.
-struct Opening<'a> {
+struct Opener<'a> {
     config: &'a StoreConfig,
-    files: &'a Files,
-    lock: &'a Arc<Lock>,
-    known: Expected,
+    files: &'a StorePaths,
+    lock: &'a Arc<StoreLock>,
+    expected: Expectations,
 }
 
-impl Opening<'_> {
-    fn attempt(&self, known: Expected) -> Result<CameUp, Fault> {
-        if known.has_rows && !self.has_log() {
-            return Err(Damage::new("sled's log is missing or empty").into());
+impl Opener<'_> {
+    fn attempt(&self, expected: Expectations) -> Result<LoadedStore, AttemptError> {
+        if expected.has_rows && !self.has_log() {
+            return Err(Corruption::new("sled's log is missing or empty").into());
         }
-        attempt(self.config, self.files, self.lock, known)
+        attempt(self.config, self.files, self.lock, expected)
     }
 
     fn has_log(&self) -> bool {
@@ -213,45 +216,45 @@ impl Opening<'_> {
     /// make anew.
     fn rebuild(
         &self,
-        damage: Damage,
-        earlier: Option<PathBuf>,
-    ) -> Result<(CameUp, PathBuf), OpenError> {
+        damage: Corruption,
+        existing_copy: Option<PathBuf>,
+    ) -> Result<(LoadedStore, PathBuf), OpenError> {
         let root = &self.files.root;
         tracing::error!(path = %root.display(), detail = damage.detail, "the store is damaged");
-        let kept = match earlier {
-            Some(kept) => kept,
-            None => quarantine::keep(self.config, self.files, &damage.detail)?,
+        let copy_path = match existing_copy {
+            Some(copy_path) => copy_path,
+            None => quarantine::save_copy(self.config, self.files, &damage.detail)?,
         };
-        let corrupt = |done: String| OpenError::Corrupt {
+        let corrupt = |attempted: String| OpenError::Corrupt {
             path: root.clone(),
             detail: damage.detail.clone(),
-            done,
-            kept: kept.clone(),
+            attempted,
+            copy_path: copy_path.clone(),
         };
         if damage.hung {
-            let done = "it was not rebuilt, as sled still holds it";
-            return Err(corrupt(done.to_owned()));
+            let attempted = "it was not rebuilt, as sled still holds it";
+            return Err(corrupt(attempted.to_owned()));
         }
         if !self.has_log() {
             return Err(corrupt("there is nothing to rebuild it from".to_owned()));
         }
         remove_derived(&self.files.sled()).map_err(io_error("remove the snapshot of", root))?;
-        let known = Expected {
-            leniency: Leniency::Damage,
-            ..self.known
+        let expected = Expectations {
+            recovery_mode: RecoveryMode::Salvage,
+            ..self.expected
         };
-        match self.attempt(known) {
-            Ok(came_up) => {
+        match self.attempt(expected) {
+            Ok(loaded) => {
                 tracing::warn!(
-                    kept = %kept.display(),
+                    kept = %copy_path.display(),
                     "the store was rebuilt; rows may be missing or older than they were"
                 );
-                Ok((came_up, kept))
+                Ok((loaded, copy_path))
             }
-            Err(Fault::Damaged(Damage { detail, .. })) => Err(corrupt(format!(
+            Err(AttemptError::Corrupt(Corruption { detail, .. })) => Err(corrupt(format!(
                 "rebuilding it from sled's log did not help ({detail})"
             ))),
-            Err(Fault::Refused(error)) => Err(error),
+            Err(AttemptError::Other(error)) => Err(error),
         }
     }
 }
@@ -270,16 +273,16 @@ fn remove_derived(sled: &Path) -> io::Result<()> {
 
 /// Takes what a thread sends, however long that takes while it gets on: a store may be large, or its disk
 /// slow. It is given up when `moves` stays as it is for as long as `patience`.
-fn patiently<T>(
-    sent: &Receiver<T>,
-    patience: Duration,
-    moves: &AtomicU64,
+fn recv_while_progressing<T>(
+    receiver: &Receiver<T>,
+    timeout: Duration,
+    progress: &AtomicU64,
 ) -> Result<T, RecvTimeoutError> {
     let mut before = None;
     loop {
-        match sent.recv_timeout(patience) {
+        match receiver.recv_timeout(timeout) {
             Err(RecvTimeoutError::Timeout) => {
-                let now = moves.load(Relaxed);
+                let now = progress.load(Relaxed);
                 if before.replace(now) == Some(now) {
                     return Err(RecvTimeoutError::Timeout);
                 }
@@ -289,9 +292,13 @@ fn patiently<T>(
     }
 }
 
-fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenError {
+fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenError {
     let path = path.to_owned();
-    move |source| OpenError::Io { what, path, source }
+    move |source| OpenError::Io {
+        operation,
+        path,
+        source,
+    }
 }
 
 #[cfg(test)]
@@ -300,34 +307,39 @@ mod tests {
 
     /// A thread that hangs in sled cannot be brought about, so the finding is made up.
     #[test]
-    fn a_store_that_hangs_is_copied_and_left_alone() {
+    fn hung_store_is_copied_and_not_rebuilt() {
         let dir = tempfile::tempdir().unwrap();
         let config = StoreConfig::for_any_disk(dir.path().join("store"));
         drop(open(config.clone()).unwrap());
-        let files = Files::new(&config.path).unwrap();
+        let files = StorePaths::new(&config.path).unwrap();
         fs::write(files.sled().join("snap.1"), "a snapshot").unwrap();
         let lock = Arc::new(take_lock(&files).unwrap());
-        let opening = Opening {
+        let opener = Opener {
             config: &config,
             files: &files,
             lock: &lock,
-            known: Expected {
+            expected: Expectations {
                 has_rows: true,
-                leniency: Leniency::Killed,
+                recovery_mode: RecoveryMode::ProcessCrash,
             },
         };
-        let damage = Damage {
+        let damage = Corruption {
             detail: "it hangs".to_owned(),
             hung: true,
         };
-        let error = opening.rebuild(damage, None).err().unwrap();
-        let OpenError::Corrupt { kept, done, .. } = error else {
+        let error = opener.rebuild(damage, None).err().unwrap();
+        let OpenError::Corrupt {
+            copy_path,
+            attempted,
+            ..
+        } = error
+        else {
             panic!("{error}")
         };
-        assert!(done.contains("still holds it"), "{done}");
-        let snapshot = fs::read_to_string(kept.join("sled/snap.1"));
+        assert!(attempted.contains("still holds it"), "{attempted}");
+        let snapshot = fs::read_to_string(copy_path.join("sled/snap.1"));
         assert_eq!(snapshot.unwrap(), "a snapshot");
         assert!(files.sled().join("snap.1").exists());
-        assert_eq!(quarantine::noted(&files), Some(kept));
+        assert_eq!(quarantine::existing_copy(&files), Some(copy_path));
     }
 }

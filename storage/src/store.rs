@@ -1,14 +1,14 @@
 //! The handle to an open store, and how a call reaches the storage thread and comes back.
 
 mod calls;
+mod diagnosis;
 mod disk_probe;
-mod session_calls;
-mod session_cache;
 pub(crate) mod replication;
+mod session_cache;
+mod session_calls;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod thread;
-mod diagnosis;
 mod watchdog;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -21,25 +21,25 @@ use tokio::sync::{Semaphore, oneshot};
 use crate::{
     BoxFuture,
     embedded::{
+        mongo_sessions::CachedMongoSession,
         sessions::{self, Session},
-        mongo_sessions::SharedSession,
     },
-    error::{OpenError, StoreError, guarded},
+    error::{OpenError, StoreError, catch_panic},
+    health::{StorageFault, StorageHealth},
     open::{self, OpenReport, StoreConfig},
-    health::{Pulse, Trouble},
 };
-use disk_probe::Disk;
-use session_cache::Recent;
-use thread::{Effect, Job, OpenFiles};
-use diagnosis::Verdict;
-use watchdog::Alarm;
+use diagnosis::Diagnosis;
+use disk_probe::DiskProbe;
+use session_cache::SessionCache;
+use thread::{CallContext, CallKind, Job};
+use watchdog::WatchdogHandle;
 
 /// Most calls under way at once, and as many that wait for the disk. A further call waits for one of its kind to
 /// be answered.
-const QUEUE: usize = 1024;
+const MAX_IN_FLIGHT_CALLS: usize = 1024;
 
 /// Why nothing works after the storage thread panicked outside of a call.
-const ENDED: &str = "the storage thread panicked";
+const THREAD_PANICKED: &str = "the storage thread panicked";
 
 /// What calls return.
 type Reply<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
@@ -55,16 +55,16 @@ pub struct Store {
 struct Shared {
     /// Bounded by the rooms: each job carries a permit until it is answered.
     jobs: Sender<Job>,
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     /// Of calls that wait until something is kept, so that others get by if the disk is slow.
-    room_to_wait: Arc<Semaphore>,
-    pulse: Arc<Pulse>,
+    durable_permits: Arc<Semaphore>,
+    health: Arc<StorageHealth>,
     /// Sessions that need no call.
-    recent: Arc<Recent<Session>>,
+    session_cache: Arc<SessionCache<Session>>,
     /// The same of MongoDB's.
-    recent_shared: Arc<Recent<SharedSession>>,
+    mongo_session_cache: Arc<SessionCache<CachedMongoSession>>,
     /// Rings when the thread does not work, so that nobody waits for it without end.
-    alarm: Alarm,
+    watchdog: WatchdogHandle,
     /// Joined by whoever closes the store.
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -78,20 +78,20 @@ pub enum Health {
     Degraded(String),
     /// Its thread has not moved for seconds, and every call is refused until it does, or only a restart helps;
     /// says what is known of the reason.
-    Stuck(String),
+    Stalled(String),
     /// It does not, and will not until the process is started again; says why.
     Failed(String),
 }
 
 /// What the store has done and has before it, for metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stats {
+pub struct StoreStats {
     /// Calls that reached the storage thread.
     pub calls: u64,
     /// Flushes; calls that must last share them.
     pub flushes: u64,
     /// Calls under way now.
-    pub under_way: usize,
+    pub in_flight: usize,
     /// Bytes free on the store's disk when last looked, about once a second.
     pub free_bytes: u64,
 }
@@ -105,39 +105,41 @@ impl Store {
         let path = config.path.clone();
         let (opened, report) = open::open(config)?;
         let store = Store::start(opened).map_err(|source| OpenError::Io {
-            what: "start a thread for",
+            operation: "start a thread for",
             path,
             source,
         })?;
         Ok((store, report))
     }
 
-    fn start(opened: open::Opened) -> std::io::Result<Store> {
-        let pulse = opened.trees.pulse.clone();
-        let recent = Arc::new(Recent::of(sessions::lasting(&opened.trees)));
+    fn start(opened: open::OpenedStore) -> std::io::Result<Store> {
+        let health = opened.trees.health.clone();
+        let session_cache = Arc::new(SessionCache::preloaded(sessions::latest_expiring_first(
+            &opened.trees,
+        )));
         let (jobs, queue) = channel();
-        let disk = Disk::new(opened.files.root.clone(), pulse.space().1);
-        let (alarm, ringer) = watchdog::start(pulse.clone(), disk)?;
+        let disk = DiskProbe::new(opened.files.root.clone(), health.disk_space().1);
+        let (watchdog, watchdog_guard) = watchdog::start(health.clone(), disk)?;
         let thread = Builder::new()
             .name("tidings-store".to_owned())
             .spawn(move || {
-                let _ringer = ringer;
-                let pulse = opened.trees.pulse.clone();
+                let _watchdog_guard = watchdog_guard;
+                let health = opened.trees.health.clone();
                 if catch_unwind(AssertUnwindSafe(|| thread::run(opened, &queue))).is_err() {
-                    pulse.fail(ENDED);
+                    health.fail(THREAD_PANICKED);
                 }
             })?;
-        let room = || Arc::new(Semaphore::new(QUEUE));
+        let permits = || Arc::new(Semaphore::new(MAX_IN_FLIGHT_CALLS));
         let thread = Mutex::new(Some(thread));
         Ok(Store {
             shared: Arc::new(Shared {
                 jobs,
-                room: room(),
-                room_to_wait: room(),
-                pulse,
-                recent,
-                recent_shared: Arc::default(),
-                alarm,
+                permits: permits(),
+                durable_permits: permits(),
+                health,
+                session_cache,
+                mongo_session_cache: Arc::default(),
+                watchdog,
                 thread,
             }),
         })
@@ -145,31 +147,34 @@ impl Store {
 
     /// How the store does, from what is known without asking it.
     pub fn health(&self) -> Health {
-        let pulse = &self.shared.pulse;
-        let verdict = self.shared.alarm.verdict();
-        let is_lost = verdict == Verdict::Lost;
+        let health = &self.shared.health;
+        let verdict = self.shared.watchdog.diagnosis();
+        let needs_restart = verdict == Diagnosis::NeedsRestart;
         let cause = match verdict {
-            Verdict::Well | Verdict::Silent => String::new(),
-            Verdict::Disk(why) => format!("; its disk {why}, so a restart would not help"),
-            Verdict::Lost => "; its disk works, so only a restart helps".to_owned(),
+            Diagnosis::Healthy | Diagnosis::Undetermined => String::new(),
+            Diagnosis::DiskFault(reason) => {
+                format!("; its disk {reason}, so a restart would not help")
+            }
+            Diagnosis::NeedsRestart => "; its disk works, so only a restart helps".to_owned(),
         };
-        match pulse.trouble() {
+        match health.fault() {
             None => {}
-            Some(Trouble::Failed(reason)) => {
+            Some(StorageFault::Failed(reason)) => {
                 return Health::Failed(format!("storage failed: {reason}{cause}"));
             }
-            Some(Trouble::Writer(still)) if !is_lost => {
-                let still = still.as_secs();
-                let why =
-                    format!("storage has not written for {still} s: what must be kept is refused");
-                return Health::Degraded(why + &cause);
+            Some(StorageFault::WriterStalled(stalled)) if !needs_restart => {
+                let stalled = stalled.as_secs();
+                let reason = format!(
+                    "storage has not written for {stalled} s: what must be kept is refused"
+                );
+                return Health::Degraded(reason + &cause);
             }
-            Some(Trouble::Thread(still) | Trouble::Writer(still)) => {
-                let still = still.as_secs();
-                return Health::Stuck(format!("storage has not moved for {still} s{cause}"));
+            Some(StorageFault::ThreadStalled(stalled) | StorageFault::WriterStalled(stalled)) => {
+                let stalled = stalled.as_secs();
+                return Health::Stalled(format!("storage has not moved for {stalled} s{cause}"));
             }
         }
-        let (free, needed) = pulse.space();
+        let (free, needed) = health.disk_space();
         if free < needed {
             return Health::Degraded(format!(
                 "disk nearly full: {free} bytes free, writes are refused below {needed}"
@@ -180,26 +185,26 @@ impl Store {
 
     /// Returns when the store does not work: it failed, or has not moved for seconds. Calls that must last are
     /// refused then, and most often all. Cancel-safe.
-    pub async fn silent(&self) {
-        self.shared.alarm.ringing().await;
+    pub async fn wait_until_unavailable(&self) {
+        self.shared.watchdog.wait_until_unhealthy().await;
     }
 
     /// Returns when the store does not work though its disk does, so that only a restart of the
     /// process helps. Cancel-safe.
-    pub async fn lost(&self) {
-        self.shared.alarm.lost().await;
+    pub async fn wait_until_restart_needed(&self) {
+        self.shared.watchdog.wait_until_restart_needed().await;
     }
 
     /// What the store has done, from what is known without asking it.
-    pub fn stats(&self) -> Stats {
-        let (calls, flushes) = self.shared.pulse.counts();
-        let rooms = [&self.shared.room, &self.shared.room_to_wait];
-        let under_way = rooms.map(|room| QUEUE - room.available_permits());
-        Stats {
+    pub fn stats(&self) -> StoreStats {
+        let (calls, flushes) = self.shared.health.counts();
+        let semaphores = [&self.shared.permits, &self.shared.durable_permits];
+        let in_flight = semaphores.map(|permits| MAX_IN_FLIGHT_CALLS - permits.available_permits());
+        StoreStats {
             calls,
             flushes,
-            under_way: under_way.iter().sum(),
-            free_bytes: self.shared.pulse.space().0,
+            in_flight: in_flight.iter().sum(),
+            free_bytes: self.shared.health.disk_space().0,
         }
     }
 
@@ -207,7 +212,7 @@ impl Store {
     /// on any clone, get [`StoreError::Closed`]; so does a second close. One that does not work is
     /// not waited for.
     pub async fn close(&self) -> Result<(), StoreError> {
-        self.call(Effect::Close, |_| Ok(())).await?;
+        self.call(CallKind::Close, |_| Ok(())).await?;
         let thread = self
             .shared
             .thread
@@ -224,74 +229,77 @@ impl Store {
     /// Takes a call to the storage thread and waits for the answer.
     pub(crate) async fn call<T: Send + 'static>(
         &self,
-        effect: Effect,
-        work: impl FnOnce(OpenFiles<'_>) -> Result<T, StoreError> + Send + 'static,
+        effect: CallKind,
+        work: impl FnOnce(CallContext<'_>) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
         let shared = &self.shared;
         // Who waits for the disk is told when it does not go on; nobody else is bothered.
-        let silence = async || match effect.waits() {
-            true => shared.alarm.ringing().await,
-            false => shared.alarm.mute().await,
+        let unavailable = async || match effect.waits_for_sled() {
+            true => shared.watchdog.wait_until_unhealthy().await,
+            false => shared.watchdog.wait_until_unresponsive().await,
         };
-        let room = match effect.waits() {
-            true => &shared.room_to_wait,
-            false => &shared.room,
+        let permit = match effect.waits_for_sled() {
+            true => &shared.durable_permits,
+            false => &shared.permits,
         };
-        let admitted = room.clone().acquire_owned();
-        let room = match effect {
+        let admitted = permit.clone().acquire_owned();
+        let permit = match effect {
             // What ends a session counts from now on, also while that cannot be kept.
-            Effect::Remove { .. } => tokio::select! {
+            CallKind::Remove { .. } => tokio::select! {
                 biased;
-                room = admitted => room,
-                () = silence() => return Err(self.silence()),
+                permit = admitted => permit,
+                () = unavailable() => return Err(self.unavailable_error()),
             },
             _ => tokio::select! {
                 biased;
-                () = silence() => return Err(self.silence()),
-                room = admitted => room,
+                () = unavailable() => return Err(self.unavailable_error()),
+                permit = admitted => permit,
             },
         };
-        let room = room.map_err(|_| StoreError::Closed)?;
-        if effect == Effect::Close {
-            shared.room.close();
-            shared.room_to_wait.close();
+        let permit = permit.map_err(|_| StoreError::Closed)?;
+        if effect == CallKind::Close {
+            shared.permits.close();
+            shared.durable_permits.close();
         }
-        let (answer, answered) = oneshot::channel();
+        let (reply, reply_rx) = oneshot::channel();
         let job = Job {
             effect,
-            work: Box::new(move |ground| {
-                let outcome = ground.and_then(|ground| guarded(|| work(ground)));
+            work: Box::new(move |ctx| {
+                let outcome = ctx.and_then(|ctx| catch_panic(|| work(ctx)));
                 let error = outcome.as_ref().err().cloned();
-                let answer = Box::new(move |flushed: Result<(), StoreError>| {
+                let reply = Box::new(move |flushed: Result<(), StoreError>| {
                     // Whoever asked may have stopped waiting.
-                    let _ = answer.send(outcome.and_then(|value| flushed.map(|()| value)));
-                    drop(room);
+                    let _ = reply.send(outcome.and_then(|value| flushed.map(|()| value)));
+                    drop(permit);
                 });
-                (error, answer)
+                (error, reply)
             }),
         };
-        shared.jobs.send(job).map_err(|_| self.gone(effect))?;
+        shared
+            .jobs
+            .send(job)
+            .map_err(|_| self.thread_gone_error(effect))?;
         tokio::select! {
             biased;
-            outcome = answered => outcome.unwrap_or_else(|_| Err(self.gone(effect))),
-            () = silence() => Err(self.silence()),
+            outcome = reply_rx => outcome.unwrap_or_else(|_| Err(self.thread_gone_error(effect))),
+            () = unavailable() => Err(self.unavailable_error()),
         }
     }
 
     /// The same for those who only read, outside of this crate.
     fn read<T: Send + 'static>(
         &self,
-        work: impl FnOnce(OpenFiles<'_>) -> Result<T, StoreError> + Send + 'static,
+        work: impl FnOnce(CallContext<'_>) -> Result<T, StoreError> + Send + 'static,
     ) -> Reply<'_, T> {
-        Box::pin(self.call(Effect::Read, work))
+        Box::pin(self.call(CallKind::Read, work))
     }
 
     /// The same for those who change something, unless that is refused before it is queued.
-    fn change<T: Send + 'static>(
+    fn write<T: Send + 'static>(
         &self,
         checked: Result<(), StoreError>,
-        effect: Effect,
-        work: impl FnOnce(OpenFiles<'_>) -> Result<T, StoreError> + Send + 'static,
+        effect: CallKind,
+        work: impl FnOnce(CallContext<'_>) -> Result<T, StoreError> + Send + 'static,
     ) -> Reply<'_, T> {
         Box::pin(async move {
             checked?;
@@ -300,18 +308,18 @@ impl Store {
     }
 
     /// Why nobody waits for the thread.
-    fn silence(&self) -> StoreError {
-        let failed = self.shared.pulse.check().err();
-        failed.unwrap_or(StoreError::Stuck)
+    fn unavailable_error(&self) -> StoreError {
+        let failed = self.shared.health.check().err();
+        failed.unwrap_or(StoreError::Stalled)
     }
 
     /// Why there is no thread to answer.
-    fn gone(&self, effect: Effect) -> StoreError {
-        let closed = self.shared.room.is_closed() && effect != Effect::Close;
-        let failed = self.shared.pulse.check().err();
+    fn thread_gone_error(&self, effect: CallKind) -> StoreError {
+        let closed = self.shared.permits.is_closed() && effect != CallKind::Close;
+        let failed = self.shared.health.check().err();
         failed.unwrap_or_else(|| match closed {
             true => StoreError::Closed,
-            false => StoreError::failed(ENDED),
+            false => StoreError::failed(THREAD_PANICKED),
         })
     }
 }

@@ -16,7 +16,7 @@ pub struct Balancer {
 
 impl Balancer {
     /// Balances over servers at these addresses, in turn.
-    pub async fn over(servers: &[&str]) -> Balancer {
+    pub async fn round_robin(servers: &[&str]) -> Balancer {
         Balancer::listen("127.0.0.1:0", servers).await
     }
 
@@ -51,16 +51,16 @@ impl Drop for Balancer {
 }
 
 async fn serve(listener: TcpListener, servers: Vec<String>) {
-    let (servers, turn) = (Arc::new(servers), Arc::new(AtomicUsize::new(0)));
+    let (servers, counter) = (Arc::new(servers), Arc::new(AtomicUsize::new(0)));
     let mut connections = JoinSet::new();
     while let Ok((client, _)) = listener.accept().await {
-        let (servers, turn) = (servers.clone(), turn.clone());
+        let (servers, counter) = (servers.clone(), counter.clone());
         connections.spawn(async move {
             for _ in 0..servers.len() {
-                let next = turn.fetch_add(1, Ordering::Relaxed) % servers.len();
+                let next = counter.fetch_add(1, Ordering::Relaxed) % servers.len();
                 // One that is down refuses at once.
                 if let Ok(server) = TcpStream::connect(&servers[next]).await {
-                    return join(client, server).await;
+                    return proxy(client, server).await;
                 }
             }
         });
@@ -68,27 +68,27 @@ async fn serve(listener: TcpListener, servers: Vec<String>) {
     }
 }
 
-async fn join(client: TcpStream, server: TcpStream) {
+async fn proxy(client: TcpStream, server: TcpStream) {
     for stream in [&client, &server] {
         let _ = stream.set_nodelay(true);
     }
     let (from_client, mut to_client) = client.into_split();
     let (mut from_server, to_server) = server.into_split();
-    let down = async {
+    let downstream = async {
         // A server that broke has ended: that is what the client shall see.
         let _ = copy(&mut from_server, &mut to_client).await;
         let _ = to_client.shutdown().await;
     };
-    tokio::join!(up(from_client, to_server), down);
+    tokio::join!(copy_upstream(from_client, to_server), downstream);
 }
 
 /// A server may answer a request and close before it has all of it: the rest is read and dropped,
 /// so that the client sees the answer.
-async fn up(mut client: OwnedReadHalf, mut server: OwnedWriteHalf) {
-    let mut piece = vec![0; 64 << 10];
+async fn copy_upstream(mut client: OwnedReadHalf, mut server: OwnedWriteHalf) {
+    let mut chunk = vec![0; 64 << 10];
     let mut is_open = true;
-    while let Ok(count @ 1..) = client.read(&mut piece).await {
-        is_open = is_open && server.write_all(&piece[..count]).await.is_ok();
+    while let Ok(count @ 1..) = client.read(&mut chunk).await {
+        is_open = is_open && server.write_all(&chunk[..count]).await.is_ok();
     }
     let _ = server.shutdown().await;
 }

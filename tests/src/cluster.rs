@@ -18,17 +18,17 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use crate::netns::Network;
-use crate::{Node, PATIENCE, RunningNode, SioClient, port};
+use crate::{DEFAULT_TIMEOUT, Node, RunningNode, SioClient, port};
 
 /// The port of every node that has an address to itself.
-const PORT: u16 = 7946;
+const CLUSTER_PORT: u16 = 7946;
 
 /// How long the slots may need to find owners and copies; a debug build on a busy machine is slow.
-const OWNED: Duration = Duration::from_secs(60);
+const SLOT_ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What every node's clients can subscribe to: `subscribe:news {topic}` joins the live room
 /// `news:TOPIC`.
-const NEWS: &str = "[channels.news]\nrooms = [\"news:{topic}\"]\n";
+const NEWS_CHANNEL_CONFIG: &str = "[channels.news]\nrooms = [\"news:{topic}\"]\n";
 
 /// A cluster to be: its nodes, and what all of them are told.
 pub struct Cluster {
@@ -48,7 +48,7 @@ impl Cluster {
     /// Nodes of these names, on loopback.
     pub fn of<const N: usize>(names: [&'static str; N]) -> Cluster {
         let key = new_key();
-        let node = |name| (name, member(name, &key).config("cluster.size", N));
+        let node = |name| (name, cluster_node(name, &key).config("cluster.size", N));
         Cluster {
             nodes: names.map(node).into(),
             key,
@@ -56,16 +56,16 @@ impl Cluster {
     }
 
     /// Puts each node into a namespace of a network, in order.
-    pub fn on(mut self, network: &Network) -> Cluster {
-        for (place, (_, node)) in self.nodes.iter_mut().enumerate() {
+    pub fn in_network(mut self, network: &Network) -> Cluster {
+        for (index, (_, node)) in self.nodes.iter_mut().enumerate() {
             let old = std::mem::take(node);
-            let address = network.address(place);
+            let address = network.address(index);
             *node = old
-                .within(network.namespace(place))
+                .in_netns(network.namespace(index))
                 .config("listen.public", format!("{address}:0"))
                 .config("listen.private", format!("{address}:0"))
                 .config("listen.insecure_private", true)
-                .config("cluster.listen", format!("{address}:{PORT}"));
+                .config("cluster.listen", format!("{address}:{CLUSTER_PORT}"));
         }
         self
     }
@@ -88,7 +88,7 @@ impl Cluster {
     }
 
     /// Lets each node be reached by the others elsewhere than where it listens.
-    pub fn reached_at(mut self, addresses: &[String]) -> Cluster {
+    pub fn advertise(mut self, addresses: &[String]) -> Cluster {
         for ((_, node), address) in self.nodes.iter_mut().zip(addresses) {
             *node = std::mem::take(node).config("cluster.advertise", address.clone());
         }
@@ -128,20 +128,20 @@ impl Cluster {
             nodes: all,
             key: self.key,
         };
-        cluster.in_step().await;
+        cluster.wait_for_sync().await;
         cluster
     }
 }
 
 impl RunningCluster {
     /// A further node of the cluster, to be configured and started.
-    pub fn newcomer(&self, name: &str) -> Node {
+    pub fn new_member(&self, name: &str) -> Node {
         let addresses: Vec<&str> = self
             .nodes
             .iter()
             .map(|(_, node)| node.cluster_address())
             .collect();
-        member(name, &self.key).config("cluster.seeds", json!(addresses))
+        cluster_node(name, &self.key).config("cluster.seeds", json!(addresses))
     }
 
     /// A node that has started is one of the cluster's from here on.
@@ -165,62 +165,71 @@ impl RunningCluster {
     }
 
     /// Waits until every node knows every other and their rooms; returns how long that took.
-    pub async fn in_step(&self) -> Duration {
-        self.in_step_without(&[]).await
+    pub async fn wait_for_sync(&self) -> Duration {
+        self.wait_for_sync_without(&[]).await
     }
 
     /// The same of all nodes but some, which the others take for gone.
-    pub async fn in_step_without(&self, gone: &[&str]) -> Duration {
-        let begun = Instant::now();
+    pub async fn wait_for_sync_without(&self, excluded: &[&str]) -> Duration {
+        let started_at = Instant::now();
         loop {
-            let mut late = None;
-            for (name, node) in self.nodes.iter().filter(|(name, _)| !gone.contains(name)) {
-                let seen = node.cluster().await;
-                if !self.is_in_step(name, &seen, gone) {
-                    late = Some(seen);
+            let mut lagging = None;
+            for (name, node) in self
+                .nodes
+                .iter()
+                .filter(|(name, _)| !excluded.contains(name))
+            {
+                let view = node.cluster_status().await;
+                if !self.is_synced(name, &view, excluded) {
+                    lagging = Some(view);
                     break;
                 }
             }
-            let Some(late) = late else {
-                return begun.elapsed();
+            let Some(lagging) = lagging else {
+                return started_at.elapsed();
             };
             assert!(
-                begun.elapsed() < PATIENCE,
-                "not in step within {PATIENCE:?}: {late:#}"
+                started_at.elapsed() < DEFAULT_TIMEOUT,
+                "not in step within {DEFAULT_TIMEOUT:?}: {lagging:#}"
             );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 
     /// Waits until a node takes a peer for gone, or there again; returns how long that took.
-    pub async fn seen(&self, by: &str, peer: &str, alive: bool) -> Duration {
-        let begun = Instant::now();
-        while self[by].sees(peer).await["alive"] != json!(alive) {
+    pub async fn wait_for_peer_liveness(
+        &self,
+        observer: &str,
+        peer: &str,
+        alive: bool,
+    ) -> Duration {
+        let started_at = Instant::now();
+        while self[observer].peer_status(peer).await["alive"] != json!(alive) {
             assert!(
-                begun.elapsed() < PATIENCE,
-                "{by} does not see within {PATIENCE:?} that {peer} is alive: {alive}"
+                started_at.elapsed() < DEFAULT_TIMEOUT,
+                "{observer} does not see within {DEFAULT_TIMEOUT:?} that {peer} is alive: {alive}"
             );
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        begun.elapsed()
+        started_at.elapsed()
     }
 
     /// Waits until every slot has an owner that all these nodes agree on and that is one of them,
     /// with as many copies as there are to be; returns how long that took.
-    pub async fn owned_by(&self, nodes: &[&str]) -> Duration {
-        let begun = Instant::now();
+    pub async fn wait_for_slot_owners(&self, nodes: &[&str]) -> Duration {
+        let started_at = Instant::now();
         loop {
-            let mut seen = Vec::new();
+            let mut views = Vec::new();
             for node in nodes {
-                seen.push(self[*node].slots().await);
+                views.push(self[*node].slots().await);
             }
-            if is_owned(&seen, nodes) {
-                return begun.elapsed();
+            if owners_agree(&views, nodes) {
+                return started_at.elapsed();
             }
             assert!(
-                begun.elapsed() < OWNED,
-                "no owners and copies of all slots within {OWNED:?}: {:#?}",
-                seen.iter().map(summary).collect::<Vec<_>>()
+                started_at.elapsed() < SLOT_ASSIGNMENT_TIMEOUT,
+                "no owners and copies of all slots within {SLOT_ASSIGNMENT_TIMEOUT:?}: {:#?}",
+                views.iter().map(slot_summary).collect::<Vec<_>>()
             );
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -228,17 +237,17 @@ impl RunningCluster {
 
     /// Gives the nodes, which know each other, the time to agree on who counts what: it follows
     /// what is known of the others with the next rounds of gossip.
-    pub async fn agreed(&self) {
+    pub async fn wait_for_counter_owners(&self) {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 
-    fn is_in_step(&self, name: &str, seen: &Value, gone: &[&str]) -> bool {
+    fn is_synced(&self, name: &str, view: &Value, excluded: &[&str]) -> bool {
         let mut others = self
             .nodes
             .iter()
-            .filter(|(other, _)| *other != name && !gone.contains(other));
+            .filter(|(other, _)| *other != name && !excluded.contains(other));
         let none = Vec::new();
-        let peers = seen["peers"].as_array().unwrap_or(&none);
+        let peers = view["peers"].as_array().unwrap_or(&none);
         let alive = || peers.iter().filter(|peer| peer["alive"] == true);
         let is_known = |other: &str| {
             alive().any(|peer| {
@@ -250,8 +259,8 @@ impl RunningCluster {
                     && peer["behind"] == 0
             })
         };
-        let is_alone = |peer: &Value| gone.iter().all(|name| peer["name"] != **name);
-        others.all(|(other, _)| is_known(other)) && alive().all(is_alone)
+        let is_expected = |peer: &Value| excluded.iter().all(|name| peer["name"] != **name);
+        others.all(|(other, _)| is_known(other)) && alive().all(is_expected)
     }
 }
 
@@ -259,7 +268,7 @@ impl Drop for RunningCluster {
     /// All drain at once: each waits for what the others still have to say to it.
     fn drop(&mut self) {
         for (_, node) in &self.nodes {
-            node.dismiss();
+            node.signal_term_if_running();
         }
     }
 }
@@ -281,14 +290,15 @@ impl IndexMut<&str> for RunningCluster {
 }
 
 /// Whether these answers about slots, one of each node, agree on owners among the nodes.
-fn is_owned(seen: &[Value], nodes: &[&str]) -> bool {
+fn owners_agree(views: &[Value], nodes: &[&str]) -> bool {
     let owners = |slots: &Value| {
         let slots = slots["slots"].as_array().expect("a list");
         let owner = |slot: &Value| (slot["ownerName"].clone(), slot["epoch"].clone());
         slots.iter().map(owner).collect::<Vec<_>>()
     };
-    let first = owners(&seen[0]);
-    seen.iter()
+    let first = owners(&views[0]);
+    views
+        .iter()
         .all(|slots| slots["figures"]["underCopiedSlots"] == 0.0 && owners(slots) == first)
         && first
             .iter()
@@ -296,7 +306,7 @@ fn is_owned(seen: &[Value], nodes: &[&str]) -> bool {
 }
 
 /// How many slots each node owns, and the figures.
-fn summary(slots: &Value) -> Value {
+fn slot_summary(slots: &Value) -> Value {
     let mut counts = std::collections::BTreeMap::<String, u32>::new();
     for slot in slots["slots"].as_array().into_iter().flatten() {
         *counts.entry(slot["ownerName"].to_string()).or_default() += 1;
@@ -313,49 +323,49 @@ impl RunningNode {
     }
 
     /// The cluster as this node sees it.
-    pub async fn cluster(&self) -> Value {
-        let (status, seen) = self.api("GET", "/api/v1/cluster", Value::Null).await;
-        assert_eq!(status, 200, "{seen}");
-        seen
+    pub async fn cluster_status(&self) -> Value {
+        let (status, view) = self.api("GET", "/api/v1/cluster", Value::Null).await;
+        assert_eq!(status, 200, "{view}");
+        view
     }
 
     /// A peer as this node sees it: the latest start that is known; `null` if there is none.
-    pub async fn sees(&self, peer: &str) -> Value {
-        let seen = self.cluster().await;
-        let peers = seen["peers"].as_array().cloned().unwrap_or_default();
-        let of_it = peers.into_iter().filter(|it| it["name"] == peer);
-        let latest = of_it.max_by_key(|it| it["generation"].as_u64());
+    pub async fn peer_status(&self, peer: &str) -> Value {
+        let view = self.cluster_status().await;
+        let peers = view["peers"].as_array().cloned().unwrap_or_default();
+        let generations = peers.into_iter().filter(|it| it["name"] == peer);
+        let latest = generations.max_by_key(|it| it["generation"].as_u64());
         latest.unwrap_or_default()
     }
 
     /// A client of a node that takes everybody at their word.
-    pub async fn guest(&self, user: &str) -> SioClient {
+    pub async fn connect_as(&self, user: &str) -> SioClient {
         let connecting = self.client().auth(json!({"userId": user}));
         connecting.connect().await.expect("anybody may connect")
     }
 
     /// The same, subscribed to `news:TOPIC`.
-    pub async fn reader(&self, user: &str, topic: &str) -> SioClient {
-        let mut client = self.guest(user).await;
-        client.read(topic).await;
+    pub async fn news_subscriber(&self, user: &str, topic: &str) -> SioClient {
+        let mut client = self.connect_as(user).await;
+        client.subscribe_news(topic).await;
         client
     }
 }
 
 impl SioClient {
     /// Subscribes to `news:TOPIC`.
-    pub async fn read(&mut self, topic: &str) {
+    pub async fn subscribe_news(&mut self, topic: &str) {
         self.subscribe("news", json!({"topic": topic})).await;
     }
 }
 
 /// The text of a new key.
 pub fn new_key() -> String {
-    Node::new().does(&["cluster", "key"], "")
+    Node::new().run_ok(&["cluster", "key"], "")
 }
 
 /// A node of a cluster on loopback, which takes clients at their word and limits nobody.
-pub fn member(name: &str, key: &str) -> Node {
+pub fn cluster_node(name: &str, key: &str) -> Node {
     let node = Node::new();
     let key = node.file("cluster.key", key);
     node.config("node.name", name)
@@ -364,5 +374,5 @@ pub fn member(name: &str, key: &str) -> Node {
         .config("limits.subscriptions_per_user", 0)
         .config("cluster.key", key)
         .config("cluster.listen", port::address())
-        .tables(NEWS)
+        .tables(NEWS_CHANNEL_CONFIG)
 }

@@ -15,13 +15,13 @@ use crate::port;
 use crate::process::Process;
 
 /// What the server announces once it listens; the address follows.
-const READY: &str = "listening on ";
+const LISTENING_PREFIX: &str = "listening on ";
 
 /// What it announces before that if it is one of several; its address for the others follows.
-const CLUSTER: &str = "cluster at ";
+const CLUSTER_ADDRESS_PREFIX: &str = "cluster at ";
 
 /// A debug build on a busy machine is slow.
-const START_DEADLINE: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What the server serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +48,7 @@ impl Profile {
 }
 
 /// A running conformance server, or several that pass for one.
-pub struct Conformance {
+pub struct ConformanceServer {
     /// End with the value, and before the folder of their logs.
     processes: Vec<Process>,
     /// `127.0.0.1:PORT`
@@ -56,61 +56,61 @@ pub struct Conformance {
     /// Before them, if they are several.
     _balancer: Option<Balancer>,
     /// Holds the logs.
-    _home: TempDir,
+    _dir: TempDir,
 }
 
-impl Conformance {
+impl ConformanceServer {
     /// Starts a server of that profile on a port that the system chooses.
-    pub async fn start(profile: Profile) -> Conformance {
+    pub async fn start(profile: Profile) -> ConformanceServer {
         if is_clustered() {
-            return Conformance::start_clustered(profile).await;
+            return ConformanceServer::start_clustered(profile).await;
         }
-        Conformance::start_with(profile, &[]).await
+        ConformanceServer::start_with(profile, &[]).await
     }
 
     /// Starts a server with more arguments.
-    pub async fn start_with(profile: Profile, args: &[&str]) -> Conformance {
-        let home = tempfile::tempdir().expect("a temporary folder can be made");
-        let mut process = spawn(profile, args, home.path(), "log");
-        let address = announced(&mut process, READY).await;
-        Conformance {
+    pub async fn start_with(profile: Profile, args: &[&str]) -> ConformanceServer {
+        let dir = tempfile::tempdir().expect("a temporary folder can be made");
+        let mut process = spawn(profile, args, dir.path(), "log");
+        let address = wait_for_address(&mut process, LISTENING_PREFIX).await;
+        ConformanceServer {
             processes: vec![process],
             address,
             _balancer: None,
-            _home: home,
+            _dir: dir,
         }
     }
 
     /// Starts three servers that are one cluster, behind a balancer.
-    pub async fn start_clustered(profile: Profile) -> Conformance {
-        let home = tempfile::tempdir().expect("a temporary folder can be made");
-        fs::write(home.path().join("key"), new_key()).expect("the folder can be written");
+    pub async fn start_clustered(profile: Profile) -> ConformanceServer {
+        let dir = tempfile::tempdir().expect("a temporary folder can be made");
+        fs::write(dir.path().join("key"), new_key()).expect("the folder can be written");
         let (mut processes, mut addresses) = (Vec::new(), Vec::new());
         let mut seeds: Vec<String> = Vec::new();
         for name in ["n1", "n2", "n3"] {
             let config = format!(
                 "[node]\nname = {name:?}\ndata_dir = {:?}\n\
                  [cluster]\nkey = {:?}\nlisten = {:?}\nseeds = {seeds:?}\n",
-                home.path().join(name),
-                home.path().join("key"),
+                dir.path().join(name),
+                dir.path().join("key"),
                 port::address(),
             );
-            let file = home.path().join(format!("{name}.toml"));
+            let file = dir.path().join(format!("{name}.toml"));
             fs::write(&file, config).expect("the folder can be written");
             let file = file.to_str().expect("a path in UTF-8");
             let log = format!("{name}.log");
-            let mut process = spawn(profile, &["--config", file], home.path(), &log);
-            addresses.push(announced(&mut process, READY).await);
-            seeds.push(announced(&mut process, CLUSTER).await);
+            let mut process = spawn(profile, &["--config", file], dir.path(), &log);
+            addresses.push(wait_for_address(&mut process, LISTENING_PREFIX).await);
+            seeds.push(wait_for_address(&mut process, CLUSTER_ADDRESS_PREFIX).await);
             processes.push(process);
         }
         let servers: Vec<&str> = addresses.iter().map(String::as_str).collect();
-        let balancer = Balancer::over(&servers).await;
-        Conformance {
+        let balancer = Balancer::round_robin(&servers).await;
+        ConformanceServer {
             processes,
             address: balancer.address().to_owned(),
             _balancer: Some(balancer),
-            _home: home,
+            _dir: dir,
         }
     }
 
@@ -137,7 +137,7 @@ impl Conformance {
     }
 }
 
-impl Drop for Conformance {
+impl Drop for ConformanceServer {
     /// Stops all servers at once. Stopped in turn, each would first hand its slots over to the rest.
     fn drop(&mut self) {
         for process in self.processes.iter().filter(|it| it.is_running()) {
@@ -156,42 +156,42 @@ pub fn is_clustered() -> bool {
     std::env::var_os("TIDINGS_CLUSTERED").is_some_and(|value| value == "1")
 }
 
-fn spawn(profile: Profile, args: &[&str], home: &Path, log: &str) -> Process {
+fn spawn(profile: Profile, args: &[&str], dir: &Path, log: &str) -> Process {
     let mut command = if is_reference() {
-        reference()
+        reference_command()
     } else {
-        tidings()
+        tidings_command()
     };
     command
         .args(["--listen", "127.0.0.1:0", "--profile", profile.name()])
         .args(args);
-    command.current_dir(home);
-    Process::spawn("the server", command, &home.join(log))
+    command.current_dir(dir);
+    Process::spawn("the server", command, &dir.join(log))
 }
 
 /// Waits for an address that the server announces.
-async fn announced(process: &mut Process, what: &str) -> String {
+async fn wait_for_address(process: &mut Process, prefix: &str) -> String {
     let address = |log: &str| {
-        let (whole_lines, _) = log.rsplit_once('\n')?;
-        let line = whole_lines
+        let (complete_lines, _) = log.rsplit_once('\n')?;
+        let line = complete_lines
             .lines()
-            .find_map(|line| line.strip_prefix(what))?;
+            .find_map(|line| line.strip_prefix(prefix))?;
         Some(line.trim().to_owned())
     };
-    process.wait_for("address", START_DEADLINE, address).await
+    process.wait_for("address", START_TIMEOUT, address).await
 }
 
-fn reference() -> Command {
+fn reference_command() -> Command {
     let mut command = Command::new("node");
     command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("reference/server.mjs"));
     command
 }
 
-fn tidings() -> Command {
+fn tidings_command() -> Command {
     let test = std::env::current_exe().expect("the running test has a path");
-    let mut folders = test.ancestors().skip(1).take(2);
-    let path = folders
-        .find_map(|folder| Some(folder.join("conformance")).filter(|path| path.is_file()))
+    let mut dirs = test.ancestors().skip(1).take(2);
+    let path = dirs
+        .find_map(|dir| Some(dir.join("conformance")).filter(|path| path.is_file()))
         .unwrap_or_else(|| {
             panic!(
                 "no `conformance` beside {}: `cargo test` builds it",

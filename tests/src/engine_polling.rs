@@ -53,7 +53,7 @@ impl EnginePolling {
     }
 
     /// The same session, its requests sent to another address.
-    pub fn at(&self, address: &str) -> EnginePolling {
+    pub fn with_address(&self, address: &str) -> EnginePolling {
         EnginePolling {
             address: address.to_owned(),
             path: self.path.clone(),
@@ -121,7 +121,7 @@ impl EnginePolling {
     }
 
     /// Sends a GET and leaves it hanging.
-    pub async fn hanging_get(&self) -> RawHttp {
+    pub async fn start_get(&self) -> RawHttp {
         let mut http = RawHttp::connect(&self.address).await;
         http.send_request("GET", &self.target(), &[], b"")
             .await

@@ -13,7 +13,7 @@ use tokio_tungstenite::tungstenite::handshake::client::Request;
 use tokio_tungstenite::tungstenite::http::{HeaderName, HeaderValue};
 use tokio_tungstenite::tungstenite::{Error, Message};
 
-use crate::PATIENCE;
+use crate::DEFAULT_TIMEOUT;
 use crate::raw_http::Stream;
 
 /// One WebSocket connection.
@@ -35,7 +35,7 @@ pub enum Incoming {
 
 /// An upgrade that was answered by something else than 101.
 #[derive(Debug)]
-pub struct Refused {
+pub struct UpgradeError {
     /// HTTP status; 0 when the connection just closed, or nobody took it.
     pub status: u16,
     /// The answer's body.
@@ -56,7 +56,7 @@ impl EngineWs {
     pub async fn connect(address: &str, path: &str, query: &str) -> EngineWs {
         EngineWs::try_connect(address, path, query, &[])
             .await
-            .unwrap_or_else(|refused| panic!("{path}?{query} was refused: {refused:?}"))
+            .unwrap_or_else(|error| panic!("{path}?{query} was refused: {error:?}"))
     }
 
     /// Connects with that query and those headers.
@@ -65,31 +65,38 @@ impl EngineWs {
         path: &str,
         query: &str,
         headers: &[(String, String)],
-    ) -> Result<EngineWs, Refused> {
-        let stream = TcpStream::connect(address).await.map_err(|error| Refused {
-            status: 0,
-            body: format!("cannot connect to {address}: {error}"),
-            retry_after: None,
-        })?;
+    ) -> Result<EngineWs, UpgradeError> {
+        let stream = TcpStream::connect(address)
+            .await
+            .map_err(|error| UpgradeError {
+                status: 0,
+                body: format!("cannot connect to {address}: {error}"),
+                retry_after: None,
+            })?;
         stream
             .set_nodelay(true)
             .expect("a socket takes its options");
-        EngineWs::over(Box::new(stream), address, path, query, headers).await
+        EngineWs::from_stream(Box::new(stream), address, path, query, headers).await
     }
 
     /// Upgrades a stream that was made elsewhere.
-    pub async fn over(
+    pub async fn from_stream(
         stream: Box<dyn Stream>,
         host: &str,
         path: &str,
         query: &str,
         headers: &[(String, String)],
-    ) -> Result<EngineWs, Refused> {
+    ) -> Result<EngineWs, UpgradeError> {
         let request = request(host, path, query, headers);
-        match timeout(PATIENCE, tokio_tungstenite::client_async(request, stream)).await {
+        match timeout(
+            DEFAULT_TIMEOUT,
+            tokio_tungstenite::client_async(request, stream),
+        )
+        .await
+        {
             Ok(Ok((stream, _))) => Ok(EngineWs { stream }),
-            Ok(Err(error)) => Err(refused(error)),
-            Err(_) => panic!("no answer to the upgrade within {PATIENCE:?}"),
+            Ok(Err(error)) => Err(upgrade_error(error)),
+            Err(_) => panic!("no answer to the upgrade within {DEFAULT_TIMEOUT:?}"),
         }
     }
 
@@ -121,16 +128,16 @@ impl EngineWs {
         let _ = self.stream.send(Message::Ping(Bytes::new())).await;
         let pong =
             async { while !matches!(self.stream.next().await, Some(Ok(Message::Pong(_)))) {} };
-        timeout(PATIENCE, pong)
+        timeout(DEFAULT_TIMEOUT, pong)
             .await
-            .unwrap_or_else(|_| panic!("no pong came within {PATIENCE:?}"));
+            .unwrap_or_else(|_| panic!("no pong came within {DEFAULT_TIMEOUT:?}"));
     }
 
     /// What comes next, within the usual deadline.
     pub async fn recv(&mut self) -> Incoming {
-        timeout(PATIENCE, self.next())
+        timeout(DEFAULT_TIMEOUT, self.next())
             .await
-            .unwrap_or_else(|_| panic!("nothing came within {PATIENCE:?}"))
+            .unwrap_or_else(|_| panic!("nothing came within {DEFAULT_TIMEOUT:?}"))
     }
 
     /// The next packet, which must be text.
@@ -142,12 +149,12 @@ impl EngineWs {
     }
 
     /// The next text packet that is no ping; pings are answered.
-    pub async fn text_past_pings(&mut self) -> String {
-        let begun = Instant::now();
+    pub async fn text_skipping_pings(&mut self) -> String {
+        let started_at = Instant::now();
         loop {
             assert!(
-                begun.elapsed() < PATIENCE,
-                "only pings came within {PATIENCE:?}"
+                started_at.elapsed() < DEFAULT_TIMEOUT,
+                "only pings came within {DEFAULT_TIMEOUT:?}"
             );
             let text = self.text().await;
             if text != "2" {
@@ -158,10 +165,14 @@ impl EngineWs {
     }
 
     /// Sends a text packet, to which `due` must be the next answer; pings do not count.
-    pub async fn exchange(&mut self, packet: impl Into<String>, due: &str) {
+    pub async fn assert_reply(&mut self, packet: impl Into<String>, expected: &str) {
         let packet: String = packet.into();
         self.send(packet.as_str()).await;
-        assert_eq!(self.text_past_pings().await, due, "after {packet:?}");
+        assert_eq!(
+            self.text_skipping_pings().await,
+            expected,
+            "after {packet:?}"
+        );
     }
 
     /// The next packet, which must be a binary message.
@@ -173,10 +184,13 @@ impl EngineWs {
     }
 
     /// Waits for the end, letting pings pass unanswered; any other packet fails the test.
-    pub async fn closed(&mut self) -> Option<(u16, String)> {
-        let begun = Instant::now();
+    pub async fn wait_for_close(&mut self) -> Option<(u16, String)> {
+        let started_at = Instant::now();
         loop {
-            assert!(begun.elapsed() < PATIENCE, "still open after {PATIENCE:?}");
+            assert!(
+                started_at.elapsed() < DEFAULT_TIMEOUT,
+                "still open after {DEFAULT_TIMEOUT:?}"
+            );
             match self.recv().await {
                 Incoming::Closed(frame) => return frame,
                 Incoming::Text(text) if text == "2" => {}
@@ -186,14 +200,14 @@ impl EngineWs {
     }
 
     /// Checks that nothing comes for `duration`.
-    pub async fn silent_for(&mut self, duration: Duration) {
+    pub async fn assert_silent_for(&mut self, duration: Duration) {
         if let Ok(incoming) = timeout(duration, self.next()).await {
             panic!("nothing was due for {duration:?}, came {incoming:?}");
         }
     }
 
     /// Cuts the connection with no close frame.
-    pub fn cut(self) {
+    pub fn drop_connection(self) {
         drop(self);
     }
 
@@ -224,16 +238,16 @@ fn request(host: &str, path: &str, query: &str, headers: &[(String, String)]) ->
     request
 }
 
-fn refused(error: Error) -> Refused {
+fn upgrade_error(error: Error) -> UpgradeError {
     let Error::Http(response) = error else {
-        return Refused {
+        return UpgradeError {
             status: 0,
             body: error.to_string(),
             retry_after: None,
         };
     };
     let retry_after = response.headers().get("retry-after");
-    Refused {
+    UpgradeError {
         status: response.status().as_u16(),
         retry_after: retry_after.and_then(|v| v.to_str().ok()).map(str::to_owned),
         body: String::from_utf8_lossy(response.body().as_deref().unwrap_or_default()).into_owned(),

@@ -7,38 +7,38 @@ use tempfile::TempDir;
 use tokio::net::UnixDatagram;
 use tokio::time::timeout;
 
-use crate::{Node, PATIENCE};
+use crate::{DEFAULT_TIMEOUT, Node};
 
 /// Hears what one node says of itself.
-pub struct Manager {
+pub struct FakeSystemd {
     socket: UnixDatagram,
     path: PathBuf,
     /// The socket's folder.
-    _home: TempDir,
+    _dir: TempDir,
 }
 
-impl Manager {
+impl FakeSystemd {
     /// One that nobody talks to yet.
-    pub fn new() -> Manager {
-        let home = tempfile::tempdir().expect("a temporary folder can be made");
-        let path = home.path().join("notify");
+    pub fn new() -> FakeSystemd {
+        let dir = tempfile::tempdir().expect("a temporary folder can be made");
+        let path = dir.path().join("notify");
         let socket = UnixDatagram::bind(&path).expect("a socket can be made");
-        Manager {
+        FakeSystemd {
             socket,
             path,
-            _home: home,
+            _dir: dir,
         }
     }
 
     /// Has a node talk to it, and be fed its watchdog within the time given.
-    pub fn of(&self, node: Node, watchdog: Duration) -> Node {
-        node.env("NOTIFY_SOCKET", text(&self.path))
+    pub fn attach(&self, node: Node, watchdog: Duration) -> Node {
+        node.env("NOTIFY_SOCKET", path_str(&self.path))
             .env("WATCHDOG_USEC", &watchdog.as_micros().to_string())
     }
 
     /// The next message: lines such as `READY=1`.
     pub async fn next(&self) -> String {
-        self.next_within(PATIENCE)
+        self.next_within(DEFAULT_TIMEOUT)
             .await
             .expect("the node says something")
     }
@@ -62,12 +62,12 @@ impl Manager {
     }
 }
 
-impl Default for Manager {
-    fn default() -> Manager {
-        Manager::new()
+impl Default for FakeSystemd {
+    fn default() -> FakeSystemd {
+        FakeSystemd::new()
     }
 }
 
-fn text(path: &Path) -> &str {
+fn path_str(path: &Path) -> &str {
     path.to_str().expect("a path in UTF-8")
 }

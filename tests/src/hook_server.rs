@@ -14,14 +14,14 @@ use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use tokio::{net::TcpListener, task::JoinSet};
 
-use crate::{PATIENCE, eventually};
+use crate::{DEFAULT_TIMEOUT, eventually};
 
 /// What is answered to an event: the members of its result.
-type Answers = dyn Fn(&Value) -> Value + Send + Sync;
+type Responder = dyn Fn(&Value) -> Value + Send + Sync;
 
 /// One request, as it came.
 #[derive(Clone, Debug)]
-pub struct Told {
+pub struct HookRequest {
     /// Path and query of its URL.
     pub path: String,
     /// The header `Tidings-Signature`.
@@ -33,35 +33,35 @@ pub struct Told {
 }
 
 /// The server. It ends with this.
-pub struct Hooked {
+pub struct HookServer {
     address: String,
     state: Arc<State>,
     task: Option<tokio::task::JoinHandle<()>>,
 }
 
 struct State {
-    answers: Box<Answers>,
-    told: Mutex<Vec<Told>>,
+    responder: Box<Responder>,
+    requests: Mutex<Vec<HookRequest>>,
     /// What goes wrong: a status, and for how many requests; then how long each answer takes.
-    trouble: Mutex<(u16, usize, Duration)>,
+    faults: Mutex<(u16, usize, Duration)>,
     /// How long each event takes besides, one after the other.
-    each: Mutex<Duration>,
+    per_event_delay: Mutex<Duration>,
 }
 
-impl Hooked {
+impl HookServer {
     /// A server that answers each event with what this makes of it; `null` for nothing.
-    pub async fn start(answers: impl Fn(&Value) -> Value + Send + Sync + 'static) -> Hooked {
-        let mut server = Hooked {
+    pub async fn start(responder: impl Fn(&Value) -> Value + Send + Sync + 'static) -> HookServer {
+        let mut server = HookServer {
             address: "127.0.0.1:0".to_owned(),
             state: Arc::new(State {
-                answers: Box::new(answers),
-                told: Mutex::default(),
-                trouble: Mutex::new((200, 0, Duration::ZERO)),
-                each: Mutex::default(),
+                responder: Box::new(responder),
+                requests: Mutex::default(),
+                faults: Mutex::new((200, 0, Duration::ZERO)),
+                per_event_delay: Mutex::default(),
             }),
             task: None,
         };
-        server.up().await;
+        server.listen().await;
         server
     }
 
@@ -71,15 +71,15 @@ impl Hooked {
     }
 
     /// The lines of the configuration that name it, for these events.
-    pub fn tables(&self, events: &[&str]) -> String {
+    pub fn config_toml(&self, events: &[&str]) -> String {
         format!(
-            "[[hooks]]\nurl = 'http://{}/hook'\nevents = {events:?}\nsecret = '{SECRET}'\n",
+            "[[hooks]]\nurl = 'http://{}/hook'\nevents = {events:?}\nsecret = '{SIGNING_SECRET}'\n",
             self.address
         )
     }
 
     /// Listens, at the address that it had.
-    pub async fn up(&mut self) {
+    pub async fn listen(&mut self) {
         let listener = TcpListener::bind(&self.address).await;
         let listener = listener.expect("the address is free");
         let address = listener.local_addr().expect("it is bound");
@@ -90,10 +90,10 @@ impl Hooked {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
                 let state = state.clone();
-                let answer = service_fn(move |request| answer(state.clone(), request));
+                let service = service_fn(move |request| handle_request(state.clone(), request));
                 connections.spawn(async move {
                     let _ = http1::Builder::new()
-                        .serve_connection(TokioIo::new(stream), answer)
+                        .serve_connection(TokioIo::new(stream), service)
                         .await;
                 });
             }
@@ -101,7 +101,7 @@ impl Hooked {
     }
 
     /// Is gone, with all connections.
-    pub async fn down(&mut self) {
+    pub async fn shutdown(&mut self) {
         if let Some(task) = self.task.take() {
             task.abort();
             let _ = task.await;
@@ -109,24 +109,24 @@ impl Hooked {
     }
 
     /// Answers so many requests with a status.
-    pub fn fail(&self, status: u16, times: usize) {
-        let mut trouble = lock(&self.state.trouble);
-        (trouble.0, trouble.1) = (status, times);
+    pub fn fail_next(&self, status: u16, times: usize) {
+        let mut faults = lock(&self.state.faults);
+        (faults.0, faults.1) = (status, times);
     }
 
     /// Takes so long for each answer from now on.
-    pub fn slow(&self, pause: Duration) {
-        lock(&self.state.trouble).2 = pause;
+    pub fn set_delay(&self, delay: Duration) {
+        lock(&self.state.faults).2 = delay;
     }
 
     /// Takes so long for each event of a request from now on.
-    pub fn slow_by_event(&self, pause: Duration) {
-        *lock(&self.state.each) = pause;
+    pub fn set_per_event_delay(&self, delay: Duration) {
+        *lock(&self.state.per_event_delay) = delay;
     }
 
     /// The requests that came, failed ones too.
-    pub fn requests(&self) -> Vec<Told> {
-        lock(&self.state.told).clone()
+    pub fn requests(&self) -> Vec<HookRequest> {
+        lock(&self.state.requests).clone()
     }
 
     /// The events that came, failed ones too.
@@ -136,13 +136,13 @@ impl Hooked {
     }
 
     /// Waits until it was told of so many events of a name; returns them.
-    pub async fn heard(&self, event: &str, count: usize) -> Vec<Value> {
+    pub async fn wait_for_events(&self, event: &str, count: usize) -> Vec<Value> {
         let all = || {
             let events = self.events().into_iter();
             events.filter(|it| it["event"] == event).collect::<Vec<_>>()
         };
         eventually(
-            &format!("{count} times {event:?} in {PATIENCE:?}"),
+            &format!("{count} times {event:?} in {DEFAULT_TIMEOUT:?}"),
             async || all().len() >= count,
         )
         .await;
@@ -150,7 +150,7 @@ impl Hooked {
     }
 }
 
-impl Drop for Hooked {
+impl Drop for HookServer {
     fn drop(&mut self) {
         if let Some(task) = &self.task {
             task.abort();
@@ -159,9 +159,9 @@ impl Drop for Hooked {
 }
 
 /// What requests are signed with.
-pub const SECRET: &str = "a secret of both sides";
+pub const SIGNING_SECRET: &str = "a secret of both sides";
 
-async fn answer(
+async fn handle_request(
     state: Arc<State>,
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
@@ -171,27 +171,27 @@ async fn answer(
     let signature = signature.unwrap_or_default().to_owned();
     let body = request.into_body().collect().await;
     let body = body.map(|body| body.to_bytes()).unwrap_or_default();
-    let read: Value = serde_json::from_slice(&body).expect("a request is JSON");
-    let events = read["events"].as_array().cloned().unwrap_or_default();
-    lock(&state.told).push(Told {
+    let parsed: Value = serde_json::from_slice(&body).expect("a request is JSON");
+    let events = parsed["events"].as_array().cloned().unwrap_or_default();
+    lock(&state.requests).push(HookRequest {
         path,
         signature,
         body,
         events: events.clone(),
     });
-    let (status, pause) = {
-        let mut trouble = lock(&state.trouble);
-        let status = match trouble.1 {
+    let (status, delay) = {
+        let mut faults = lock(&state.faults);
+        let status = match faults.1 {
             0 => 200,
-            _ => trouble.0,
+            _ => faults.0,
         };
-        trouble.1 = trouble.1.saturating_sub(1);
-        (status, trouble.2)
+        faults.1 = faults.1.saturating_sub(1);
+        (status, faults.2)
     };
-    let each = *lock(&state.each);
-    tokio::time::sleep(pause + each * events.len() as u32).await;
+    let per_event_delay = *lock(&state.per_event_delay);
+    tokio::time::sleep(delay + per_event_delay * events.len() as u32).await;
     let results = events.iter().filter_map(|event| {
-        let mut result = (state.answers)(event);
+        let mut result = (state.responder)(event);
         result
             .as_object_mut()?
             .insert("id".into(), event["id"].clone());
@@ -205,6 +205,6 @@ async fn answer(
     Ok(response.expect("it is a response"))
 }
 
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -53,24 +53,24 @@ pub mod traffic;
 
 pub use balancer::Balancer;
 pub use cluster::{Cluster, RunningCluster};
-pub use conformance::{Conformance, Profile};
+pub use conformance::{ConformanceServer, Profile};
 pub use engine_polling::EnginePolling;
 pub use engine_ws::{EngineWs, Incoming};
-pub use express::Express;
-pub use fake_systemd::Manager;
-pub use hook_server::Hooked;
+pub use express::ExpressApp;
+pub use fake_systemd::FakeSystemd;
+pub use hook_server::HookServer;
 pub use machine::Machine;
 pub use mongod::Mongod;
 pub use netns::Network;
 pub use node::{Node, RunningNode, SessionCreds};
 pub use pebble::Pebble;
-pub use quirky_ca::{OddCa, Said};
+pub use quirky_ca::{CaResponse, QuirkyCa};
 pub use raw_http::RawHttp;
-pub use relay::Relay;
+pub use relay::DelayRelay;
 pub use script::{RunningScript, Script};
-pub use sio::{Recovery, SioClient, SioEvent};
-pub use tls::{Certificate, Trust};
-pub use tools::unpacked;
+pub use sio::{RecoveryToken, SioClient, SioEvent};
+pub use tls::{Certificate, TlsClient};
+pub use tools::tool_path;
 pub use traffic::Traffic;
 
 use std::time::{Duration, Instant};
@@ -88,30 +88,31 @@ macro_rules! cases {
 }
 
 /// How long anything that should happen at once may take; generous, as tests share the machine.
-pub const PATIENCE: Duration = Duration::from_secs(15);
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long a test watches for something that must not happen.
-pub const SILENCE: Duration = Duration::from_millis(300);
+pub const SILENCE_PERIOD: Duration = Duration::from_millis(300);
 
 /// A temporary folder whose flushes do not wait behind those of other tests: in memory, if there is room.
-pub fn folder_in_memory(prefix: &str) -> tempfile::TempDir {
-    const MEMORY: &str = "/dev/shm";
-    const ROOM: u64 = 4 << 30;
-    let has_room = rustix::fs::statvfs(MEMORY).is_ok_and(|it| it.f_bavail * it.f_frsize >= ROOM);
+pub fn tmpfs_dir(prefix: &str) -> tempfile::TempDir {
+    const TMPFS_PATH: &str = "/dev/shm";
+    const MIN_FREE_BYTES: u64 = 4 << 30;
+    let has_space =
+        rustix::fs::statvfs(TMPFS_PATH).is_ok_and(|it| it.f_bavail * it.f_frsize >= MIN_FREE_BYTES);
     let mut builder = tempfile::Builder::new();
     builder.prefix(prefix);
-    let folder = match has_room {
-        true => builder.tempdir_in(MEMORY),
+    let dir = match has_space {
+        true => builder.tempdir_in(TMPFS_PATH),
         false => builder.tempdir(),
     };
-    folder.expect("a temporary folder can be made")
+    dir.expect("a temporary folder can be made")
 }
 
 /// Panics if as much time has passed since then.
 #[track_caller]
 pub fn assert_within(limit: Duration, since: Instant) {
-    let took = since.elapsed();
-    assert!(took < limit, "it took {took:?}");
+    let elapsed = since.elapsed();
+    assert!(elapsed < limit, "it took {elapsed:?}");
 }
 
 /// Awaits `condition` becoming true, asking every 20 ms; panics with `what` after [`PATIENCE`].
@@ -120,7 +121,7 @@ where
     F: FnMut() -> R,
     R: Future<Output = bool>,
 {
-    eventually_within(PATIENCE, what, condition).await;
+    eventually_within(DEFAULT_TIMEOUT, what, condition).await;
 }
 
 /// Like [`eventually`], with another timeout.
@@ -129,10 +130,10 @@ where
     F: FnMut() -> R,
     R: Future<Output = bool>,
 {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     while !condition().await {
         assert!(
-            begun.elapsed() < timeout,
+            started_at.elapsed() < timeout,
             "not so within {timeout:?}: {what}"
         );
         tokio::time::sleep(Duration::from_millis(20)).await;

@@ -11,35 +11,35 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// How long a boot may take.
-const BOOT_DEADLINE: Duration = Duration::from_secs(60);
+const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A machine. Gone with the value.
 pub struct Machine {
-    home: TempDir,
+    dir: TempDir,
     /// What runs it, once it is booted.
-    booted: Option<Booted>,
+    container: Option<Container>,
 }
 
-struct Booted {
+struct Container {
     nspawn: Child,
     /// Its first process, as the test sees it.
-    init: u32,
+    init_pid: u32,
 }
 
 /// What a command came to.
 #[derive(Debug)]
-pub struct Done {
+pub struct CommandOutput {
     /// Its exit code; -1 if a signal ended it.
     pub code: i32,
     /// What it printed, on both ways.
-    pub said: String,
+    pub output: String,
 }
 
-impl Done {
+impl CommandOutput {
     /// What it printed; panics unless it went well.
-    pub fn ok(self) -> String {
-        assert_eq!(self.code, 0, "{}", self.said);
-        self.said
+    pub fn expect_success(self) -> String {
+        assert_eq!(self.code, 0, "{}", self.output);
+        self.output
     }
 }
 
@@ -51,23 +51,26 @@ impl Machine {
             base.join("usr/bin/systemctl").exists(),
             "no .tools/debian: `tests/run --long` makes it"
         );
-        let home = tempfile::Builder::new()
+        let dir = tempfile::Builder::new()
             .prefix("tidings-machine-")
             .tempdir()
             .expect("a temporary folder can be made");
-        let machine = Machine { home, booted: None };
+        let machine = Machine {
+            dir,
+            container: None,
+        };
         Command::new("cp")
             .arg("--archive")
             .arg(base.join("."))
             .arg(machine.root())
-            .done()
-            .ok();
+            .run_to_end()
+            .expect_success();
         machine
     }
 
     /// Its root folder, seen from outside.
     pub fn root(&self) -> PathBuf {
-        self.home.path().join("root")
+        self.dir.path().join("root")
     }
 
     /// A file of it, by its absolute path.
@@ -78,8 +81,8 @@ impl Machine {
     /// Writes a file.
     pub fn write(&self, path: &str, text: &str) {
         let path = self.path(path);
-        let folder = path.parent().expect("it is below the root");
-        fs::create_dir_all(folder).expect("it can be made");
+        let parent_dir = path.parent().expect("it is below the root");
+        fs::create_dir_all(parent_dir).expect("it can be made");
         fs::write(&path, text).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
     }
 
@@ -91,7 +94,7 @@ impl Machine {
 
     /// Boots it and waits until systemd has done all that it had to.
     pub fn boot(&mut self) {
-        let log = fs::File::create(self.home.path().join("console")).expect("it can be made");
+        let log = fs::File::create(self.dir.path().join("console")).expect("it can be made");
         let mut nspawn = Command::new("systemd-nspawn");
         nspawn
             .args(["--quiet", "--keep-unit", "--register=no", "--boot"])
@@ -101,26 +104,29 @@ impl Machine {
             .stdout(log.try_clone().expect("a handle can be duplicated"))
             .stderr(log);
         let nspawn = nspawn.spawn().expect("systemd-nspawn runs");
-        let begun = Instant::now();
-        let mut booted = Booted { nspawn, init: 0 };
-        while booted.init == 0 {
-            self.assert_booting(begun);
-            booted.init = child_of(booted.nspawn.id()).unwrap_or_default();
+        let started_at = Instant::now();
+        let mut container = Container {
+            nspawn,
+            init_pid: 0,
+        };
+        while container.init_pid == 0 {
+            self.assert_booting(started_at);
+            container.init_pid = first_child_pid(container.nspawn.id()).unwrap_or_default();
         }
-        self.booted = Some(booted);
+        self.container = Some(container);
         loop {
-            let state = self.run(&["systemctl", "is-system-running"]).said;
+            let state = self.run(&["systemctl", "is-system-running"]).output;
             if ["running", "degraded"].contains(&state.trim()) {
                 return;
             }
-            self.assert_booting(begun);
+            self.assert_booting(started_at);
         }
     }
 
-    fn assert_booting(&self, begun: Instant) {
-        let console = || fs::read_to_string(self.home.path().join("console")).unwrap_or_default();
+    fn assert_booting(&self, started_at: Instant) {
+        let console = || fs::read_to_string(self.dir.path().join("console")).unwrap_or_default();
         assert!(
-            begun.elapsed() < BOOT_DEADLINE,
+            started_at.elapsed() < BOOT_TIMEOUT,
             "it does not boot:\n{}",
             console()
         );
@@ -128,11 +134,11 @@ impl Machine {
     }
 
     /// Runs a command on it: in the booted machine, or in its folder before.
-    pub fn run(&self, command: &[&str]) -> Done {
-        let mut outer = match &self.booted {
-            Some(booted) => {
+    pub fn run(&self, command: &[&str]) -> CommandOutput {
+        let mut outer = match &self.container {
+            Some(container) => {
                 let mut nsenter = Command::new("nsenter");
-                nsenter.args(["--target", &booted.init.to_string()]);
+                nsenter.args(["--target", &container.init_pid.to_string()]);
                 nsenter.args(["--mount", "--uts", "--ipc", "--net", "--pid", "--"]);
                 nsenter
             }
@@ -150,28 +156,28 @@ impl Machine {
                 "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
             )
             .env("DEBIAN_FRONTEND", "noninteractive")
-            .done()
+            .run_to_end()
     }
 
     /// A property of a unit.
     pub fn property(&self, unit: &str, name: &str) -> String {
-        let shown = self.run(&["systemctl", "show", "--value", "--property", name, unit]);
-        shown.ok().trim().to_owned()
+        let output = self.run(&["systemctl", "show", "--value", "--property", name, unit]);
+        output.expect_success().trim().to_owned()
     }
 
     /// The main process of a unit, as the test sees it.
-    pub fn main_process(&self, unit: &str) -> u32 {
+    pub fn main_pid(&self, unit: &str) -> u32 {
         let inner = self.property(unit, "MainPID");
-        let init = self.booted.as_ref().expect("it is booted").init;
+        let init_pid = self.container.as_ref().expect("it is booted").init_pid;
         let namespace = |id: &str| fs::read_link(format!("/proc/{id}/ns/pid")).ok();
-        let of_machine = namespace(&init.to_string());
+        let machine_namespace = namespace(&init_pid.to_string());
         let processes = fs::read_dir("/proc").expect("/proc is there").flatten();
         let ids = processes.filter_map(|entry| entry.file_name().into_string().ok());
         let mut found = ids.filter(|id| {
             let status = fs::read_to_string(format!("/proc/{id}/status")).unwrap_or_default();
             let line = status.lines().find(|line| line.starts_with("NSpid:"));
             line.and_then(|line| line.split_whitespace().last()) == Some(&inner)
-                && namespace(id) == of_machine
+                && namespace(id) == machine_namespace
         });
         let found = found
             .next()
@@ -181,16 +187,16 @@ impl Machine {
 
     /// Waits until a command goes well; panics with what it last said.
     pub fn eventually(&self, command: &[&str], within: Duration) {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         loop {
-            let done = self.run(command);
-            if done.code == 0 {
+            let result = self.run(command);
+            if result.code == 0 {
                 return;
             }
             assert!(
-                begun.elapsed() < within,
+                started_at.elapsed() < within,
                 "{command:?} does not go well: {}\n{}",
-                done.said,
+                result.output,
                 self.journal()
             );
             std::thread::sleep(Duration::from_millis(100));
@@ -200,11 +206,11 @@ impl Machine {
     /// The log of the service.
     pub fn journal(&self) -> String {
         let journal = ["journalctl", "--no-pager", "--output=cat", "--unit=tidings"];
-        self.run(&journal).said
+        self.run(&journal).output
     }
 
     /// Puts a package into it, by its version; see [`package`].
-    pub fn bring(&self, package: &Path) -> String {
+    pub fn copy_package(&self, package: &Path) -> String {
         let name = package.file_name().expect("a file").to_string_lossy();
         fs::copy(package, self.path("/root").join(&*name)).expect("it can be copied");
         format!("/root/{name}")
@@ -219,19 +225,19 @@ impl Default for Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        if std::thread::panicking() && self.booted.is_some() {
+        if std::thread::panicking() && self.container.is_some() {
             eprintln!(
                 "--- log of the service ---\n{}\n--- end ---",
                 self.journal()
             );
         }
-        if let Some(mut booted) = self.booted.take() {
+        if let Some(mut container) = self.container.take() {
             // All that it runs goes with its first process.
-            let init = i32::try_from(booted.init).ok();
-            if let Some(init) = init.and_then(rustix::process::Pid::from_raw) {
-                let _ = rustix::process::kill_process(init, rustix::process::Signal::KILL);
+            let init_pid = i32::try_from(container.init_pid).ok();
+            if let Some(init_pid) = init_pid.and_then(rustix::process::Pid::from_raw) {
+                let _ = rustix::process::kill_process(init_pid, rustix::process::Signal::KILL);
             }
-            let _ = booted.nspawn.wait();
+            let _ = container.nspawn.wait();
         }
     }
 }
@@ -245,36 +251,36 @@ pub fn package(version: &str) -> PathBuf {
 pub fn package_of(program: &str, version: &str) -> PathBuf {
     let test = std::env::current_exe().expect("the running test has a path");
     let name = format!("{program}_{version}_");
-    let mut folders = test.ancestors().map(|folder| folder.join("packages"));
-    let folder = folders.find(|folder| folder.is_dir());
-    let folder = folder.expect("no packages: `tests/run --long` builds them");
-    let files = fs::read_dir(&folder).expect("it can be read").flatten();
+    let mut dirs = test.ancestors().map(|dir| dir.join("packages"));
+    let dir = dirs.find(|dir| dir.is_dir());
+    let dir = dir.expect("no packages: `tests/run --long` builds them");
+    let files = fs::read_dir(&dir).expect("it can be read").flatten();
     let mut paths = files.map(|file| file.path());
     let found = paths.find(|path| path.to_string_lossy().contains(&name));
-    found.unwrap_or_else(|| panic!("no {name}*.deb in {}", folder.display()))
+    found.unwrap_or_else(|| panic!("no {name}*.deb in {}", dir.display()))
 }
 
 fn workspace() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-fn child_of(id: u32) -> Option<u32> {
+fn first_child_pid(id: u32) -> Option<u32> {
     let children = fs::read_to_string(format!("/proc/{id}/task/{id}/children")).ok()?;
     children.split_whitespace().next()?.parse().ok()
 }
 
 trait RunToEnd {
-    fn done(&mut self) -> Done;
+    fn run_to_end(&mut self) -> CommandOutput;
 }
 
 impl RunToEnd for Command {
-    fn done(&mut self) -> Done {
+    fn run_to_end(&mut self) -> CommandOutput {
         let output = self.stdin(Stdio::null()).output();
         let output = output.unwrap_or_else(|e| panic!("cannot run {self:?}: {e}"));
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        Done {
+        CommandOutput {
             code: output.status.code().unwrap_or(-1),
-            said: text(&output.stdout) + &text(&output.stderr),
+            output: text(&output.stdout) + &text(&output.stderr),
         }
     }
 }

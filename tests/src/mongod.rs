@@ -26,68 +26,68 @@ use mongodb::{Client, Database};
 use tempfile::TempDir;
 
 use crate::process::Process;
-use crate::{Certificate, PATIENCE, eventually, eventually_within, folder_in_memory, port};
+use crate::{Certificate, DEFAULT_TIMEOUT, eventually, eventually_within, port, tmpfs_dir};
 
-pub use fail_point::Fail;
+pub use fail_point::FailPoint;
 pub use shared::SharedMongo;
 
 /// What it logs once it listens.
-const LISTENS: &str = "Waiting for connections";
+const LISTENING_LOG_LINE: &str = "Waiting for connections";
 
 /// The name of every replica set here.
-const SET: &str = "rs0";
+const REPLICA_SET_NAME: &str = "rs0";
 
 /// The user with all rights of a server that asks who is there.
-const ROOT: (&str, &str) = ("root", "root-password");
+const ROOT_CREDENTIALS: (&str, &str) = ("root", "root-password");
 
 /// Files of a server that speaks TLS, beside its data.
-const CERTIFICATE: &str = "server.pem";
-const AUTHORITY: &str = "authority.pem";
+const CERTIFICATE_FILE: &str = "server.pem";
+const CA_FILE: &str = "authority.pem";
 
 /// A debug build is not what makes it slow: a machine that is busy is.
-const START_DEADLINE: Duration = Duration::from_secs(90);
+const START_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A running server. Dropping it ends it, and fails the test if it ended by itself.
 pub struct Mongod {
     /// Ends before `home`, which holds its data.
     process: Process,
-    kind: Kind,
+    kind: ServerOptions,
     port: u16,
-    home: TempDir,
+    dir: TempDir,
 }
 
 /// How a server runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Kind {
+struct ServerOptions {
     replica_set: bool,
     /// Whether it lets in only users that it knows.
-    asks_who: bool,
+    requires_auth: bool,
     /// Whether it speaks TLS, and nothing else.
     tls: bool,
 }
 
 /// One that lets in everybody, in the clear.
-const ALONE: Kind = Kind {
+const STANDALONE: ServerOptions = ServerOptions {
     replica_set: false,
-    asks_who: false,
+    requires_auth: false,
     tls: false,
 };
 
 impl Mongod {
     /// A replica set of one server, which is its primary.
     pub async fn replica_set() -> Mongod {
-        Mongod::start(Kind {
+        Mongod::start(ServerOptions {
             replica_set: true,
-            ..ALONE
+            ..STANDALONE
         })
         .await
     }
 
     /// A replica set of a primary, a secondary and an arbiter, in this order.
     pub async fn with_arbiter() -> [Mongod; 3] {
-        let kind = Kind {
+        let kind = ServerOptions {
             replica_set: true,
-            ..ALONE
+            ..STANDALONE
         };
         let (one, two, three) = tokio::join!(
             Mongod::launch(kind),
@@ -99,31 +99,31 @@ impl Mongod {
             doc! { "_id": 1, "host": two.address(), "priority": 0 },
             doc! { "_id": 2, "host": three.address(), "arbiterOnly": true },
         ];
-        initiate(&one.direct().await, members).await;
-        one.become_primary().await;
+        initiate(&one.direct_connection().await, members).await;
+        one.wait_until_primary().await;
         [one, two, three]
     }
 
     /// A replica set of three members that can each be elected; the first is the primary.
     pub async fn three_members() -> [Mongod; 3] {
         let launch = || {
-            Mongod::launch(Kind {
+            Mongod::launch(ServerOptions {
                 replica_set: true,
-                ..ALONE
+                ..STANDALONE
             })
         };
         let members: [Mongod; 3] = tokio::join!(launch(), launch(), launch()).into();
         let hosts = members.iter().zip(0..);
         let hosts = hosts.map(|(member, id)| doc! { "_id": id, "host": member.address() });
-        initiate(&members[0].direct().await, hosts.collect()).await;
-        members[0].become_primary().await;
+        initiate(&members[0].direct_connection().await, hosts.collect()).await;
+        members[0].wait_until_primary().await;
         members
     }
 
     /// Has this member elected.
     pub async fn step_up(&self) {
-        let admin = self.direct().await;
-        eventually_within(START_DEADLINE, "it is elected", async || {
+        let admin = self.direct_connection().await;
+        eventually_within(START_TIMEOUT, "it is elected", async || {
             // It fails while the member lags behind.
             let _ = admin.run_command(doc! { "replSetStepUp": 1 }).await;
             is_primary(&admin).await
@@ -133,29 +133,33 @@ impl Mongod {
 
     /// A server that is no replica set, and so has no change streams.
     pub async fn standalone() -> Mongod {
-        Mongod::start(ALONE).await
+        Mongod::start(STANDALONE).await
     }
 
     /// A server, no replica set, that lets in only users that it knows; see [`Mongod::add_user`].
     pub async fn with_users() -> Mongod {
-        Mongod::start_with_users(ALONE).await
+        Mongod::start_with_users(STANDALONE).await
     }
 
     /// The same, over TLS and nothing else; see [`Mongod::authority_file`].
     pub async fn with_users_over_tls() -> Mongod {
-        Mongod::start_with_users(Kind { tls: true, ..ALONE }).await
+        Mongod::start_with_users(ServerOptions {
+            tls: true,
+            ..STANDALONE
+        })
+        .await
     }
 
     /// The PEM file of the authority that its certificate is from.
-    pub fn authority_file(&self) -> PathBuf {
-        self.home.path().join(AUTHORITY)
+    pub fn ca_file(&self) -> PathBuf {
+        self.dir.path().join(CA_FILE)
     }
 
     /// Adds a user of a database with this password and these roles, as `createUser` takes them.
     pub async fn add_user(&self, database: &str, name: &str, password: &str, roles: Vec<Document>) {
         let create = doc! { "createUser": name, "pwd": password, "roles": roles };
-        let made = self.database(database).await.run_command(create).await;
-        made.expect("a user can be made");
+        let result = self.database(database).await.run_command(create).await;
+        result.expect("a user can be made");
     }
 
     /// The connection string to a database of it, for those whom it lets in as they are.
@@ -190,10 +194,10 @@ impl Mongod {
 
     /// Starts it, after its end, on the same port and data; returns when it serves.
     pub async fn start_again(&mut self) {
-        self.process = spawn(self.kind, self.port, self.home.path());
-        self.listen(self.listened()).await;
+        self.process = spawn(self.kind, self.port, self.dir.path());
+        self.wait_until_listening(self.listen_count()).await;
         if self.kind.replica_set {
-            self.become_primary().await;
+            self.wait_until_primary().await;
         }
     }
 
@@ -205,104 +209,104 @@ impl Mongod {
 
     /// Lets the primary step down; it may be elected again after `pause`, and is at the latest once
     /// that is over.
-    pub async fn step_down(&self, pause: Duration) {
-        let seconds = i64::try_from(pause.as_secs()).expect("a pause is short");
+    pub async fn step_down(&self, duration: Duration) {
+        let seconds = i64::try_from(duration.as_secs()).expect("a pause is short");
         let down = doc! { "replSetStepDown": seconds, "force": true };
-        let done = self.direct().await.run_command(down).await;
-        done.expect("a primary can step down");
+        let result = self.direct_connection().await.run_command(down).await;
+        result.expect("a primary can step down");
     }
 
-    async fn start_with_users(kind: Kind) -> Mongod {
-        let mongod = Mongod::start(Kind {
-            asks_who: true,
+    async fn start_with_users(kind: ServerOptions) -> Mongod {
+        let mongod = Mongod::start(ServerOptions {
+            requires_auth: true,
             ..kind
         })
         .await;
-        let (root, password) = ROOT;
+        let (root, password) = ROOT_CREDENTIALS;
         let create = doc! { "createUser": root, "pwd": password, "roles": ["root"] };
         // The first user may be made by anybody on the same machine.
         let first = client(&mongod.uri("")).await;
-        let made = first.database("admin").run_command(create).await;
-        made.expect("the first user can be made");
+        let result = first.database("admin").run_command(create).await;
+        result.expect("the first user can be made");
         mongod
     }
 
-    async fn start(kind: Kind) -> Mongod {
+    async fn start(kind: ServerOptions) -> Mongod {
         let mongod = Mongod::launch(kind).await;
         if kind.replica_set {
             let members = vec![doc! { "_id": 0, "host": mongod.address() }];
-            initiate(&mongod.direct().await, members).await;
-            mongod.become_primary().await;
+            initiate(&mongod.direct_connection().await, members).await;
+            mongod.wait_until_primary().await;
         }
         mongod
     }
 
     /// A server that listens, and is of no replica set yet.
-    async fn launch(kind: Kind) -> Mongod {
-        let home = new_home();
+    async fn launch(kind: ServerOptions) -> Mongod {
+        let dir = new_temp_dir();
         if kind.tls {
             let Certificate {
-                chain,
-                key,
-                authority,
-                ..
+                chain, key, ca_pem, ..
             } = Certificate::new();
-            for (name, text) in [(CERTIFICATE, chain + &key), (AUTHORITY, authority)] {
-                let written = std::fs::write(home.path().join(name), text);
+            for (name, text) in [(CERTIFICATE_FILE, chain + &key), (CA_FILE, ca_pem)] {
+                let written = std::fs::write(dir.path().join(name), text);
                 written.expect("the test's folder can be written");
             }
         }
         let port = port::free();
-        let process = spawn(kind, port, home.path());
+        let process = spawn(kind, port, dir.path());
         let mut mongod = Mongod {
             process,
             kind,
             port,
-            home,
+            dir,
         };
-        mongod.listen(0).await;
+        mongod.wait_until_listening(0).await;
         mongod
     }
 
     /// How often it has said that it listens.
-    fn listened(&self) -> usize {
-        self.process.log().matches(LISTENS).count()
+    fn listen_count(&self) -> usize {
+        self.process.log().matches(LISTENING_LOG_LINE).count()
     }
 
-    async fn listen(&mut self, before: usize) {
-        let listens = |log: &str| (log.matches(LISTENS).count() > before).then_some(());
+    async fn wait_until_listening(&mut self, before: usize) {
+        let listens = |log: &str| (log.matches(LISTENING_LOG_LINE).count() > before).then_some(());
         self.process
-            .wait_for(LISTENS, START_DEADLINE, listens)
+            .wait_for(LISTENING_LOG_LINE, START_TIMEOUT, listens)
             .await;
     }
 
-    async fn become_primary(&self) {
-        let admin = self.direct().await;
+    async fn wait_until_primary(&self) {
+        let admin = self.direct_connection().await;
         eventually("it is the primary", async || is_primary(&admin).await).await;
     }
 
     /// The administration of this server, whatever it is just now.
-    async fn direct(&self) -> Database {
-        let direct = self.with_options(&["directConnection=true".to_owned()]);
-        let uri = format!("mongodb://{}/{direct}", self.authority());
+    async fn direct_connection(&self) -> Database {
+        let direct_connection = self.with_options(&["directConnection=true".to_owned()]);
+        let uri = format!("mongodb://{}/{direct_connection}", self.uri_authority());
         client(&uri).await.database("admin")
     }
 
     fn root_uri(&self) -> String {
-        format!("mongodb://{}/{}", self.authority(), self.options())
+        format!("mongodb://{}/{}", self.uri_authority(), self.options())
     }
 
     /// What a connection string ends with.
     fn options(&self) -> String {
-        let set = self.kind.replica_set.then(|| format!("replicaSet={SET}"));
+        let set = self
+            .kind
+            .replica_set
+            .then(|| format!("replicaSet={REPLICA_SET_NAME}"));
         self.with_options(set.as_slice())
     }
 
     fn with_options(&self, options: &[String]) -> String {
-        let authority = self.authority_file();
+        let ca_file = self.ca_file();
         let tls = self.kind.tls.then(|| {
-            let authority = authority.display();
-            format!("tls=true&tlsCAFile={authority}")
+            let ca_file = ca_file.display();
+            format!("tls=true&tlsCAFile={ca_file}")
         });
         let all: Vec<&str> = options.iter().chain(&tls).map(String::as_str).collect();
         match all.is_empty() {
@@ -311,9 +315,9 @@ impl Mongod {
         }
     }
 
-    fn authority(&self) -> String {
-        let (root, password) = ROOT;
-        match self.kind.asks_who {
+    fn uri_authority(&self) -> String {
+        let (root, password) = ROOT_CREDENTIALS;
+        match self.kind.requires_auth {
             true => format!("{root}:{password}@127.0.0.1:{}", self.port),
             false => self.address(),
         }
@@ -321,8 +325,8 @@ impl Mongod {
 }
 
 /// A server's folder. It flushes for each write and index, which on a busy disk would miss the node's deadlines.
-fn new_home() -> TempDir {
-    folder_in_memory("tidings-mongod-")
+fn new_temp_dir() -> TempDir {
+    tmpfs_dir("tidings-mongod-")
 }
 
 /// A client of a test's own: it ends with the test's runtime.
@@ -332,9 +336,9 @@ async fn client(uri: &str) -> Client {
 }
 
 async fn initiate(admin: &Database, members: Vec<Document>) {
-    let set = doc! { "replSetInitiate": { "_id": SET, "members": members } };
-    let done = admin.run_command(set).await;
-    done.expect("a replica set can be made");
+    let set = doc! { "replSetInitiate": { "_id": REPLICA_SET_NAME, "members": members } };
+    let result = admin.run_command(set).await;
+    result.expect("a replica set can be made");
 }
 
 async fn is_primary(admin: &Database) -> bool {
@@ -342,14 +346,14 @@ async fn is_primary(admin: &Database) -> bool {
     hello.is_ok_and(|hello| hello.get_bool("isWritablePrimary").unwrap_or(false))
 }
 
-fn spawn(kind: Kind, port: u16, home: &Path) -> Process {
-    let data = home.join("data");
+fn spawn(kind: ServerOptions, port: u16, dir: &Path) -> Process {
+    let data = dir.join("data");
     std::fs::create_dir_all(&data).expect("the test's folder can be written");
     let command = command(kind, port, &data);
-    Process::spawn("mongod", command, &home.join("log"))
+    Process::spawn("mongod", command, &dir.join("log"))
 }
 
-fn command(kind: Kind, port: u16, data: &Path) -> Command {
+fn command(kind: ServerOptions, port: u16, data: &Path) -> Command {
     // Beside busy tests, MongoDB 8 at their priority needs ten seconds for half a second's work. Without the right to
     // a higher one, `nice` says so and goes on.
     let mut command = Command::new("nice");
@@ -370,9 +374,9 @@ fn command(kind: Kind, port: u16, data: &Path) -> Command {
         .args(["--setParameter", "ttlMonitorSleepSecs=1"])
         .args(["--setParameter", "enableTestCommands=1"]);
     if kind.replica_set {
-        command.args(["--replSet", SET, "--oplogSize", "64"]);
+        command.args(["--replSet", REPLICA_SET_NAME, "--oplogSize", "64"]);
     }
-    if kind.asks_who {
+    if kind.requires_auth {
         // The fewest that it allows: a debug build is slow at them.
         command.args(["--auth", "--setParameter", "scramSHA256IterationCount=5000"]);
     }
@@ -381,9 +385,9 @@ fn command(kind: Kind, port: u16, data: &Path) -> Command {
             .args(["--tlsMode", "requireTLS"])
             .arg("--tlsAllowConnectionsWithoutCertificates")
             .arg("--tlsCertificateKeyFile")
-            .arg(data.with_file_name(CERTIFICATE))
+            .arg(data.with_file_name(CERTIFICATE_FILE))
             .arg("--tlsCAFile")
-            .arg(data.with_file_name(AUTHORITY));
+            .arg(data.with_file_name(CA_FILE));
     }
     command
 }
@@ -401,7 +405,7 @@ pub fn binary() -> PathBuf {
 }
 
 /// Waits for something of MongoDB within the test's patience.
-async fn soon<T>(what: &str, doing: impl Future<Output = T>) -> T {
-    let done = tokio::time::timeout(PATIENCE, doing).await;
-    done.unwrap_or_else(|_| panic!("not within {PATIENCE:?}: {what}"))
+async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
+    let result = tokio::time::timeout(DEFAULT_TIMEOUT, future).await;
+    result.unwrap_or_else(|_| panic!("not within {DEFAULT_TIMEOUT:?}: {what}"))
 }

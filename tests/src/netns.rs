@@ -10,10 +10,10 @@ use std::sync::Once;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// What names of ours begin with; the process's id follows.
-const PREFIX: &str = "tdn";
+const NAME_PREFIX: &str = "tdn";
 
 /// Networks of this process so far.
-static COUNT: AtomicU32 = AtomicU32::new(0);
+static NETWORK_COUNT: AtomicU32 = AtomicU32::new(0);
 
 /// A bridge with namespaces. Gone with the value, also when the test panics; what a killed process
 /// left is swept up by the next.
@@ -27,31 +27,31 @@ pub struct Network {
 
 impl Network {
     /// A network of that many namespaces.
-    pub fn of(places: usize) -> Network {
-        static SWEPT: Once = Once::new();
-        SWEPT.call_once(sweep);
-        let number = COUNT.fetch_add(1, Ordering::Relaxed);
+    pub fn of(node_count: usize) -> Network {
+        static CLEANUP: Once = Once::new();
+        CLEANUP.call_once(remove_stale_networks);
+        let number = NETWORK_COUNT.fetch_add(1, Ordering::Relaxed);
         let process = std::process::id();
         let mut network = Network {
-            id: format!("{PREFIX}{process}x{number}"),
+            id: format!("{NAME_PREFIX}{process}x{number}"),
             subnet: free_subnet(process.wrapping_mul(31).wrapping_add(number)),
             namespaces: Vec::new(),
         };
-        network.lay_bridge();
-        for place in 0..places {
-            network.add_namespace(place);
+        network.create_bridge();
+        for index in 0..node_count {
+            network.add_namespace(index);
         }
         network
     }
 
     /// The namespace of a place.
-    pub fn namespace(&self, place: usize) -> &str {
-        &self.namespaces[place]
+    pub fn namespace(&self, index: usize) -> &str {
+        &self.namespaces[index]
     }
 
     /// The address of a place.
-    pub fn address(&self, place: usize) -> Ipv4Addr {
-        let last = u8::try_from(place + 1).expect("a small network");
+    pub fn address(&self, index: usize) -> Ipv4Addr {
+        let last = u8::try_from(index + 1).expect("a small network");
         self.host(last)
     }
 
@@ -69,25 +69,25 @@ impl Network {
     /// Lets nothing pass from one place to another; the way back stays open.
     pub fn cut_one_way(&self, from: usize, to: usize) {
         let (from, to) = (self.address(from), self.address(to));
-        self.filter(
+        self.add_rule(
             "between",
             &format!("ip saddr {from} ip daddr {to} counter drop"),
         );
     }
 
     /// Cuts a place off from all the others.
-    pub fn isolate(&self, place: usize) {
+    pub fn isolate(&self, index: usize) {
         let others = 0..self.namespaces.len();
         others
-            .filter(|other| *other != place)
-            .for_each(|other| self.cut(place, other));
+            .filter(|other| *other != index)
+            .for_each(|other| self.cut(index, other));
     }
 
     /// Loses that many of a hundred UDP datagrams: between places, and what places send here.
-    pub fn lose(&self, percent: u32) {
+    pub fn set_packet_loss(&self, percent: u32) {
         for chain in ["between", "here"] {
             let rule = format!("ip protocol udp numgen random mod 100 < {percent} counter drop");
-            self.filter(chain, &rule);
+            self.add_rule(chain, &rule);
         }
     }
 
@@ -97,7 +97,7 @@ impl Network {
     }
 
     /// Packets dropped since the last [`Network::heal`].
-    pub fn dropped(&self) -> u64 {
+    pub fn dropped_packets(&self) -> u64 {
         let table = run("nft", &["list", "table", "bridge", &self.id]);
         let counts = table.split("counter packets ").skip(1);
         counts
@@ -110,7 +110,7 @@ impl Network {
         Ipv4Addr::new(a, b, c, last)
     }
 
-    fn lay_bridge(&self) {
+    fn create_bridge(&self) {
         let (id, address) = (&self.id, format!("{}/24", self.bridge()));
         ip(&["link", "add", id, "type", "bridge"]);
         ip(&["address", "add", &address, "dev", id]);
@@ -122,9 +122,9 @@ impl Network {
         }
     }
 
-    fn add_namespace(&mut self, place: usize) {
-        let name = format!("{}n{place}", self.id);
-        let address = format!("{}/24", self.address(place));
+    fn add_namespace(&mut self, index: usize) {
+        let name = format!("{}n{index}", self.id);
+        let address = format!("{}/24", self.address(index));
         ip(&["netns", "add", &name]);
         self.namespaces.push(name.clone());
         ip(&[
@@ -136,7 +136,7 @@ impl Network {
         ip(&["-n", &name, "link", "set", "lo", "up"]);
     }
 
-    fn filter(&self, chain: &str, rule: &str) {
+    fn add_rule(&self, chain: &str, rule: &str) {
         let rule: Vec<&str> = rule.split(' ').collect();
         let add = ["add", "rule", "bridge", &self.id, chain];
         self.nft(&[&add[..], &rule].concat());
@@ -157,18 +157,18 @@ impl Drop for Network {
 }
 
 /// Three numbers that no address of this machine begins with.
-fn free_subnet(wish: u32) -> [u8; 3] {
+fn free_subnet(start: u32) -> [u8; 3] {
     let taken = ip(&["-4", "-oneline", "address", "show"]);
     let subnet = |n: u32| [10, 64 + (n >> 8 & 127) as u8, n as u8];
     let is_free = |[a, b, c]: &[u8; 3]| !taken.contains(&format!(" {a}.{b}.{c}."));
-    let mut free = (wish..wish + 1000).map(subnet).filter(is_free);
+    let mut free = (start..start + 1000).map(subnet).filter(is_free);
     free.next().expect("most are free")
 }
 
 /// Removes what processes left that are no more.
-fn sweep() {
-    let is_left = |name: &str| {
-        let rest = name.strip_prefix(PREFIX);
+fn remove_stale_networks() {
+    let is_stale = |name: &str| {
+        let rest = name.strip_prefix(NAME_PREFIX);
         let process = rest.and_then(|rest| rest.split('x').next());
         process
             .and_then(|process| process.parse::<u32>().ok())
@@ -177,13 +177,13 @@ fn sweep() {
     let first_word = |line: &str| line.split_whitespace().next().map(str::to_owned);
     let namespaces = ip(&["netns", "list"]);
     for name in namespaces.lines().filter_map(first_word) {
-        if is_left(&name) {
+        if is_stale(&name) {
             let _ = try_run("ip", &["netns", "delete", &name]);
         }
     }
     let bridges = ip(&["-brief", "link", "show", "type", "bridge"]);
     for name in bridges.lines().filter_map(first_word) {
-        if is_left(&name) {
+        if is_stale(&name) {
             remove_bridge(&name);
         }
     }
@@ -199,8 +199,12 @@ fn ip(args: &[&str]) -> String {
 }
 
 fn run(program: &str, args: &[&str]) -> String {
-    try_run(program, args)
-        .unwrap_or_else(|why| panic!("{program} {}: {why} (namespaces need root)", args.join(" ")))
+    try_run(program, args).unwrap_or_else(|error| {
+        panic!(
+            "{program} {}: {error} (namespaces need root)",
+            args.join(" ")
+        )
+    })
 }
 
 fn try_run(program: &str, args: &[&str]) -> Result<String, String> {

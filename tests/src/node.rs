@@ -21,14 +21,14 @@ use tempfile::TempDir;
 use crate::port;
 use crate::process::Process;
 use crate::raw_http::{RawHttp, Response};
-use crate::sio::{Connector, Recovery};
+use crate::sio::{Connector, RecoveryToken};
 use crate::tls::Certificate;
 
 /// The key with all scopes that every node under test knows.
 pub const API_KEY: &str = "test-key-with-all-scopes";
 
 /// How long a node may take until it listens; a debug build on a busy machine is slow.
-const START_DEADLINE: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A node to be: its configuration. By default it listens on ports that the system chooses,
 /// keeps its data in a folder that goes with the test, and drains at once.
@@ -40,9 +40,9 @@ pub struct Node {
     /// Environment variables beside the API key.
     env: Vec<(String, String)>,
     /// The program and arguments that become the daemon, if it is not started as it is.
-    through: Vec<String>,
+    wrapper: Vec<String>,
     /// The folder that holds configuration, data and log.
-    home: TempDir,
+    dir: TempDir,
 }
 
 impl Default for Node {
@@ -54,27 +54,27 @@ impl Default for Node {
 impl Node {
     /// A node with the defaults of the product, but for the harness's own needs.
     pub fn new() -> Node {
-        let home = tempfile::Builder::new()
+        let dir = tempfile::Builder::new()
             .prefix("tidings-test-")
             .tempdir()
             .expect("a temporary folder can be made");
-        Node::at(home)
+        Node::in_dir(dir)
     }
 
     /// The same, for tests of what holds only while a flush takes less than a second.
     pub fn in_memory() -> Node {
-        Node::at(crate::folder_in_memory("tidings-test-"))
+        Node::in_dir(crate::tmpfs_dir("tidings-test-"))
     }
 
-    fn at(home: TempDir) -> Node {
+    fn in_dir(dir: TempDir) -> Node {
         let node = Node {
             settings: Vec::new(),
             tables: String::new(),
             env: Vec::new(),
-            through: Vec::new(),
-            home,
+            wrapper: Vec::new(),
+            dir,
         };
-        let data = node.home.path().join("data");
+        let data = node.dir.path().join("data");
         node.config("node.data_dir", data.to_str().expect("a path in UTF-8"))
             .config("listen.public", port::address())
             .config("listen.private", port::address())
@@ -111,26 +111,26 @@ impl Node {
     }
 
     /// Runs it in a network namespace; see [`crate::netns`].
-    pub fn within(self, netns: &str) -> Node {
-        self.through(&["ip", "netns", "exec", netns])
+    pub fn in_netns(self, netns: &str) -> Node {
+        self.wrapper(&["ip", "netns", "exec", netns])
     }
 
     /// Starts it by way of a program that becomes it, so that signals reach the daemon.
-    pub fn through(mut self, program: &[&str]) -> Node {
-        self.through = program.iter().map(|&part| part.to_owned()).collect();
+    pub fn wrapper(mut self, program: &[&str]) -> Node {
+        self.wrapper = program.iter().map(|&part| part.to_owned()).collect();
         self
     }
 
     /// Writes a file beside the configuration and gives its path.
     pub fn file(&self, name: &str, contents: &str) -> String {
-        let path = self.home.path().join(name);
+        let path = self.dir.path().join(name);
         fs::write(&path, contents).expect("the test's folder can be written");
         path.to_str().expect("a path in UTF-8").to_owned()
     }
 
     /// The data folder, for tests that put something there before the start.
     pub fn data_dir(&self) -> PathBuf {
-        self.home.path().join("data")
+        self.dir.path().join("data")
     }
 
     /// Starts it and waits until it listens.
@@ -156,7 +156,7 @@ impl Node {
     /// Runs it where it is expected to stop by itself; gives its status and its output.
     pub async fn run_to_end(self) -> (ExitStatus, String) {
         let mut process = self.spawn();
-        let status = process.ended(START_DEADLINE).await;
+        let status = process.wait_for_exit(START_TIMEOUT).await;
         (status, process.log())
     }
 
@@ -183,15 +183,15 @@ impl Node {
     }
 
     /// Runs one that must go well, as [`Node::command`] does; gives its standard output.
-    pub fn does(&self, args: &[&str], input: &str) -> String {
-        let (status, said, error) = self.command(args, input);
-        assert!(status.success(), "{args:?}: {said}{error}");
-        said
+    pub fn run_ok(&self, args: &[&str], input: &str) -> String {
+        let (status, stdout, error) = self.command(args, input);
+        assert!(status.success(), "{args:?}: {stdout}{error}");
+        stdout
     }
 
     /// Path of the configuration file.
     pub fn config_path(&self) -> PathBuf {
-        self.home.path().join("tidings.toml")
+        self.dir.path().join("tidings.toml")
     }
 
     fn set(&mut self, key: &str, value: Value) {
@@ -212,8 +212,8 @@ impl Node {
             .collect();
         toml.push_str(&self.tables);
         // Another command may be reading it.
-        let home = self.home.path();
-        let written = tempfile::NamedTempFile::new_in(home)
+        let dir = self.dir.path();
+        let written = tempfile::NamedTempFile::new_in(dir)
             .and_then(|file| fs::write(file.path(), toml).map(|()| file));
         let file = written.expect("the test's folder can be written");
         file.persist(self.config_path())
@@ -222,22 +222,22 @@ impl Node {
 
     fn binary_command(&self) -> Command {
         let mut command = Command::new(binary());
-        self.surround(&mut command);
+        self.configure_command(&mut command);
         command
     }
 
     /// The environment and the folder that it runs in.
-    fn surround(&self, command: &mut Command) {
+    fn configure_command(&self, command: &mut Command) {
         for (name, _) in std::env::vars() {
-            let ours = ["PORT", "SESSION_SECRET", "DATABASE_URL"];
-            if name.starts_with("TIDINGS_") || ours.contains(&name.as_str()) {
+            let inherited = ["PORT", "SESSION_SECRET", "DATABASE_URL"];
+            if name.starts_with("TIDINGS_") || inherited.contains(&name.as_str()) {
                 command.env_remove(name);
             }
         }
         command
             .env("TIDINGS_API_KEY", API_KEY)
             .envs(self.env.iter().cloned());
-        command.current_dir(self.home.path());
+        command.current_dir(self.dir.path());
     }
 
     fn spawn(&self) -> Process {
@@ -245,17 +245,17 @@ impl Node {
         if let Err(e) = fs::remove_file(self.listening_path()) {
             assert_eq!(e.kind(), std::io::ErrorKind::NotFound, "{e}");
         }
-        let mut command = match &self.through[..] {
+        let mut command = match &self.wrapper[..] {
             [program, arguments @ ..] => {
                 let mut command = Command::new(program);
                 command.args(arguments).arg(binary());
-                self.surround(&mut command);
+                self.configure_command(&mut command);
                 command
             }
             [] => self.binary_command(),
         };
         command.arg("serve").arg("--config").arg(self.config_path());
-        Process::spawn("tidings", command, &self.home.path().join("log"))
+        Process::spawn("tidings", command, &self.dir.path().join("log"))
     }
 }
 
@@ -336,8 +336,8 @@ impl RunningNode {
     }
 
     /// The same for one that must go well, as [`Node::does`] does.
-    pub fn does(&self, args: &[&str], input: &str) -> String {
-        self.node.does(args, input)
+    pub fn run_ok(&self, args: &[&str], input: &str) -> String {
+        self.node.run_ok(args, input)
     }
 
     /// A request to the private API with the test's key. A `null` body sends none.
@@ -362,7 +362,13 @@ impl RunningNode {
     }
 
     /// A request to the private API with any key, its body as it is written and of no named type.
-    pub async fn with_key(&self, key: &str, method: &str, path: &str, body: &str) -> Response {
+    pub async fn request_with_key(
+        &self,
+        key: &str,
+        method: &str,
+        path: &str,
+        body: &str,
+    ) -> Response {
         let key = format!("Bearer {key}");
         let headers = [("Authorization", key.as_str())];
         RawHttp::once(&self.private, method, path, &headers, body.as_bytes()).await
@@ -389,9 +395,9 @@ impl RunningNode {
 
     /// A POST below `/api/v1/`; panics unless it is accepted. Gives the answer.
     pub async fn post(&self, path: &str, body: Value) -> Value {
-        let (status, answer) = self.api("POST", &format!("/api/v1/{path}"), body).await;
-        assert_eq!(status, 202, "{path} was refused: {answer}");
-        answer
+        let (status, response) = self.api("POST", &format!("/api/v1/{path}"), body).await;
+        assert_eq!(status, 202, "{path} was refused: {response}");
+        response
     }
 
     /// Emits; panics unless it is accepted. Gives the answer.
@@ -400,14 +406,14 @@ impl RunningNode {
     }
 
     /// Emits an event with one argument to a room.
-    pub async fn tell(&self, room: &str, event: &str, data: impl Into<Value>) {
+    pub async fn emit_to_room(&self, room: &str, event: &str, data: impl Into<Value>) {
         let data = data.into();
         self.emit(json!({"room": room, "event": event, "data": data}))
             .await;
     }
 
     /// Tells a user of a trade, as a backend does.
-    pub async fn trade(&self, user: &str, trade: Value) {
+    pub async fn post_trade(&self, user: &str, trade: Value) {
         let path = format!("users/{user}/trades/executed");
         self.post(&path, trade).await;
     }
@@ -431,9 +437,9 @@ impl RunningNode {
 
     /// Makes a session from a whole request body.
     pub async fn session_with(&self, body: Value) -> SessionCreds {
-        let (status, answer) = self.api("POST", "/api/v1/sessions", body).await;
-        assert_eq!(status, 201, "a session was refused: {answer}");
-        let text = |key: &str| answer[key].as_str().expect("a string").to_owned();
+        let (status, response) = self.api("POST", "/api/v1/sessions", body).await;
+        assert_eq!(status, 201, "a session was refused: {response}");
+        let text = |key: &str| response[key].as_str().expect("a string").to_owned();
         SessionCreds {
             session_id: text("sessionID"),
             user_id: text("userId"),
@@ -452,7 +458,7 @@ impl RunningNode {
     }
 
     /// A client of `session` in `/`, connected over WebSocket.
-    pub async fn connected(&self, session: &SessionCreds) -> crate::SioClient {
+    pub async fn connect(&self, session: &SessionCreds) -> crate::SioClient {
         self.client()
             .auth(session.auth())
             .connect()
@@ -461,18 +467,18 @@ impl RunningNode {
     }
 
     /// The same for one that was connected before, with what that left; it may recover or not.
-    pub async fn reconnected(
+    pub async fn reconnect(
         &self,
         session: &SessionCreds,
-        recovery: &Recovery,
+        recovery: &RecoveryToken,
     ) -> crate::SioClient {
         let connector = self.client().auth(session.auth()).recover(recovery);
         connector.connect().await.expect("a valid session connects")
     }
 
     /// A client of a new session of `user`, connected as [`RunningNode::connected`] does it.
-    pub async fn client_of(&self, user: &str) -> crate::SioClient {
-        self.connected(&self.session(user).await).await
+    pub async fn connect_new_session(&self, user: &str) -> crate::SioClient {
+        self.connect(&self.session(user).await).await
     }
 
     /// Changes a key for the next start.
@@ -498,9 +504,9 @@ impl RunningNode {
     }
 
     /// SIGHUP, with the settings as they are now.
-    pub fn hang_up(&self) {
+    pub fn signal_hup(&self) {
         self.node.write_config();
-        self.process.hang_up();
+        self.process.signal_hup();
     }
 
     /// Writes a file beside the configuration anew.
@@ -535,7 +541,7 @@ impl RunningNode {
     }
 
     /// Sends SIGTERM unless it has been ended already.
-    pub fn dismiss(&self) {
+    pub fn signal_term_if_running(&self) {
         if self.process.is_running() {
             self.process.signal_term();
         }
@@ -552,8 +558,8 @@ impl RunningNode {
     }
 
     /// Waits for its end.
-    pub async fn ended(&mut self, deadline: Duration) -> ExitStatus {
-        self.process.ended(deadline).await
+    pub async fn wait_for_exit(&mut self, timeout: Duration) -> ExitStatus {
+        self.process.wait_for_exit(timeout).await
     }
 
     /// Starts it, after its end, on the same ports and data.
@@ -574,7 +580,7 @@ impl RunningNode {
         let path = self.node.listening_path();
         let listening = self
             .process
-            .wait_for("listening.json", START_DEADLINE, |_| {
+            .wait_for("listening.json", START_TIMEOUT, |_| {
                 serde_json::from_slice::<Value>(&fs::read(&path).ok()?).ok()
             })
             .await;
@@ -592,16 +598,16 @@ impl RunningNode {
 
 /// The hash of a password, as the configuration has it.
 pub fn password_hash(password: &str) -> String {
-    let hash = Node::new().does(&["hash-password", "--password-stdin"], password);
+    let hash = Node::new().run_ok(&["hash-password", "--password-stdin"], password);
     hash.trim().to_owned()
 }
 
 /// The daemon's binary in the folder that the running test was built into.
 pub fn binary() -> PathBuf {
     let test = std::env::current_exe().expect("the running test has a path");
-    let folders = test.ancestors().skip(1).take(2);
-    let found = folders
-        .map(|folder| folder.join("tidings"))
+    let dirs = test.ancestors().skip(1).take(2);
+    let found = dirs
+        .map(|dir| dir.join("tidings"))
         .find(|path| path.is_file());
     let path = found.unwrap_or_else(|| {
         panic!(
@@ -617,7 +623,7 @@ pub fn binary() -> PathBuf {
 fn assert_newer_than_sources(binary: &Path) {
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let built = modified(binary);
-    for folder in [
+    for dir in [
         "daemon/src",
         "daemon/plane/src",
         "daemon/config/src",
@@ -626,30 +632,30 @@ fn assert_newer_than_sources(binary: &Path) {
         "cluster/src",
         "cluster/history/src",
     ] {
-        if let Some(newest) = newest_under(&workspace.join(folder)) {
+        if let Some(newest) = newest_mtime(&workspace.join(dir)) {
             assert!(
                 newest <= built,
-                "{} is older than {folder}: run `cargo build -p tidings` first",
+                "{} is older than {dir}: run `cargo build -p tidings` first",
                 binary.display()
             );
         }
     }
 }
 
-fn newest_under(folder: &Path) -> Option<SystemTime> {
-    let entries = fs::read_dir(folder).ok()?.filter_map(Result::ok);
+fn newest_mtime(dir: &Path) -> Option<SystemTime> {
+    let entries = fs::read_dir(dir).ok()?.filter_map(Result::ok);
     entries
         .filter_map(|entry| {
             let path = entry.path();
-            let is_of_tests = ["tests", "sim"].iter().any(|part| {
+            let is_test_source = ["tests", "sim"].iter().any(|part| {
                 let stem = path.file_stem().and_then(|stem| stem.to_str());
                 stem.is_some_and(|stem| stem.starts_with(part))
             });
-            if is_of_tests {
+            if is_test_source {
                 // The binary is not built anew for it.
                 None
             } else if path.is_dir() {
-                newest_under(&path)
+                newest_mtime(&path)
             } else {
                 Some(modified(&path))
             }

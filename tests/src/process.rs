@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// How long a process may take from SIGTERM to its end before the test fails.
-const END_DEADLINE: Duration = Duration::from_secs(30);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running child. Dropping it ends it with SIGTERM and fails the test unless it ended well.
 pub struct Process {
@@ -21,7 +21,7 @@ pub struct Process {
     /// Standard output and standard error, together.
     log: PathBuf,
     /// Set once SIGTERM was sent: a second one would not be asking but forcing.
-    told: AtomicBool,
+    term_sent: AtomicBool,
 }
 
 impl Process {
@@ -43,7 +43,7 @@ impl Process {
             name: name.to_owned(),
             child: Some(child),
             log: log.to_owned(),
-            told: AtomicBool::new(false),
+            term_sent: AtomicBool::new(false),
         }
     }
 
@@ -88,18 +88,18 @@ impl Process {
     pub async fn wait_for<T>(
         &mut self,
         what: &str,
-        deadline: Duration,
+        timeout: Duration,
         mut probe: impl FnMut(&str) -> Option<T>,
     ) -> T {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         loop {
             if let Some(found) = probe(&self.log()) {
                 return found;
             }
             self.assert_alive();
             assert!(
-                begun.elapsed() < deadline,
-                "{}: no {what} within {deadline:?}; its log:\n{}",
+                started_at.elapsed() < timeout,
+                "{}: no {what} within {timeout:?}; its log:\n{}",
                 self.name,
                 self.log()
             );
@@ -109,13 +109,13 @@ impl Process {
 
     /// Sends SIGTERM and leaves the process to it. One that was stopped goes on, so that it can end.
     pub fn signal_term(&self) {
-        self.told.store(true, Ordering::Relaxed);
+        self.term_sent.store(true, Ordering::Relaxed);
         self.signal(Signal::TERM);
         self.signal(Signal::CONT);
     }
 
     /// SIGHUP: it is to read its settings anew.
-    pub fn hang_up(&self) {
+    pub fn signal_hup(&self) {
         self.signal(Signal::HUP);
     }
 
@@ -124,8 +124,8 @@ impl Process {
         self.signal(Signal::STOP);
         // The signal is on its way; until it has stopped every thread some still answer.
         let tasks = format!("/proc/{}/task", self.id());
-        let begun = Instant::now();
-        while !is_stopped(&tasks) && begun.elapsed() < Duration::from_secs(5) {
+        let started_at = Instant::now();
+        while !is_stopped(&tasks) && started_at.elapsed() < Duration::from_secs(5) {
             std::thread::sleep(Duration::from_millis(1));
         }
     }
@@ -136,13 +136,13 @@ impl Process {
     }
 
     /// Waits for the process to end by itself or after [`Process::signal_term`].
-    pub async fn ended(&mut self, deadline: Duration) -> ExitStatus {
-        let begun = Instant::now();
+    pub async fn wait_for_exit(&mut self, timeout: Duration) -> ExitStatus {
+        let started_at = Instant::now();
         loop {
-            if let Some(status) = self.try_end() {
+            if let Some(status) = self.try_wait() {
                 return status;
             }
-            self.give_up_after(begun, deadline);
+            self.kill_if_overdue(started_at, timeout);
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -150,7 +150,7 @@ impl Process {
     /// SIGTERM, then the status; panics if the process does not end within 30 s.
     pub async fn term(&mut self) -> ExitStatus {
         self.signal_term();
-        self.ended(END_DEADLINE).await
+        self.wait_for_exit(EXIT_TIMEOUT).await
     }
 
     /// SIGKILL: no goodbye, nothing flushed.
@@ -169,7 +169,7 @@ impl Process {
         let _ = kill_process(pid, signal);
     }
 
-    fn try_end(&mut self) -> Option<ExitStatus> {
+    fn try_wait(&mut self) -> Option<ExitStatus> {
         let child = self.child.as_mut().expect("the process was already ended");
         let status = child.try_wait().expect("a child can be waited for");
         if status.is_some() {
@@ -178,11 +178,11 @@ impl Process {
         status
     }
 
-    fn give_up_after(&mut self, begun: Instant, deadline: Duration) {
-        if begun.elapsed() >= deadline {
+    fn kill_if_overdue(&mut self, started_at: Instant, timeout: Duration) {
+        if started_at.elapsed() >= timeout {
             self.kill9();
             panic!(
-                "{} did not end within {deadline:?}; its log:\n{}",
+                "{} did not end within {timeout:?}; its log:\n{}",
                 self.name,
                 self.log()
             );
@@ -190,22 +190,22 @@ impl Process {
     }
 
     /// What is wrong at the end of a test, if anything.
-    fn fault_at_end(&mut self) -> Option<String> {
+    fn stop_and_check(&mut self) -> Option<String> {
         if self.child.is_some() {
-            if !self.told.load(Ordering::Relaxed) {
-                if let Some(status) = self.try_end() {
+            if !self.term_sent.load(Ordering::Relaxed) {
+                if let Some(status) = self.try_wait() {
                     return Some(format!("ended by itself ({status})"));
                 }
                 self.signal_term();
             }
-            let begun = Instant::now();
+            let started_at = Instant::now();
             let status = loop {
-                if let Some(status) = self.try_end() {
+                if let Some(status) = self.try_wait() {
                     break status;
                 }
-                if begun.elapsed() >= END_DEADLINE {
+                if started_at.elapsed() >= EXIT_TIMEOUT {
                     self.kill9();
-                    return Some(format!("did not end within {END_DEADLINE:?} of SIGTERM"));
+                    return Some(format!("did not end within {EXIT_TIMEOUT:?} of SIGTERM"));
                 }
                 std::thread::sleep(Duration::from_millis(5));
             };
@@ -221,14 +221,14 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        let fault = self.fault_at_end();
+        let failure = self.stop_and_check();
         if std::thread::panicking() {
             eprintln!("--- log of {} ---\n{}\n--- end ---", self.name, self.log());
-            if let Some(fault) = fault {
-                eprintln!("{} {fault}", self.name);
+            if let Some(failure) = failure {
+                eprintln!("{} {failure}", self.name);
             }
-        } else if let Some(fault) = fault {
-            panic!("{} {fault}; its log:\n{}", self.name, self.log());
+        } else if let Some(failure) = failure {
+            panic!("{} {failure}; its log:\n{}", self.name, self.log());
         }
     }
 }

@@ -17,11 +17,11 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
 use crate::pebble::directory;
-use crate::{Pebble, RawHttp, Trust};
+use crate::{Pebble, RawHttp, TlsClient};
 
 /// What the node asks.
 #[derive(Debug)]
-pub struct Asked {
+pub struct CaRequest {
     /// The path.
     pub path: String,
     /// What is signed; `null` if there is nothing.
@@ -30,7 +30,7 @@ pub struct Asked {
 
 /// What it is answered.
 #[derive(Debug)]
-pub struct Said {
+pub struct CaResponse {
     /// The status.
     pub status: u16,
     /// Those of the CA, names in lower case, and others.
@@ -39,10 +39,10 @@ pub struct Said {
     pub body: Vec<u8>,
 }
 
-impl Said {
+impl CaResponse {
     /// An answer without headers.
-    pub fn new(status: u16, body: impl Into<Vec<u8>>) -> Said {
-        Said {
+    pub fn new(status: u16, body: impl Into<Vec<u8>>) -> CaResponse {
+        CaResponse {
             status,
             headers: Vec::new(),
             body: body.into(),
@@ -50,59 +50,60 @@ impl Said {
     }
 
     /// A refusal with a type of RFC 8555, section 6.7.
-    pub fn problem(status: u16, kind: &str) -> Said {
+    pub fn problem(status: u16, kind: &str) -> CaResponse {
         let kind = format!("urn:ietf:params:acme:error:{kind}");
         let body = serde_json::json!({ "type": kind, "detail": "as the test wants" });
-        Said::new(status, body.to_string())
+        CaResponse::new(status, body.to_string())
     }
 
     /// With a header.
-    pub fn with(mut self, name: &str, value: &str) -> Said {
-        self.set(name, value);
+    pub fn with_header(mut self, name: &str, value: &str) -> CaResponse {
+        self.set_header(name, value);
         self
     }
 
     /// Sets a header.
-    pub fn set(&mut self, name: &str, value: &str) {
+    pub fn set_header(&mut self, name: &str, value: &str) {
         self.headers.retain(|(it, _)| it != name);
         self.headers.push((name.to_owned(), value.to_owned()));
     }
 
     /// Changes a body of JSON.
-    pub fn change(&mut self, change: impl FnOnce(&mut Value)) {
+    pub fn edit_json(&mut self, edit: impl FnOnce(&mut Value)) {
         let mut body = serde_json::from_slice(&self.body).expect("the CA answers JSON");
-        change(&mut body);
+        edit(&mut body);
         self.body = body.to_string().into_bytes();
     }
 }
 
 /// Answers in the CA's place, if it wants to.
-type Before = dyn Fn(&Asked) -> Option<Said> + Send + Sync;
+type RequestInterceptor = dyn Fn(&CaRequest) -> Option<CaResponse> + Send + Sync;
 /// Changes what the CA answers.
-type After = dyn Fn(&Asked, &mut Said) + Send + Sync;
+type ResponseRewriter = dyn Fn(&CaRequest, &mut CaResponse) + Send + Sync;
 
 /// The CA. It ends with this.
-pub struct OddCa {
+pub struct QuirkyCa {
     pebble: Arc<Pebble>,
     port: u16,
     _server: JoinSet<()>,
 }
 
-impl OddCa {
+impl QuirkyCa {
     /// One that looks for proofs at this port of `localhost`, and whose certificates are valid for a day.
     pub async fn start(
-        proofs: u16,
-        before: impl Fn(&Asked) -> Option<Said> + Send + Sync + 'static,
-        after: impl Fn(&Asked, &mut Said) + Send + Sync + 'static,
-    ) -> OddCa {
-        let pebble = Arc::new(Pebble::predictable(proofs).await);
+        challenge_port: u16,
+        before: impl Fn(&CaRequest) -> Option<CaResponse> + Send + Sync + 'static,
+        after: impl Fn(&CaRequest, &mut CaResponse) + Send + Sync + 'static,
+    ) -> QuirkyCa {
+        let pebble = Arc::new(Pebble::without_nonce_rejects(challenge_port).await);
         let listener = TcpListener::bind("127.0.0.1:0").await;
         let listener = listener.expect("there is a free port");
         let port = listener.local_addr().expect("it is bound").port();
-        let ways: (Arc<Before>, Arc<After>) = (Arc::new(before), Arc::new(after));
+        let hooks: (Arc<RequestInterceptor>, Arc<ResponseRewriter>) =
+            (Arc::new(before), Arc::new(after));
         let mut server = JoinSet::new();
-        server.spawn(serve(listener, pebble.clone(), ways));
-        OddCa {
+        server.spawn(serve(listener, pebble.clone(), hooks));
+        QuirkyCa {
             pebble,
             port,
             _server: server,
@@ -115,51 +116,55 @@ impl OddCa {
     }
 
     /// The file with the authority that it is known by.
-    pub fn authority(&self) -> String {
-        self.pebble.authority()
+    pub fn ca_file(&self) -> String {
+        self.pebble.ca_file()
     }
 
     /// Clients that trust what it issues.
-    pub async fn trust(&self) -> Trust {
+    pub async fn trust(&self) -> TlsClient {
         self.pebble.trust().await
     }
 }
 
-async fn serve(listener: TcpListener, pebble: Arc<Pebble>, ways: (Arc<Before>, Arc<After>)) {
-    let acceptor = TlsAcceptor::from(pebble.certificate().server());
+async fn serve(
+    listener: TcpListener,
+    pebble: Arc<Pebble>,
+    hooks: (Arc<RequestInterceptor>, Arc<ResponseRewriter>),
+) {
+    let acceptor = TlsAcceptor::from(pebble.certificate().server_config());
     let mut connections = JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
-        let (acceptor, pebble, ways) = (acceptor.clone(), pebble.clone(), ways.clone());
+        let (acceptor, pebble, hooks) = (acceptor.clone(), pebble.clone(), hooks.clone());
         connections.spawn(async move {
             // Who does not trust it is gone.
             let Ok(stream) = acceptor.accept(stream).await else {
                 return;
             };
-            let answer = service_fn(|request| {
-                let (pebble, ways) = (pebble.clone(), ways.clone());
-                async move { Ok::<_, Infallible>(answer(&pebble, &ways, request).await) }
+            let service = service_fn(|request| {
+                let (pebble, hooks) = (pebble.clone(), hooks.clone());
+                async move { Ok::<_, Infallible>(handle_request(&pebble, &hooks, request).await) }
             });
             // The node closes when it has its answer.
             let _ = http1::Builder::new()
-                .serve_connection(TokioIo::new(stream), answer)
+                .serve_connection(TokioIo::new(stream), service)
                 .await;
         });
     }
 }
 
-async fn answer(
+async fn handle_request(
     pebble: &Pebble,
-    (before, after): &(Arc<Before>, Arc<After>),
+    (before, after): &(Arc<RequestInterceptor>, Arc<ResponseRewriter>),
     request: Request<Incoming>,
 ) -> Response<Full<Bytes>> {
     let (head, body) = request.into_parts();
     let body = body.collect().await.expect("the node sends all").to_bytes();
-    let asked = Asked {
+    let ca_request = CaRequest {
         path: head.uri.path().to_owned(),
-        payload: payload(&body),
+        payload: jws_payload(&body),
     };
-    let said = match before(&asked) {
-        Some(said) => said,
+    let ca_response = match before(&ca_request) {
+        Some(ca_response) => ca_response,
         None => {
             let header = |name: &str| {
                 let value = head.headers.get(name).map(|value| value.to_str());
@@ -169,12 +174,14 @@ async fn answer(
             let host = header("host").expect("each request has one");
             let kind = header("content-type").unwrap_or_default();
             let stream = pebble.certificate().connect(&pebble.address()).await;
-            let mut http = RawHttp::over(stream, &host);
+            let mut http = RawHttp::from_stream(stream, &host);
             let headers = [("content-type", &*kind), ("connection", "close")];
             let is_head = head.method == "HEAD";
             let method = if is_head { "GET" } else { head.method.as_str() };
-            let answered = http.request(method, &asked.path, &headers, &body).await;
-            let passed = [
+            let upstream = http
+                .request(method, &ca_request.path, &headers, &body)
+                .await;
+            let forwarded_headers = [
                 "replay-nonce",
                 "location",
                 "link",
@@ -182,25 +189,27 @@ async fn answer(
                 "content-type",
             ];
             // Without a body a GET for a nonce is answered by 204, and HEAD by 200 (RFC 8555, 7.2).
-            let status = if is_head { 200 } else { answered.status };
-            let mut said = Said::new(status, answered.body);
-            said.headers = answered.headers;
-            said.headers.retain(|(name, _)| passed.contains(&&**name));
-            after(&asked, &mut said);
-            said
+            let status = if is_head { 200 } else { upstream.status };
+            let mut ca_response = CaResponse::new(status, upstream.body);
+            ca_response.headers = upstream.headers;
+            ca_response
+                .headers
+                .retain(|(name, _)| forwarded_headers.contains(&&**name));
+            after(&ca_request, &mut ca_response);
+            ca_response
         }
     };
-    let mut response = Response::builder().status(said.status);
-    for (name, value) in said.headers {
+    let mut response = Response::builder().status(ca_response.status);
+    for (name, value) in ca_response.headers {
         response = response.header(name, value);
     }
     response
-        .body(Full::new(said.body.into()))
+        .body(Full::new(ca_response.body.into()))
         .expect("a legal answer")
 }
 
 /// What is signed in a JWS.
-fn payload(body: &[u8]) -> Value {
+fn jws_payload(body: &[u8]) -> Value {
     let jws: Value = serde_json::from_slice(body).unwrap_or_default();
     let payload = jws["payload"].as_str().unwrap_or_default();
     let payload = BASE64_URL_SAFE_NO_PAD.decode(payload).unwrap_or_default();

@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::PATIENCE;
+use crate::DEFAULT_TIMEOUT;
 
 /// Any byte stream, so that TLS is tested by the same code.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -21,7 +21,7 @@ pub struct RawHttp {
     /// Value of the `Host` header.
     host: String,
     /// Bytes read beyond the last response.
-    rest: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 /// A response as it came.
@@ -76,19 +76,19 @@ impl Response {
 impl RawHttp {
     /// Connects to `address` (`127.0.0.1:8080`).
     pub async fn connect(address: &str) -> RawHttp {
-        let stream = timeout(PATIENCE, TcpStream::connect(address))
+        let stream = timeout(DEFAULT_TIMEOUT, TcpStream::connect(address))
             .await
             .unwrap_or_else(|_| panic!("connecting to {address} took too long"))
             .unwrap_or_else(|e| panic!("cannot connect to {address}: {e}"));
-        RawHttp::over(Box::new(stream), address)
+        RawHttp::from_stream(Box::new(stream), address)
     }
 
     /// Speaks over a stream that was made elsewhere.
-    pub fn over(stream: Box<dyn Stream>, host: &str) -> RawHttp {
+    pub fn from_stream(stream: Box<dyn Stream>, host: &str) -> RawHttp {
         RawHttp {
             stream,
             host: host.to_owned(),
-            rest: Vec::new(),
+            buffer: Vec::new(),
         }
     }
 
@@ -165,18 +165,18 @@ impl RawHttp {
 
     /// Reads one response under the usual deadline.
     pub async fn response(&mut self) -> io::Result<Response> {
-        timeout(PATIENCE, self.read_response())
+        timeout(DEFAULT_TIMEOUT, self.read_response())
             .await
             .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "no response in time"))?
     }
 
     /// True once the peer closed; panics if bytes come or the usual deadline passes instead.
-    pub async fn closed(&mut self) -> bool {
-        self.closed_within(PATIENCE).await
+    pub async fn wait_for_close(&mut self) -> bool {
+        self.wait_for_close_within(DEFAULT_TIMEOUT).await
     }
 
     /// As [`RawHttp::closed`], for peers that are right to wait.
-    pub async fn closed_within(&mut self, deadline: Duration) -> bool {
+    pub async fn wait_for_close_within(&mut self, deadline: Duration) -> bool {
         let mut byte = [0];
         match timeout(deadline, self.stream.read(&mut byte)).await {
             Ok(Ok(0) | Err(_)) => true,
@@ -187,7 +187,7 @@ impl RawHttp {
 
     /// The stream and what was read beyond the last response, for a protocol that takes over.
     pub fn into_parts(self) -> (Box<dyn Stream>, Vec<u8>) {
-        (self.stream, self.rest)
+        (self.stream, self.buffer)
     }
 
     async fn read_response(&mut self) -> io::Result<Response> {
@@ -201,7 +201,7 @@ impl RawHttp {
         } else if let Some(length) = response.header("content-length") {
             let length = length
                 .parse()
-                .map_err(|_| invalid("content-length is no number"))?;
+                .map_err(|_| invalid_data("content-length is no number"))?;
             self.read_exactly(length).await?
         } else {
             self.read_to_end().await?
@@ -214,9 +214,9 @@ impl RawHttp {
         loop {
             let line = self.read_until(b"\r\n").await?;
             let digits = std::str::from_utf8(&line)
-                .map_err(|_| invalid("chunk size"))?
+                .map_err(|_| invalid_data("chunk size"))?
                 .trim();
-            let size = usize::from_str_radix(digits, 16).map_err(|_| invalid("chunk size"))?;
+            let size = usize::from_str_radix(digits, 16).map_err(|_| invalid_data("chunk size"))?;
             body.extend(self.read_exactly(size).await?);
             self.read_exactly(2).await?;
             if size == 0 {
@@ -227,28 +227,28 @@ impl RawHttp {
 
     async fn read_until(&mut self, end: &[u8]) -> io::Result<Vec<u8>> {
         loop {
-            if let Some(at) = self.rest.windows(end.len()).position(|w| w == end) {
-                return Ok(self.rest.drain(..at + end.len()).collect());
+            if let Some(at) = self.buffer.windows(end.len()).position(|w| w == end) {
+                return Ok(self.buffer.drain(..at + end.len()).collect());
             }
             self.read_more().await?;
         }
     }
 
     async fn read_exactly(&mut self, length: usize) -> io::Result<Vec<u8>> {
-        while self.rest.len() < length {
+        while self.buffer.len() < length {
             self.read_more().await?;
         }
-        Ok(self.rest.drain(..length).collect())
+        Ok(self.buffer.drain(..length).collect())
     }
 
     async fn read_to_end(&mut self) -> io::Result<Vec<u8>> {
-        let mut body = std::mem::take(&mut self.rest);
+        let mut body = std::mem::take(&mut self.buffer);
         self.stream.read_to_end(&mut body).await?;
         Ok(body)
     }
 
     async fn read_more(&mut self) -> io::Result<()> {
-        if self.stream.read_buf(&mut self.rest).await? == 0 {
+        if self.stream.read_buf(&mut self.buffer).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         Ok(())
@@ -256,14 +256,14 @@ impl RawHttp {
 }
 
 fn parse_head(head: &[u8]) -> io::Result<Response> {
-    let text = std::str::from_utf8(head).map_err(|_| invalid("a head that is not text"))?;
+    let text = std::str::from_utf8(head).map_err(|_| invalid_data("a head that is not text"))?;
     let mut lines = text.trim_end().split("\r\n");
     let status_line = lines.next().unwrap_or_default().to_owned();
     let status = status_line
         .split(' ')
         .nth(1)
         .and_then(|s| s.parse().ok())
-        .ok_or_else(|| invalid("a status line without a status"))?;
+        .ok_or_else(|| invalid_data("a status line without a status"))?;
     let headers = lines
         .filter_map(|line| line.split_once(':'))
         .map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned()))
@@ -276,6 +276,6 @@ fn parse_head(head: &[u8]) -> io::Result<Response> {
     })
 }
 
-fn invalid(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what)
+fn invalid_data(message: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }

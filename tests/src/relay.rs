@@ -12,26 +12,26 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep_until};
 
 /// More than any datagram.
-const DATAGRAM: usize = 65_536;
+const MAX_DATAGRAM_BYTES: usize = 65_536;
 /// Datagrams on the way in one direction; further ones are lost.
-const ON_THE_WAY: usize = 65_536;
+const MAX_DATAGRAMS_IN_FLIGHT: usize = 65_536;
 
 /// A relay; it ends with the value.
-pub struct Relay {
+pub struct DelayRelay {
     address: SocketAddr,
     task: JoinHandle<()>,
 }
 
-impl Relay {
+impl DelayRelay {
     /// A relay on an address of ours to another, each way of which takes `delay`.
-    pub async fn new(here: IpAddr, to: SocketAddr, delay: Duration) -> Relay {
-        let socket = UdpSocket::bind((here, 0))
+    pub async fn new(local_ip: IpAddr, to: SocketAddr, delay: Duration) -> DelayRelay {
+        let socket = UdpSocket::bind((local_ip, 0))
             .await
             .expect("an address of ours");
         let address = socket.local_addr().expect("it is bound");
-        Relay {
+        DelayRelay {
             address,
-            task: tokio::spawn(forward(Arc::new(socket), here, to, delay)),
+            task: tokio::spawn(forward(Arc::new(socket), local_ip, to, delay)),
         }
     }
 
@@ -41,56 +41,64 @@ impl Relay {
     }
 }
 
-impl Drop for Relay {
+impl Drop for DelayRelay {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
 /// A datagram, when it is due, and for whom if not for the socket's only peer.
-type Late = (Instant, Vec<u8>);
+type DelayedDatagram = (Instant, Vec<u8>);
 
-async fn forward(front: Arc<UdpSocket>, here: IpAddr, to: SocketAddr, delay: Duration) {
-    let mut ways: HashMap<SocketAddr, mpsc::Sender<Late>> = HashMap::new();
+async fn forward(front: Arc<UdpSocket>, local_ip: IpAddr, to: SocketAddr, delay: Duration) {
+    let mut routes: HashMap<SocketAddr, mpsc::Sender<DelayedDatagram>> = HashMap::new();
     let mut tasks = JoinSet::new();
-    let mut buffer = vec![0; DATAGRAM];
+    let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
     loop {
         let Ok((len, from)) = front.recv_from(&mut buffer).await else {
             // A peer that is gone; others are not.
             continue;
         };
-        let way = match ways.get(&from) {
-            Some(way) => way,
+        let route = match routes.get(&from) {
+            Some(route) => route,
             None => {
-                let back = UdpSocket::bind((here, 0))
+                let back = UdpSocket::bind((local_ip, 0))
                     .await
                     .expect("an address of ours");
                 back.connect(to).await.expect("an address is enough");
                 let back = Arc::new(back);
-                let (way, late) = mpsc::channel(ON_THE_WAY);
-                tasks.spawn(send_late(late, back.clone(), None));
-                let (answers, late) = mpsc::channel(ON_THE_WAY);
-                tasks.spawn(send_late(late, front.clone(), Some(from)));
-                tasks.spawn(hear(back, answers, delay));
-                ways.entry(from).or_insert(way)
+                let (route, queue) = mpsc::channel(MAX_DATAGRAMS_IN_FLIGHT);
+                tasks.spawn(send_when_due(queue, back.clone(), None));
+                let (replies, queue) = mpsc::channel(MAX_DATAGRAMS_IN_FLIGHT);
+                tasks.spawn(send_when_due(queue, front.clone(), Some(from)));
+                tasks.spawn(receive_replies(back, replies, delay));
+                routes.entry(from).or_insert(route)
             }
         };
-        let _ = way.try_send((Instant::now() + delay, buffer[..len].to_vec()));
+        let _ = route.try_send((Instant::now() + delay, buffer[..len].to_vec()));
     }
 }
 
-async fn hear(socket: Arc<UdpSocket>, answers: mpsc::Sender<Late>, delay: Duration) {
-    let mut buffer = vec![0; DATAGRAM];
+async fn receive_replies(
+    socket: Arc<UdpSocket>,
+    replies: mpsc::Sender<DelayedDatagram>,
+    delay: Duration,
+) {
+    let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
     loop {
         // An error says that nobody was there a moment ago.
         if let Ok(len) = socket.recv(&mut buffer).await {
-            let _ = answers.try_send((Instant::now() + delay, buffer[..len].to_vec()));
+            let _ = replies.try_send((Instant::now() + delay, buffer[..len].to_vec()));
         }
     }
 }
 
-async fn send_late(mut late: mpsc::Receiver<Late>, socket: Arc<UdpSocket>, to: Option<SocketAddr>) {
-    while let Some((due, datagram)) = late.recv().await {
+async fn send_when_due(
+    mut queue: mpsc::Receiver<DelayedDatagram>,
+    socket: Arc<UdpSocket>,
+    to: Option<SocketAddr>,
+) {
+    while let Some((due, datagram)) = queue.recv().await {
         sleep_until(due).await;
         let _ = match to {
             Some(to) => socket.send_to(&datagram, to).await,
@@ -104,13 +112,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn datagrams_come_late_and_in_order_both_ways() {
-        let here = IpAddr::from([127, 0, 0, 1]);
-        let far = UdpSocket::bind((here, 0)).await.unwrap();
+    async fn delays_datagrams_in_order_in_both_directions() {
+        let local_ip = IpAddr::from([127, 0, 0, 1]);
+        let far = UdpSocket::bind((local_ip, 0)).await.unwrap();
         let delay = Duration::from_millis(30);
-        let relay = Relay::new(here, far.local_addr().unwrap(), delay).await;
-        let near = UdpSocket::bind((here, 0)).await.unwrap();
-        let begun = Instant::now();
+        let relay = DelayRelay::new(local_ip, far.local_addr().unwrap(), delay).await;
+        let near = UdpSocket::bind((local_ip, 0)).await.unwrap();
+        let started_at = Instant::now();
         for n in 0..3 {
             near.send_to(&[n], relay.address()).await.unwrap();
         }
@@ -118,13 +126,13 @@ mod tests {
         for n in 0..3 {
             let (_, from) = far.recv_from(&mut byte).await.unwrap();
             assert_eq!(byte, [n]);
-            assert!(begun.elapsed() >= delay);
+            assert!(started_at.elapsed() >= delay);
             far.send_to(&[n + 10], from).await.unwrap();
         }
         for n in 0..3 {
             let (_, from) = near.recv_from(&mut byte).await.unwrap();
             assert_eq!((byte, from), ([n + 10], relay.address()));
         }
-        assert!(begun.elapsed() >= 2 * delay);
+        assert!(started_at.elapsed() >= 2 * delay);
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use crate::node::{API_KEY, RunningNode, SessionCreds};
 
 /// How long a script may run unless a test says otherwise.
-const DEADLINE: Duration = Duration::from_secs(120);
+const DEFAULT_SCRIPT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A script to run. It fails the test, with all its output, unless it exits with 0 in time.
 pub struct Script {
@@ -29,20 +29,20 @@ impl Script {
     /// A script for Node.js in `tests/clients`, or a path from the workspace's `tests` folder.
     pub fn node(file: &str) -> Script {
         assert!(
-            tests_folder().join("node_modules").is_dir(),
+            tests_dir().join("node_modules").is_dir(),
             "no tests/node_modules: run `tests/run --setup` first"
         );
-        Script::of(Path::new("node"), file)
+        Script::with_interpreter(Path::new("node"), file)
     }
 
     /// A script for Python in `tests/clients`.
     pub fn python(file: &str) -> Script {
-        let python = tests_folder().join("../.tools/venv/bin/python");
+        let python = tests_dir().join("../.tools/venv/bin/python");
         assert!(
             python.exists(),
             "no .tools/venv: run `tests/run --setup` first"
         );
-        Script::of(&python, file)
+        Script::with_interpreter(&python, file)
     }
 
     /// Adds an argument.
@@ -64,7 +64,7 @@ impl Script {
     }
 
     /// Tells it of a session and of the node's private API, in the variables that scripts look at.
-    pub fn knows(self, node: &RunningNode, session: &SessionCreds) -> Script {
+    pub fn with_session(self, node: &RunningNode, session: &SessionCreds) -> Script {
         self.env("TIDINGS_SESSION", &session.auth().to_string())
             .env("TIDINGS_API", &node.private_url())
             .env("TIDINGS_API_KEY", API_KEY)
@@ -83,15 +83,15 @@ impl Script {
             .await
             .unwrap_or_else(|_| panic!("{} took longer than {:?}", self.name, self.deadline))
             .unwrap_or_else(|e| panic!("cannot run {}: {e}", self.name));
-        let printed = String::from_utf8_lossy(&output.stdout).into_owned();
+        let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
         assert!(
             output.status.success(),
-            "{} failed ({}):\n{printed}{}",
+            "{} failed ({}):\n{stdout}{}",
             self.name,
             output.status,
             String::from_utf8_lossy(&output.stderr)
         );
-        printed
+        stdout
     }
 
     /// Starts it, for a test that talks with it; see [`RunningScript`].
@@ -107,7 +107,7 @@ impl Script {
         let input = child.stdin.take().expect("it was asked for");
         let output = child.stdout.take().expect("it was asked for");
         let mut errors = child.stderr.take().expect("it was asked for");
-        let complaints = tokio::spawn(async move {
+        let stderr = tokio::spawn(async move {
             let mut text = Vec::new();
             // Whatever was written until its end, however that came.
             let _ = errors.read_to_end(&mut text).await;
@@ -117,26 +117,26 @@ impl Script {
             child,
             input: Some(input),
             lines: BufReader::new(output).lines(),
-            printed: String::new(),
-            complaints,
+            stdout: String::new(),
+            stderr,
             name: self.name,
             deadline: self.deadline,
         }
     }
 
-    fn of(interpreter: &Path, file: &str) -> Script {
-        let folder = tests_folder();
-        let candidates = [folder.join("clients").join(file), folder.join(file)];
+    fn with_interpreter(interpreter: &Path, file: &str) -> Script {
+        let dir = tests_dir();
+        let candidates = [dir.join("clients").join(file), dir.join(file)];
         let path = candidates
             .iter()
             .find(|path| path.is_file())
             .unwrap_or_else(|| panic!("no script {file} in tests/clients or tests"));
         let mut command = Command::new(interpreter);
-        command.arg(path).current_dir(&folder);
+        command.arg(path).current_dir(&dir);
         Script {
             command,
             name: file.to_owned(),
-            deadline: DEADLINE,
+            deadline: DEFAULT_SCRIPT_TIMEOUT,
         }
     }
 }
@@ -148,9 +148,9 @@ pub struct RunningScript {
     /// What it has yet to print.
     lines: Lines<BufReader<ChildStdout>>,
     /// What it has printed so far.
-    printed: String,
+    stdout: String,
     /// What it wrote to standard error, once it has ended.
-    complaints: JoinHandle<String>,
+    stderr: JoinHandle<String>,
     /// What to call it in messages.
     name: String,
     /// How long each thing that is waited for may take.
@@ -160,29 +160,29 @@ pub struct RunningScript {
 impl RunningScript {
     /// Waits until it prints a line that begins with `start`; gives the rest of the line. Fails the
     /// test, with all output, if the script ends before.
-    pub async fn says(&mut self, start: &str) -> String {
+    pub async fn wait_for_line(&mut self, prefix: &str) -> String {
         loop {
             let line = timeout(self.deadline, self.lines.next_line()).await;
             let line = line.unwrap_or_else(|_| {
                 let (name, deadline) = (&self.name, self.deadline);
                 panic!(
-                    "{name} did not print {start} within {deadline:?}:\n{}",
-                    self.printed
+                    "{name} did not print {prefix} within {deadline:?}:\n{}",
+                    self.stdout
                 )
             });
             let Some(line) = line.expect("a script prints text") else {
-                self.fail(&format!("ended without printing {start}")).await;
+                self.fail(&format!("ended without printing {prefix}")).await;
             };
-            self.printed.push_str(&line);
-            self.printed.push('\n');
-            if let Some(rest) = line.strip_prefix(start) {
+            self.stdout.push_str(&line);
+            self.stdout.push('\n');
+            if let Some(rest) = line.strip_prefix(prefix) {
                 return rest.trim().to_owned();
             }
         }
     }
 
     /// Tells it a line.
-    pub async fn tell(&mut self, line: &str) {
+    pub async fn send_line(&mut self, line: &str) {
         let line = format!("{line}\n");
         // One that has ended fails the test where its output is waited for.
         if let Some(input) = &mut self.input {
@@ -214,42 +214,42 @@ impl RunningScript {
     }
 
     /// Does something while it runs; fails the test at once if it ends meanwhile.
-    pub async fn meanwhile<T>(&mut self, doing: impl Future<Output = T>) -> T {
+    pub async fn while_running<T>(&mut self, future: impl Future<Output = T>) -> T {
         tokio::select! {
-            done = doing => return done,
+            output = future => return output,
             _ = self.child.wait() => {}
         }
         self.fail("ended too early").await
     }
 
     /// Waits for its end; fails the test unless it ended well.
-    pub async fn ended(mut self) {
-        let status = self.status().await;
+    pub async fn wait_for_success(mut self) {
+        let status = self.exit_status().await;
         if !status.success() {
             self.fail(&format!("failed ({status})")).await;
         }
     }
 
-    async fn status(&mut self) -> ExitStatus {
-        let ended = timeout(self.deadline, self.child.wait()).await;
-        let status = ended.unwrap_or_else(|_| {
+    async fn exit_status(&mut self) -> ExitStatus {
+        let exit = timeout(self.deadline, self.child.wait()).await;
+        let status = exit.unwrap_or_else(|_| {
             let (name, deadline) = (&self.name, self.deadline);
-            panic!("{name} did not end within {deadline:?}:\n{}", self.printed)
+            panic!("{name} did not end within {deadline:?}:\n{}", self.stdout)
         });
         status.expect("a child can be waited for")
     }
 
-    async fn fail(&mut self, why: &str) -> ! {
-        self.status().await;
+    async fn fail(&mut self, reason: &str) -> ! {
+        self.exit_status().await;
         while let Ok(Some(line)) = self.lines.next_line().await {
-            self.printed.push_str(&line);
-            self.printed.push('\n');
+            self.stdout.push_str(&line);
+            self.stdout.push('\n');
         }
-        let complaints = (&mut self.complaints).await.unwrap_or_default();
-        panic!("{} {why}:\n{}{complaints}", self.name, self.printed);
+        let stderr = (&mut self.stderr).await.unwrap_or_default();
+        panic!("{} {reason}:\n{}{stderr}", self.name, self.stdout);
     }
 }
 
-fn tests_folder() -> PathBuf {
+fn tests_dir() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
 }

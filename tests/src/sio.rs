@@ -12,14 +12,17 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-pub use connector::{Connector, Failure, Recovery};
-use wire::{Outgoing, Packet, after_namespace, array, event, parse, prefix, pump};
+pub use connector::{ConnectFailure, Connector, RecoveryToken};
+use wire::{
+    Outgoing, Packet, event_payload, into_array, namespace_prefix, parse, run_connection,
+    strip_namespace,
+};
 
-use crate::PATIENCE;
+use crate::DEFAULT_TIMEOUT;
 use crate::engine_ws::{EngineWs, Incoming};
 
 /// Packets that may wait between the connection and a test that does not look.
-const QUEUE: usize = 65_536;
+const QUEUE_CAPACITY: usize = 65_536;
 
 /// A connected socket.
 pub struct SioClient {
@@ -40,7 +43,7 @@ pub struct SioClient {
     /// From the task that reads.
     incoming: mpsc::Receiver<Incoming>,
     /// Packets that were read while another was looked for.
-    waiting: VecDeque<Packet>,
+    buffered: VecDeque<Packet>,
     /// Owns the connection; aborted to cut it.
     task: JoinHandle<()>,
 }
@@ -69,7 +72,7 @@ impl SioEvent {
 
 /// How a socket ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum End {
+pub enum SocketEnd {
     /// The server sent DISCONNECT (41): a client then stays away.
     Disconnected,
     /// The transport closed, with this close frame: a client then comes back.
@@ -98,16 +101,16 @@ impl SioClient {
     }
 
     /// What to recover with; panics where recovery is off.
-    pub fn recovery(&self) -> Recovery {
+    pub fn recovery(&self) -> RecoveryToken {
         let pid = self.pid.clone().expect("recovery is on in this namespace");
-        Recovery {
+        RecoveryToken {
             pid,
             offset: self.offset.clone(),
         }
     }
 
     /// Cuts the transport; gives what to recover with.
-    pub fn cut(self) -> Recovery {
+    pub fn drop_connection(self) -> RecoveryToken {
         self.recovery()
     }
 
@@ -115,8 +118,8 @@ impl SioClient {
     pub async fn emit(&mut self, name: &str, args: Value) {
         self.send(format!(
             "42{}{}",
-            prefix(&self.namespace),
-            event(name, args)
+            namespace_prefix(&self.namespace),
+            event_payload(name, args)
         ))
         .await;
     }
@@ -127,39 +130,39 @@ impl SioClient {
         self.next_ack += 1;
         self.send(format!(
             "42{}{id}{}",
-            prefix(&self.namespace),
-            event(name, args)
+            namespace_prefix(&self.namespace),
+            event_payload(name, args)
         ))
         .await;
-        self.acknowledgement(id, name).await
+        self.wait_for_ack(id, name).await
     }
 
     /// As [`SioClient::emit_with_ack`] with one argument each way, the commonest case.
-    pub async fn ask(&mut self, name: &str, arg: Value) -> Value {
+    pub async fn call(&mut self, name: &str, arg: Value) -> Value {
         let args = if arg.is_null() {
             json!([])
         } else {
             json!([arg])
         };
-        let mut answer = self.emit_with_ack(name, args).await;
+        let mut reply = self.emit_with_ack(name, args).await;
         assert_eq!(
-            answer.len(),
+            reply.len(),
             1,
-            "one argument was due in the answer to {name}: {answer:?}"
+            "one argument was due in the answer to {name}: {reply:?}"
         );
-        answer.remove(0)
+        reply.remove(0)
     }
 
     /// Subscribes to a channel, which must go well; gives the answer.
     pub async fn subscribe(&mut self, channel: &str, params: Value) -> Value {
-        let answer = self.ask(&format!("subscribe:{channel}"), params).await;
-        assert_eq!(answer["ok"], true, "{channel}: {answer}");
-        answer
+        let reply = self.call(&format!("subscribe:{channel}"), params).await;
+        assert_eq!(reply["ok"], true, "{channel}: {reply}");
+        reply
     }
 
     /// Acknowledges an event of the server.
     pub async fn ack(&mut self, id: u64, args: Value) {
-        self.send(format!("43{}{id}{args}", prefix(&self.namespace)))
+        self.send(format!("43{}{id}{args}", namespace_prefix(&self.namespace)))
             .await;
     }
 
@@ -177,7 +180,7 @@ impl SioClient {
     /// The next event, whatever its name.
     pub async fn next_event(&mut self) -> SioEvent {
         let packet = self
-            .take(|packet| !matches!(packet, Packet::Ack { .. }))
+            .find_with_timeout(|packet| !matches!(packet, Packet::Ack { .. }))
             .await;
         match packet {
             Packet::Event(event) => event,
@@ -202,7 +205,7 @@ impl SioClient {
     }
 
     /// Checks that no event comes for `duration`.
-    pub async fn silent_for(&mut self, duration: Duration) {
+    pub async fn assert_silent_for(&mut self, duration: Duration) {
         let any = |packet: &Packet| !matches!(packet, Packet::Ack { .. });
         if let Ok(packet) = timeout(duration, self.find(any)).await {
             panic!("nothing was due for {duration:?}, came {packet:?}");
@@ -210,8 +213,11 @@ impl SioClient {
     }
 
     /// Waits for the socket's end; events on the way are dropped.
-    pub async fn end(&mut self) -> End {
-        match self.take(|packet| matches!(packet, Packet::End(_))).await {
+    pub async fn wait_for_end(&mut self) -> SocketEnd {
+        match self
+            .find_with_timeout(|packet| matches!(packet, Packet::End(_)))
+            .await
+        {
             Packet::End(end) => end,
             _ => unreachable!("only an end was asked for"),
         }
@@ -219,16 +225,17 @@ impl SioClient {
 
     /// Leaves the namespace as a client does.
     pub async fn disconnect(mut self) {
-        self.send(format!("41{}", prefix(&self.namespace))).await;
+        self.send(format!("41{}", namespace_prefix(&self.namespace)))
+            .await;
         // The task writes what is queued, then sees the queue closed.
         let (closed, _) = mpsc::channel(1);
         self.outgoing = closed;
-        let _ = timeout(PATIENCE, &mut self.task).await;
+        let _ = timeout(DEFAULT_TIMEOUT, &mut self.task).await;
     }
 
-    fn over(ws: EngineWs, namespace: &str, presented_pid: Option<String>) -> SioClient {
-        let (outgoing, to_write) = mpsc::channel(QUEUE);
-        let (read, incoming) = mpsc::channel(QUEUE);
+    fn from_engine(ws: EngineWs, namespace: &str, presented_pid: Option<String>) -> SioClient {
+        let (outgoing, to_write) = mpsc::channel(QUEUE_CAPACITY);
+        let (read, incoming) = mpsc::channel(QUEUE_CAPACITY);
         SioClient {
             namespace: namespace.to_owned(),
             sid: String::new(),
@@ -238,94 +245,101 @@ impl SioClient {
             next_ack: 0,
             outgoing,
             incoming,
-            waiting: VecDeque::new(),
-            task: tokio::spawn(pump(ws, to_write, read)),
+            buffered: VecDeque::new(),
+            task: tokio::spawn(run_connection(ws, to_write, read)),
         }
     }
 
-    async fn await_connect(&mut self) -> Result<(), Failure> {
+    async fn await_connect(&mut self) -> Result<(), ConnectFailure> {
         loop {
             match self.next_incoming().await {
-                Incoming::Closed(frame) => return Err(Failure::Closed(frame)),
+                Incoming::Closed(frame) => return Err(ConnectFailure::Closed(frame)),
                 Incoming::Binary(bytes) => panic!("stray binary before CONNECT: {bytes:?}"),
                 Incoming::Text(text) => {
                     if let Some(json) = text.strip_prefix("44") {
-                        return Err(Failure::ConnectError(parse(after_namespace(json))));
+                        return Err(ConnectFailure::ConnectError(parse(strip_namespace(json))));
                     }
                     if let Some(json) = text.strip_prefix("40") {
-                        let connected = parse(after_namespace(json));
+                        let connected = parse(strip_namespace(json));
                         self.sid = connected["sid"].as_str().expect("a sid").to_owned();
                         self.pid = connected["pid"].as_str().map(str::to_owned);
                         return Ok(());
                     }
                     // The reference replays missed events before CONNECT.
-                    let packet = self.packet(&text).await;
-                    self.waiting.push_back(packet);
+                    let packet = self.parse_packet(&text).await;
+                    self.buffered.push_back(packet);
                 }
             }
         }
     }
 
-    async fn acknowledgement(&mut self, wanted: u64, name: &str) -> Vec<Value> {
-        let done = |packet: &Packet| match packet {
-            Packet::Ack { id, .. } => *id == wanted,
+    async fn wait_for_ack(&mut self, ack_id: u64, name: &str) -> Vec<Value> {
+        let is_match = |packet: &Packet| match packet {
+            Packet::Ack { id, .. } => *id == ack_id,
             Packet::End(_) => true,
             Packet::Event(_) => false,
         };
-        match self.take(done).await {
+        match self.find_with_timeout(is_match).await {
             Packet::Ack { args, .. } => args,
             other => panic!("the acknowledgement of {name} was due, came {other:?}"),
         }
     }
 
-    async fn take(&mut self, wanted: impl Fn(&Packet) -> bool) -> Packet {
-        match timeout(PATIENCE, self.find(wanted)).await {
+    async fn find_with_timeout(&mut self, predicate: impl Fn(&Packet) -> bool) -> Packet {
+        match timeout(DEFAULT_TIMEOUT, self.find(predicate)).await {
             Ok(packet) => packet,
-            Err(_) => panic!("not within {PATIENCE:?}; waiting: {:?}", self.waiting),
+            Err(_) => panic!(
+                "not within {DEFAULT_TIMEOUT:?}; waiting: {:?}",
+                self.buffered
+            ),
         }
     }
 
     /// The first wanted packet, of those waiting and those to come; the others keep their order.
-    async fn find(&mut self, wanted: impl Fn(&Packet) -> bool) -> Packet {
-        let found = self.find_or_end(&wanted).await;
-        assert!(wanted(&found), "it ended first; seen: {:?}", self.waiting);
+    async fn find(&mut self, predicate: impl Fn(&Packet) -> bool) -> Packet {
+        let found = self.find_or_end(&predicate).await;
+        assert!(
+            predicate(&found),
+            "it ended first; seen: {:?}",
+            self.buffered
+        );
         found
     }
 
-    async fn find_or_end(&mut self, wanted: impl Fn(&Packet) -> bool) -> Packet {
-        if let Some(at) = self.waiting.iter().position(&wanted) {
-            return self.waiting.remove(at).expect("it was just found");
+    async fn find_or_end(&mut self, predicate: impl Fn(&Packet) -> bool) -> Packet {
+        if let Some(at) = self.buffered.iter().position(&predicate) {
+            return self.buffered.remove(at).expect("it was just found");
         }
         loop {
             let packet = self.read_packet().await;
-            if wanted(&packet) {
+            if predicate(&packet) {
                 return packet;
             }
             if matches!(packet, Packet::End(_)) {
                 return packet;
             }
-            self.waiting.push_back(packet);
+            self.buffered.push_back(packet);
         }
     }
 
     async fn read_packet(&mut self) -> Packet {
         match self.incoming.recv().await {
-            None | Some(Incoming::Closed(None)) => Packet::End(End::Closed(None)),
-            Some(Incoming::Closed(frame)) => Packet::End(End::Closed(frame)),
+            None | Some(Incoming::Closed(None)) => Packet::End(SocketEnd::Closed(None)),
+            Some(Incoming::Closed(frame)) => Packet::End(SocketEnd::Closed(frame)),
             Some(Incoming::Binary(bytes)) => panic!("stray binary: {bytes:?}"),
-            Some(Incoming::Text(text)) => self.packet(&text).await,
+            Some(Incoming::Text(text)) => self.parse_packet(&text).await,
         }
     }
 
     async fn next_incoming(&mut self) -> Incoming {
-        match timeout(PATIENCE, self.incoming.recv()).await {
+        match timeout(DEFAULT_TIMEOUT, self.incoming.recv()).await {
             Ok(incoming) => incoming.unwrap_or(Incoming::Closed(None)),
-            Err(_) => panic!("nothing came within {PATIENCE:?}"),
+            Err(_) => panic!("nothing came within {DEFAULT_TIMEOUT:?}"),
         }
     }
 
     /// Takes a text packet apart, reading its attachments.
-    async fn packet(&mut self, text: &str) -> Packet {
+    async fn parse_packet(&mut self, text: &str) -> Packet {
         let kind = text
             .get(..2)
             .unwrap_or_else(|| panic!("a short packet: {text:?}"));
@@ -343,16 +357,16 @@ impl SioClient {
                 }
             }
         }
-        let body = after_namespace(body);
+        let body = strip_namespace(body);
         let digits = body
             .find(|c: char| !c.is_ascii_digit())
             .unwrap_or(body.len());
         let id = body[..digits].parse().ok();
         match kind {
-            "41" => Packet::End(End::Disconnected),
+            "41" => Packet::End(SocketEnd::Disconnected),
             "42" | "45" => Packet::Event(self.event(parse(&body[digits..]), attachments, id)),
             "43" | "46" => {
-                let args = array(parse(&body[digits..]));
+                let args = into_array(parse(&body[digits..]));
                 Packet::Ack {
                     id: id.expect("an ACK has an id"),
                     args,
@@ -363,7 +377,7 @@ impl SioClient {
     }
 
     fn event(&mut self, data: Value, attachments: Vec<Bytes>, id: Option<u64>) -> SioEvent {
-        let mut args = array(data);
+        let mut args = into_array(data);
         if let (Some(_), Some(offset)) = (&self.pid, args.last().and_then(Value::as_str)) {
             self.offset = Some(offset.to_owned());
         }

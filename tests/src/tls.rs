@@ -18,24 +18,24 @@ pub struct Certificate {
     /// Its private key, PEM.
     pub key: String,
     /// The authority's certificate, PEM, for clients that read files.
-    pub authority: String,
+    pub ca_pem: String,
     /// Trusts the authority and nobody else.
-    trust: Trust,
+    trust: TlsClient,
 }
 
 impl Certificate {
     /// Makes one that is valid for a very long time.
     pub fn new() -> Certificate {
-        Certificate::with(|_| {})
+        Certificate::with_params(|_| {})
     }
 
     /// Makes one that is valid until so many days from now, and has been since so many days ago.
-    pub fn of_days(ago: u32, left: u32) -> Certificate {
-        Certificate::between(-i64::from(ago), left.into())
+    pub fn valid_for_days(days_ago: u32, days_left: u32) -> Certificate {
+        Certificate::valid_between(-i64::from(days_ago), days_left.into())
     }
 
     /// Makes one that is valid between these, in days from now.
-    pub fn between(from: i64, until: i64) -> Certificate {
+    pub fn valid_between(from: i64, until: i64) -> Certificate {
         let now = std::time::SystemTime::now();
         let day = |count: i64| {
             let seconds = std::time::Duration::from_secs(count.unsigned_abs() * 86_400);
@@ -44,13 +44,13 @@ impl Certificate {
                 false => now + seconds,
             }
         };
-        Certificate::with(|params| {
+        Certificate::with_params(|params| {
             params.not_before = day(from).into();
             params.not_after = day(until).into();
         })
     }
 
-    fn with(change: impl FnOnce(&mut CertificateParams)) -> Certificate {
+    fn with_params(change: impl FnOnce(&mut CertificateParams)) -> Certificate {
         let mut params = CertificateParams::new(Vec::new()).expect("no names to refuse");
         params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
@@ -59,19 +59,19 @@ impl Certificate {
             .distinguished_name
             .push(DnType::CommonName, "authority of a test");
         let key = KeyPair::generate().expect("keys can be made");
-        let authority = CertifiedIssuer::self_signed(params, key).expect("a sound certificate");
+        let ca_pem = CertifiedIssuer::self_signed(params, key).expect("a sound certificate");
         let names = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
         let key = KeyPair::generate().expect("keys can be made");
         let mut params = CertificateParams::new(names).expect("legal names");
         change(&mut params);
         let server = params
-            .signed_by(&key, &authority)
+            .signed_by(&key, &ca_pem)
             .expect("a sound certificate");
         Certificate {
             chain: server.pem(),
             key: key.serialize_pem(),
-            authority: authority.pem(),
-            trust: Trust::new(&authority.pem()),
+            ca_pem: ca_pem.pem(),
+            trust: TlsClient::new(&ca_pem.pem()),
         }
     }
 
@@ -83,7 +83,7 @@ impl Certificate {
     }
 
     /// What a server shows it with.
-    pub fn server(&self) -> Arc<ServerConfig> {
+    pub fn server_config(&self) -> Arc<ServerConfig> {
         let chain = CertificateDer::pem_slice_iter(self.chain.as_bytes());
         let chain = chain.collect::<Result<Vec<_>, _>>().expect("it is PEM");
         let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes()).expect("it is PEM");
@@ -97,7 +97,7 @@ impl Certificate {
     }
 
     /// Clients that trust its authority.
-    pub fn trust(&self) -> &Trust {
+    pub fn trust(&self) -> &TlsClient {
         &self.trust
     }
 }
@@ -110,25 +110,25 @@ impl Default for Certificate {
 
 /// Trusts one authority and nobody else.
 #[derive(Clone)]
-pub struct Trust(Arc<ClientConfig>);
+pub struct TlsClient(Arc<ClientConfig>);
 
-impl Trust {
+impl TlsClient {
     /// Trusts the authority in this PEM text.
-    pub fn new(authority: &str) -> Trust {
-        let authority = CertificateDer::from_pem_slice(authority.as_bytes()).expect("it is PEM");
+    pub fn new(ca: &str) -> TlsClient {
+        let ca = CertificateDer::from_pem_slice(ca.as_bytes()).expect("it is PEM");
         let mut roots = RootCertStore::empty();
-        roots.add(authority).expect("a sound certificate");
+        roots.add(ca).expect("a sound certificate");
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let client = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("the provider knows TLS")
             .with_root_certificates(roots)
             .with_no_client_auth();
-        Trust(Arc::new(client))
+        TlsClient(Arc::new(client))
     }
 
     /// What a client goes by that speaks this protocol.
-    pub fn speaking(&self, protocol: &str) -> ClientConfig {
+    pub fn config_with_alpn(&self, protocol: &str) -> ClientConfig {
         let mut client = (*self.0).clone();
         client.alpn_protocols = vec![protocol.into()];
         client

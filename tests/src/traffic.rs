@@ -11,41 +11,41 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::node::API_KEY;
 use crate::raw_http::RawHttp;
-use crate::{PATIENCE, RunningCluster, SioClient};
+use crate::{DEFAULT_TIMEOUT, RunningCluster, SioClient};
 
 /// Rooms that the events go to in turn; each has a reader on every node.
-const ROOMS: usize = 6;
+const ROOM_COUNT: usize = 6;
 
 /// How often each emitter sends a batch.
-const EVERY: Duration = Duration::from_millis(20);
+const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Traffic that flows until it is stopped.
 pub struct Traffic {
     stop: watch::Sender<bool>,
     /// What each emitter has sent to each room.
-    emitters: Vec<JoinHandle<[u64; ROOMS]>>,
+    emitters: Vec<JoinHandle<[u64; ROOM_COUNT]>>,
     readers: Vec<Reader>,
 }
 
 /// What came of it, over all readers.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub struct Tally {
+pub struct TrafficStats {
     /// Events that emitters sent, each to one room.
     pub sent: u64,
     /// Events that readers should have got.
-    pub due: u64,
+    pub expected: u64,
     /// Events that they did not.
     pub lost: u64,
     /// Events that came again, or after a later one.
-    pub doubled: u64,
+    pub duplicated: u64,
 }
 
-impl Tally {
+impl TrafficStats {
     /// Nothing was lost and nothing came twice; panics, showing it, if something did or if there
     /// was nothing at all.
-    pub fn assert_whole(&self) {
+    pub fn assert_exactly_once(&self) {
         assert!(
-            self.due > 0 && self.lost == 0 && self.doubled == 0,
+            self.expected > 0 && self.lost == 0 && self.duplicated == 0,
             "{self:?}"
         );
     }
@@ -53,16 +53,16 @@ impl Tally {
 
 struct Reader {
     room: usize,
-    seen: Arc<Mutex<Seen>>,
+    progress: Arc<Mutex<ReaderProgress>>,
     task: JoinHandle<()>,
 }
 
 /// What a reader has got.
-struct Seen {
+struct ReaderProgress {
     /// By emitter, the number that is next.
     next: Vec<u64>,
     lost: u64,
-    doubled: u64,
+    duplicated: u64,
 }
 
 impl Traffic {
@@ -76,21 +76,21 @@ impl Traffic {
     ) -> Traffic {
         let mut readers = Vec::new();
         for name in readers_on {
-            for room in 0..ROOMS {
+            for room in 0..ROOM_COUNT {
                 let user = format!("reader-{name}-{room}");
-                let client = cluster[*name].reader(&user, &topic(room)).await;
+                let client = cluster[*name].news_subscriber(&user, &topic(room)).await;
                 readers.push(Reader::new(client, room, emitters_on.len()));
             }
         }
         let (stop, stopped) = watch::channel(false);
         let per_second = f64::from(rate) / emitters_on.len() as f64;
-        let per_batch = (per_second * EVERY.as_secs_f64()).max(1.0);
+        let per_batch = (per_second * BATCH_INTERVAL.as_secs_f64()).max(1.0);
         let emitters = emitters_on.iter().enumerate().map(|(number, name)| {
             let emitter = Emitter {
                 number,
                 private: cluster[*name].private().to_owned(),
                 per_batch,
-                sent: [0; ROOMS],
+                sent: [0; ROOM_COUNT],
             };
             tokio::spawn(emitter.run(stopped.clone()))
         });
@@ -103,46 +103,53 @@ impl Traffic {
     }
 
     /// Stops emitting, waits for what is on its way, and tells what came of it.
-    pub async fn stop(self) -> Tally {
+    pub async fn stop(self) -> TrafficStats {
         let _ = self.stop.send(true);
         let mut sent = Vec::new();
         for emitter in self.emitters {
             sent.push(emitter.await.expect("an emitter is not refused"));
         }
-        let begun = Instant::now();
-        let mut tally = Tally {
+        let started_at = Instant::now();
+        let mut stats = TrafficStats {
             sent: sent.iter().flatten().sum(),
-            ..Tally::default()
+            ..TrafficStats::default()
         };
         for reader in self.readers {
-            let due: Vec<u64> = sent.iter().map(|rooms| rooms[reader.room]).collect();
-            while reader.seen().next != due && begun.elapsed() < PATIENCE {
+            let expected: Vec<u64> = sent.iter().map(|rooms| rooms[reader.room]).collect();
+            while reader.progress().next != expected && started_at.elapsed() < DEFAULT_TIMEOUT {
                 assert!(!reader.task.is_finished(), "a reader lost its connection");
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
-            let seen = reader.seen();
-            let behind = due.iter().zip(&seen.next).map(|(due, next)| due - next);
-            tally.lost += seen.lost + behind.sum::<u64>();
-            tally.doubled += seen.doubled;
-            tally.due += due.iter().sum::<u64>();
+            let progress = reader.progress();
+            let behind = expected
+                .iter()
+                .zip(&progress.next)
+                .map(|(expected, next)| expected - next);
+            stats.lost += progress.lost + behind.sum::<u64>();
+            stats.duplicated += progress.duplicated;
+            stats.expected += expected.iter().sum::<u64>();
         }
-        tally
+        stats
     }
 }
 
 impl Reader {
     fn new(client: SioClient, room: usize, emitters: usize) -> Reader {
-        let seen = Arc::new(Mutex::new(Seen {
+        let progress = Arc::new(Mutex::new(ReaderProgress {
             next: vec![0; emitters],
             lost: 0,
-            doubled: 0,
+            duplicated: 0,
         }));
-        let task = tokio::spawn(read(client, seen.clone()));
-        Reader { room, seen, task }
+        let task = tokio::spawn(read(client, progress.clone()));
+        Reader {
+            room,
+            progress,
+            task,
+        }
     }
 
-    fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    fn progress(&self) -> MutexGuard<'_, ReaderProgress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -152,18 +159,18 @@ impl Drop for Reader {
     }
 }
 
-async fn read(mut client: SioClient, seen: Arc<Mutex<Seen>>) {
+async fn read(mut client: SioClient, progress: Arc<Mutex<ReaderProgress>>) {
     loop {
         let event = client.next_event().await;
         let number = |at: usize| event.args[0][at].as_u64().expect("a number");
         let (emitter, number) = (number(0) as usize, number(1));
-        let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
-        let next = seen.next[emitter];
+        let mut progress = progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let next = progress.next[emitter];
         if number < next {
-            seen.doubled += 1;
+            progress.duplicated += 1;
         } else {
-            seen.lost += number - next;
-            seen.next[emitter] = number + 1;
+            progress.lost += number - next;
+            progress.next[emitter] = number + 1;
         }
     }
 }
@@ -173,23 +180,23 @@ struct Emitter {
     private: String,
     /// Events in a batch, on average.
     per_batch: f64,
-    sent: [u64; ROOMS],
+    sent: [u64; ROOM_COUNT],
 }
 
 impl Emitter {
-    async fn run(mut self, stopped: watch::Receiver<bool>) -> [u64; ROOMS] {
+    async fn run(mut self, stopped: watch::Receiver<bool>) -> [u64; ROOM_COUNT] {
         let mut http = RawHttp::connect(&self.private).await;
-        let mut pace = interval(EVERY);
+        let mut ticker = interval(BATCH_INTERVAL);
         // Late batches are made up for, so that the rate is what was asked for.
-        pace.set_missed_tick_behavior(MissedTickBehavior::Burst);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Burst);
         let (mut owed, mut room) = (0.0, self.number);
         while !*stopped.borrow() {
-            pace.tick().await;
+            ticker.tick().await;
             owed += self.per_batch;
             let mut batch = Vec::new();
             while owed >= 1.0 {
                 owed -= 1.0;
-                room = (room + 1) % ROOMS;
+                room = (room + 1) % ROOM_COUNT;
                 batch.push(self.event(room));
             }
             self.post(&mut http, &batch).await;
@@ -207,14 +214,14 @@ impl Emitter {
         let key = format!("Bearer {API_KEY}");
         let headers = [("Authorization", key.as_str())];
         let body = json!(batch).to_string();
-        let answer = http
+        let response = http
             .request("POST", "/api/v1/emit/batch", &headers, body.as_bytes())
             .await;
-        let results = answer.json();
-        let all_taken = results["results"]
+        let results = response.json();
+        let all_accepted = results["results"]
             .as_array()
             .is_some_and(|results| results.iter().all(|result| result["id"].is_string()));
-        assert!(all_taken, "{} {results}", answer.status);
+        assert!(all_accepted, "{} {results}", response.status);
     }
 }
 

@@ -17,12 +17,12 @@ use crate::{
 };
 
 /// The fields of a request, without `name`.
-pub(crate) type Fields = Map<String, Value>;
+pub(crate) type AccountFields = Map<String, Value>;
 
 /// The content of a file.
 #[derive(Deserialize, Serialize)]
 pub(crate) struct StoredAccount {
-    pub(crate) fields: Fields,
+    pub(crate) fields: AccountFields,
     /// Whether its key was deleted.
     pub(crate) is_disconnected: bool,
 }
@@ -38,14 +38,14 @@ impl StoredAccount {
 }
 
 pub(crate) struct AccountStore {
-    folder: PathBuf,
+    dir: PathBuf,
     cipher: Option<Cipher>,
 }
 
 impl AccountStore {
     pub(crate) fn new(settings: &Settings) -> Self {
         Self {
-            folder: settings.data_dir.join("accounts"),
+            dir: settings.data_dir.join("accounts"),
             cipher: settings.token_key.as_ref().map(Cipher::new),
         }
     }
@@ -53,12 +53,12 @@ impl AccountStore {
     /// Fails if any cannot be read: its open orders would go unwatched.
     pub(crate) fn load_all(&self) -> Result<BTreeMap<String, Account>, SettingsError> {
         let mut accounts = BTreeMap::new();
-        let entries = match fs::read_dir(&self.folder) {
+        let entries = match fs::read_dir(&self.dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(accounts),
-            entries => entries.map_err(file_error(&self.folder))?,
+            entries => entries.map_err(file_error(&self.dir))?,
         };
         for entry in entries {
-            let name = entry.map_err(file_error(&self.folder))?.file_name();
+            let name = entry.map_err(file_error(&self.dir))?.file_name();
             // No name has a point, but the leftover of an interrupted write has.
             if let Some(name) = name.to_str().filter(|name| !name.contains('.')) {
                 accounts.insert(name.to_owned(), self.load(name)?.resolve(name)?);
@@ -68,30 +68,30 @@ impl AccountStore {
     }
 
     pub(crate) fn load(&self, name: &str) -> Result<StoredAccount, SettingsError> {
-        let path = self.folder.join(name);
+        let path = self.dir.join(name);
         let text = fs::read(&path).map_err(file_error(&path))?;
         let cipher = self.cipher.as_ref();
-        let stored = cipher.and_then(|cipher| cipher.decrypt(&purpose(name), &text));
+        let stored = cipher.and_then(|cipher| cipher.decrypt(&cipher_purpose(name), &text));
         stored.ok_or(SettingsError::Undecryptable(path))
     }
 
     pub(crate) fn save(&self, name: &str, account: &StoredAccount) -> io::Result<()> {
         let cipher = self.cipher.as_ref();
         let cipher = cipher.ok_or_else(|| io::Error::other("there is no token_key"))?;
-        if !self.folder.exists() {
-            fs::DirBuilder::new().mode(0o700).create(&self.folder)?;
-            files::sync_folder(&self.folder.join(".."))?;
+        if !self.dir.exists() {
+            fs::DirBuilder::new().mode(0o700).create(&self.dir)?;
+            files::sync_dir(&self.dir.join(".."))?;
         }
-        let text = cipher.encrypt(&purpose(name), account)?;
-        files::write(&self.folder.join(name), &text)
+        let text = cipher.encrypt(&cipher_purpose(name), account)?;
+        files::write_atomic(&self.dir.join(name), &text)
     }
 
     pub(crate) fn remove(&self, name: &str) -> io::Result<()> {
-        files::remove(&self.folder.join(name))
+        files::remove_if_exists(&self.dir.join(name))
     }
 }
 
-fn purpose(name: &str) -> String {
+fn cipher_purpose(name: &str) -> String {
     format!("account:{name}")
 }
 

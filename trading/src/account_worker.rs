@@ -29,232 +29,246 @@ mod statement;
 mod tests;
 
 pub(crate) use external_trades::ExternalTrade;
-pub(crate) use flatten::Flattening;
+pub(crate) use flatten::FlattenJob;
 pub(crate) use halt::{HaltScope, set_halt};
 pub(crate) use notices::Notice;
 
-use self::{external_trades::FillLog, halt::Halt, holdings::HoldingsLog};
+use self::{external_trades::FillLog, halt::HaltFiles, holdings::HoldingsLog};
 use crate::{
-    book::{Book, Record},
-    broker::{Broker, Failure, Funds},
+    book::{JournalRecord, OrderBook},
+    broker::{AccountSnapshot, Broker, BrokerError},
     files,
-    journal::{Journal, Lost},
+    journal::{Journal, JournalWriteError},
     locks::lock,
     log, logins,
-    metrics::Figures,
-    order::{Capabilities, Event, Listed, News, Order, State, Terms, Wish},
+    metrics::Metrics,
+    order::{
+        BrokerCapabilities, ListedOrder, Order, OrderEvent, OrderNotification, OrderRequest,
+        OrderState, ReplaceRequest,
+    },
     settings::Account,
     timestamp::now_ms,
 };
 
 /// From a failure to the next try.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The same, at most.
-const LONGEST: Duration = Duration::from_secs(60);
+const MAX_RECONNECT_BACKOFF: Duration = Duration::from_secs(60);
 
 /// Why an order is not taken.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum OrderRefusal {
+pub(crate) enum OrderError {
     #[error("another order has this id")]
-    Taken,
+    DuplicateId,
     #[error("{0}")]
-    Wrong(String),
+    WrongAccount(String),
     #[error("{0}")]
-    Fixed(String),
+    NotModifiable(String),
     #[error("the account is disconnected: give it a new key, or log in again")]
     Disconnected,
     #[error(transparent)]
-    Lost(#[from] Lost),
+    Journal(#[from] JournalWriteError),
 }
 
 /// What the broker says of the account itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum AccountStanding {
+pub(crate) enum AccountStatus {
     /// It has not answered yet.
-    Asked,
-    Good,
+    Unconfirmed,
+    Confirmed,
     /// The account's key or login was deleted on request.
     Disconnected,
     /// It is not the account that was meant.
-    Wrong(String),
+    Mismatch(String),
 }
 
-pub(crate) struct Desk {
+pub(crate) struct AccountWorker {
     pub(crate) name: String,
     pub(crate) account: Account,
     broker: Box<dyn Broker>,
     journal: Journal,
-    book: Mutex<Book>,
-    standing: Mutex<AccountStanding>,
+    book: Mutex<OrderBook>,
+    status: Mutex<AccountStatus>,
     /// The last failure, until something succeeds.
-    trouble: Mutex<Option<Failure>>,
+    last_error: Mutex<Option<BrokerError>>,
     /// Why the broker takes no orders, or only some.
     restriction: Mutex<Option<String>>,
     /// The broker's number for the account.
-    known: OnceLock<String>,
+    account_number: OnceLock<String>,
     /// Why its owner is not told, if that is so.
-    unheard: Mutex<Option<String>>,
+    notify_error: Mutex<Option<String>>,
     /// Open orders that the user has made elsewhere.
-    elsewhere: Mutex<Vec<Listed>>,
+    external_orders: Mutex<Vec<ListedOrder>>,
     /// Somebody has logged in at the broker.
-    login: Notify,
+    login_completed: Notify,
     /// Something has happened to an order that is not known.
-    is_strange: Notify,
+    reconcile_needed: Notify,
     changed: Notify,
-    figures: Arc<Figures>,
-    recent: risk_checks::Recent,
+    metrics: Arc<Metrics>,
+    account_cache: risk_checks::AccountCache,
     /// Held from the check of an order until it is in the book, so that the next check counts it.
     admission: tokio::sync::Mutex<()>,
-    flattenings: flatten::Flattenings,
-    market: market::Market,
+    flattenings: flatten::FlattenStore,
+    market: market::MarketHoursCache,
     fills: Mutex<FillLog>,
-    fill_paths: external_trades::Paths,
+    fill_paths: external_trades::FillLogPaths,
     has_external_trade: Notify,
     holdings: Mutex<HoldingsLog>,
     /// Changed only while the book is locked.
     is_closed: AtomicBool,
-    fees: fees::Fees,
-    notices: notices::Notices,
+    fees: fees::FeeLog,
+    notices: notices::NoticeQueue,
     /// Whether the gateway has the last portfolio.
-    pub(crate) is_shown: AtomicBool,
-    halt: Halt,
+    pub(crate) is_portfolio_synced: AtomicBool,
+    halt: HaltFiles,
     /// Holds the broker's number for the account.
-    number: PathBuf,
+    account_number_path: PathBuf,
 }
 
-impl Desk {
+impl AccountWorker {
     pub(crate) fn new(
         name: &str,
         account: Account,
         broker: Box<dyn Broker>,
         journal: Journal,
-        records: &[Record],
-        folder: &Path,
-        figures: Arc<Figures>,
+        records: &[JournalRecord],
+        dir: &Path,
+        metrics: Arc<Metrics>,
     ) -> io::Result<Self> {
-        let fill_paths = external_trades::Paths::new(folder, name);
-        let is_logged_out = account.has_login() && logins::is_disconnected(folder, name);
-        let standing = match account.is_disconnected || is_logged_out {
-            true => AccountStanding::Disconnected,
-            false => AccountStanding::Asked,
+        let fill_paths = external_trades::FillLogPaths::new(dir, name);
+        let is_logged_out = account.uses_oauth() && logins::is_disconnected(dir, name);
+        let status = match account.is_disconnected || is_logged_out {
+            true => AccountStatus::Disconnected,
+            false => AccountStatus::Unconfirmed,
         };
-        let halt = Halt::new(folder, name);
-        let mut book = Book::new(account.rate);
-        book.capabilities = Capabilities {
-            is_repeatable: broker.is_repeatable(),
-            sells_short: broker.sells_short(),
+        let halt = HaltFiles::new(dir, name);
+        let mut book = OrderBook::new(account.requests_per_minute);
+        book.capabilities = BrokerCapabilities {
+            has_idempotent_orders: broker.has_idempotent_orders(),
+            allows_short_sales: broker.allows_short_sales(),
         };
         records.iter().for_each(|record| book.apply(record));
-        book.loaded(now_ms());
+        book.finish_replay(now_ms());
         book.may_send = !halt.is_active();
-        let flattenings = flatten::Flattenings::open(folder, name);
-        book.leaves = flattenings.prefix();
+        let flattenings = flatten::FlattenStore::open(dir, name);
+        book.flatten_prefix = flattenings.order_id_prefix();
         Ok(Self {
             name: name.to_owned(),
             account,
             broker,
             journal,
             book: Mutex::new(book),
-            standing: Mutex::new(standing),
-            trouble: Mutex::default(),
+            status: Mutex::new(status),
+            last_error: Mutex::default(),
             restriction: Mutex::default(),
-            known: OnceLock::new(),
-            unheard: Mutex::default(),
-            elsewhere: Mutex::default(),
-            login: Notify::new(),
-            is_strange: Notify::new(),
+            account_number: OnceLock::new(),
+            notify_error: Mutex::default(),
+            external_orders: Mutex::default(),
+            login_completed: Notify::new(),
+            reconcile_needed: Notify::new(),
             changed: Notify::new(),
-            figures,
-            recent: risk_checks::Recent::default(),
+            metrics,
+            account_cache: risk_checks::AccountCache::default(),
             admission: tokio::sync::Mutex::default(),
             flattenings,
-            market: market::Market::default(),
+            market: market::MarketHoursCache::default(),
             fills: Mutex::new(FillLog::open(fill_paths.clone(), now_ms())?),
             fill_paths,
             has_external_trade: Notify::new(),
-            holdings: Mutex::new(HoldingsLog::new(folder, name)),
+            holdings: Mutex::new(HoldingsLog::new(dir, name)),
             is_closed: AtomicBool::new(false),
-            fees: fees::Fees::open(folder, name),
-            notices: notices::Notices::default(),
-            is_shown: AtomicBool::new(false),
+            fees: fees::FeeLog::open(dir, name),
+            notices: notices::NoticeQueue::default(),
+            is_portfolio_synced: AtomicBool::new(false),
             halt,
-            number: folder.join(format!("account-{name}")),
+            account_number_path: dir.join(format!("account-{name}")),
         })
     }
 
-    pub(crate) fn book(&self) -> MutexGuard<'_, Book> {
+    pub(crate) fn book(&self) -> MutexGuard<'_, OrderBook> {
         lock(&self.book)
     }
 
-    pub(crate) fn standing(&self) -> AccountStanding {
-        lock(&self.standing).clone()
+    pub(crate) fn status(&self) -> AccountStatus {
+        lock(&self.status).clone()
     }
 
     /// What goes wrong with the broker, or else with the gateway.
-    pub(crate) fn trouble(&self) -> Option<String> {
-        let unheard = || {
-            let why = lock(&self.unheard).clone()?;
-            Some(format!("its user is not told, as the node says: {why}"))
+    pub(crate) fn last_error(&self) -> Option<String> {
+        let notify_error = || {
+            let reason = lock(&self.notify_error).clone()?;
+            Some(format!("its user is not told, as the node says: {reason}"))
         };
-        let trouble = lock(&self.trouble).clone().or_else(|| self.shut_out());
-        trouble.map(|why| why.to_string()).or_else(unheard)
+        let last_error = lock(&self.last_error)
+            .clone()
+            .or_else(|| self.rate_limit_error());
+        last_error
+            .map(|reason| reason.to_string())
+            .or_else(notify_error)
     }
 
     /// Why nothing new is sent, if that is so. Looks into the book.
-    pub(crate) fn holds_back(&self) -> Option<String> {
-        match self.standing() {
+    pub(crate) fn send_blocker(&self) -> Option<String> {
+        match self.status() {
             _ if self.is_halted() => Some("halted".into()),
-            AccountStanding::Good if self.book().is_settling() => {
+            AccountStatus::Confirmed if self.book().is_reconciling() => {
                 Some("the broker is asked about the open orders first".into())
             }
-            AccountStanding::Good => self.ails(),
-            AccountStanding::Wrong(why) => Some(why),
-            AccountStanding::Disconnected => Some(OrderRefusal::Disconnected.to_string()),
-            AccountStanding::Asked => {
-                let why = self.ails().unwrap_or_else(|| "no answer yet".into());
-                Some(format!("the broker has not confirmed the account: {why}"))
+            AccountStatus::Confirmed => self.broker_error_message(),
+            AccountStatus::Mismatch(reason) => Some(reason),
+            AccountStatus::Disconnected => Some(OrderError::Disconnected.to_string()),
+            AccountStatus::Unconfirmed => {
+                let reason = self
+                    .broker_error_message()
+                    .unwrap_or_else(|| "no answer yet".into());
+                Some(format!(
+                    "the broker has not confirmed the account: {reason}"
+                ))
             }
         }
     }
 
     /// The gateway takes what happens, or does not.
-    pub(crate) fn is_heard(&self, trouble: Option<String>) {
-        let had_trouble = std::mem::replace(&mut *lock(&self.unheard), trouble.clone()).is_some();
-        match trouble {
-            Some(why) if !had_trouble => self.says(&format!("its user is not told: {why}")),
-            None if had_trouble => self.says("its user is told again"),
+    pub(crate) fn set_notify_error(&self, error: Option<String>) {
+        let had_error = std::mem::replace(&mut *lock(&self.notify_error), error.clone()).is_some();
+        match error {
+            Some(reason) if !had_error => self.log(&format!("its user is not told: {reason}")),
+            None if had_error => self.log("its user is told again"),
             _ => {}
         }
     }
 
     /// Takes an order. One that is there already is the same order.
-    pub(crate) async fn place(&self, id: &str, wish: Wish) -> Result<Order, OrderRefusal> {
-        if let AccountStanding::Wrong(why) = self.standing() {
-            return Err(OrderRefusal::Wrong(why));
+    pub(crate) async fn place(&self, id: &str, request: OrderRequest) -> Result<Order, OrderError> {
+        if let AccountStatus::Mismatch(reason) = self.status() {
+            return Err(OrderError::WrongAccount(reason));
         }
         let written = {
             let mut book = self.book();
-            match book.knows(id, &wish) {
+            match book.matches_existing(id, &request) {
                 Some(true) => None,
-                Some(false) => return Err(OrderRefusal::Taken),
-                None => Some(self.record(&mut book, id, Event::Wanted(wish))),
+                Some(false) => return Err(OrderError::DuplicateId),
+                None => Some(self.record(&mut book, id, OrderEvent::Submitted(request))),
             }
         };
         match written {
             Some(written) => written.await?,
             None => self.journal.flushed().await?,
         }
-        self.book().order(id).cloned().ok_or(OrderRefusal::Taken)
+        self.book()
+            .order(id)
+            .cloned()
+            .ok_or(OrderError::DuplicateId)
     }
 
     /// Wants an order to end; none, if there is no such order.
-    pub(crate) async fn cancel(&self, id: &str) -> Result<Option<Order>, Lost> {
-        let end = |book: &mut Book| {
+    pub(crate) async fn cancel(&self, id: &str) -> Result<Option<Order>, JournalWriteError> {
+        let cancel_event = |book: &mut OrderBook| {
             let order = book.order(id)?;
-            let is_over = order.state.is_final() && order.state != State::NotPlaced;
-            (!is_over && !order.wants_cancel).then_some(Event::CancelWanted)
+            let is_over = order.state.is_final() && order.state != OrderState::NotPlaced;
+            (!is_over && !order.cancel_requested).then_some(OrderEvent::CancelRequested)
         };
-        self.follows(id, end).await?;
+        self.record_if(id, cancel_event).await?;
         Ok(self.book().order(id).cloned())
     }
 
@@ -262,20 +276,20 @@ impl Desk {
     pub(crate) async fn replace(
         &self,
         id: &str,
-        terms: Terms,
-    ) -> Result<Option<Order>, OrderRefusal> {
+        terms: ReplaceRequest,
+    ) -> Result<Option<Order>, OrderError> {
         let written = {
             let mut book = self.book();
             let Some(order) = book.order(id) else {
                 return Ok(None);
             };
             // Whoever missed the answer asks again.
-            if order.is_meant(&terms) && !order.state.is_final() {
+            if order.already_targets(&terms) && !order.state.is_final() {
                 None
-            } else if let Some(why) = order.is_fixed(&terms) {
-                return Err(OrderRefusal::Fixed(why.into()));
+            } else if let Some(reason) = order.replace_blocker(&terms) {
+                return Err(OrderError::NotModifiable(reason.into()));
             } else {
-                Some(self.record(&mut book, id, Event::ReplaceWanted(terms)))
+                Some(self.record(&mut book, id, OrderEvent::ReplaceRequested(terms)))
             }
         };
         match written {
@@ -286,77 +300,86 @@ impl Desk {
     }
 
     /// Takes in which order at the broker one is, as a person says; none, if there is no such order.
-    pub(crate) async fn settle(
+    pub(crate) async fn resolve_manually(
         &self,
         id: &str,
         broker_id: Option<String>,
-    ) -> Result<Option<Order>, OrderRefusal> {
+    ) -> Result<Option<Order>, OrderError> {
         let written = {
             let mut book = self.book();
             let Some(order) = book.order(id) else {
                 return Ok(None);
             };
-            if !matches!(order.state, State::Unknown | State::AskPerson) {
-                return Err(OrderRefusal::Fixed("it is known what became of it".into()));
+            if !matches!(order.state, OrderState::Unknown | OrderState::NeedsReview) {
+                return Err(OrderError::NotModifiable(
+                    "it is known what became of it".into(),
+                ));
             }
             if broker_id
                 .as_ref()
-                .is_some_and(|id| book.taken().contains(id))
+                .is_some_and(|id| book.claimed_broker_ids().contains(id))
             {
-                return Err(OrderRefusal::Fixed("that is another order's".into()));
+                return Err(OrderError::NotModifiable("that is another order's".into()));
             }
-            self.record(&mut book, id, Event::Settled(broker_id))
+            self.record(&mut book, id, OrderEvent::ManuallyResolved(broker_id))
         };
         written.await?;
         Ok(self.book().order(id).cloned())
     }
 
     /// Open orders at the broker that this program has not sent.
-    pub(crate) fn elsewhere(&self) -> Vec<Listed> {
-        lock(&self.elsewhere).clone()
+    pub(crate) fn external_orders(&self) -> Vec<ListedOrder> {
+        lock(&self.external_orders).clone()
     }
 
     /// Decides anew whether anything new may be sent.
-    pub(crate) fn decide(&self) {
+    pub(crate) fn refresh_send_gate(&self) {
         let mut book = self.book();
         book.may_send = !self.is_halted();
-        book.is_confirmed = self.standing() == AccountStanding::Good;
+        book.is_confirmed = self.status() == AccountStatus::Confirmed;
         drop(book);
         self.changed.notify_waiters();
     }
 
     /// Why the broker would take no request now, if that is so.
-    fn shut_out(&self) -> Option<Failure> {
-        self.broker.shut_out().map(Failure::Busy)
+    fn rate_limit_error(&self) -> Option<BrokerError> {
+        self.broker.rate_limited_for().map(BrokerError::RateLimited)
     }
 
-    pub(crate) async fn funds(&self) -> Result<Funds, Failure> {
-        if let Some(why) = self.shut_out() {
-            return Err(why);
+    pub(crate) async fn account_snapshot(&self) -> Result<AccountSnapshot, BrokerError> {
+        if let Some(reason) = self.rate_limit_error() {
+            return Err(reason);
         }
         if self.account.is_disconnected {
-            return Err(Failure::Unsent(OrderRefusal::Disconnected.to_string()));
+            return Err(BrokerError::Unsent(OrderError::Disconnected.to_string()));
         }
-        let funds = self.broker.funds().await?;
-        self.record_positions(&funds.positions);
-        Ok(funds)
+        let account_snapshot = self.broker.account_snapshot().await?;
+        self.record_positions(&account_snapshot.positions);
+        Ok(account_snapshot)
     }
 
     /// What its owner is to be told next, once it is certain.
-    pub(crate) async fn next_news(&self) -> Result<(News, Order), Lost> {
+    pub(crate) async fn next_notification(
+        &self,
+    ) -> Result<(OrderNotification, Order), JournalWriteError> {
         loop {
             let changed = self.changed.notified();
             tokio::pin!(changed);
             changed.as_mut().enable();
-            let news = {
+            let notification = {
                 let book = self.book();
-                let news = book.news();
-                news.and_then(|news| Some((news.clone(), book.order(&news.order)?.clone())))
+                let notification = book.next_notification();
+                notification.and_then(|notification| {
+                    Some((
+                        notification.clone(),
+                        book.order(&notification.order)?.clone(),
+                    ))
+                })
             };
-            match news {
-                Some(news) => {
+            match notification {
+                Some(notification) => {
                     self.journal.flushed().await?;
-                    return Ok(news);
+                    return Ok(notification);
                 }
                 None => changed.await,
             }
@@ -364,59 +387,79 @@ impl Desk {
     }
 
     /// Its owner was told.
-    pub(crate) async fn told(&self, news: News) -> Result<(), Lost> {
-        let written = self.record(&mut self.book(), &news.order, Event::Told(news.id));
-        self.fees.has_traded();
+    pub(crate) async fn mark_notified(
+        &self,
+        notification: OrderNotification,
+    ) -> Result<(), JournalWriteError> {
+        let written = self.record(
+            &mut self.book(),
+            &notification.order,
+            OrderEvent::Notified(notification.id),
+        );
+        self.fees.notify_trade();
         written.await
     }
 
     /// Works until the disk fails.
-    pub(crate) async fn run(&self) -> Lost {
+    pub(crate) async fn run(&self) -> JournalWriteError {
         if self.account.is_disconnected {
             return std::future::pending().await;
         }
         let work = async {
             loop {
-                if let Err(lost) = self.work().await {
-                    return lost;
+                if let Err(error) = self.run_next_action().await {
+                    return error;
                 }
             }
         };
-        let rest = async {
-            self.confirm().await;
-            let more = async { tokio::join!(self.leave(), self.watch_hours(), self.mind()).0 };
-            tokio::join!(self.listen(), self.review(), more, self.watch_fees()).0
+        let background = async {
+            self.confirm_account().await;
+            let more = async {
+                tokio::join!(
+                    self.run_flatten(),
+                    self.poll_market_hours(),
+                    self.notify_waiting()
+                )
+                .0
+            };
+            tokio::join!(
+                self.run_update_stream(),
+                self.run_reconciliation(),
+                more,
+                self.poll_fees_forever()
+            )
+            .0
         };
         tokio::select! {
-            lost = work => lost,
-            lost = self.expire() => lost,
-            never = rest => match never {},
+            error = work => error,
+            error = self.expire_overdue_orders() => error,
+            never = background => match never {},
         }
     }
 
     /// Ends orders whose time is over, also while the broker takes no requests.
-    async fn expire(&self) -> Lost {
-        let mut was_shut_out = false;
+    async fn expire_overdue_orders(&self) -> JournalWriteError {
+        let mut was_rate_limited = false;
         loop {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
             self.apply_halt();
-            let shut_out = self.shut_out();
-            let is_known = was_shut_out || lock(&self.trouble).is_some();
-            if let Some(why) = shut_out.as_ref().filter(|_| !is_known) {
-                self.says(&why.to_string());
+            let rate_limit_error = self.rate_limit_error();
+            let is_known = was_rate_limited || lock(&self.last_error).is_some();
+            if let Some(reason) = rate_limit_error.as_ref().filter(|_| !is_known) {
+                self.log(&reason.to_string());
             }
-            was_shut_out = shut_out.is_some();
+            was_rate_limited = rate_limit_error.is_some();
             loop {
                 let written = {
                     let mut book = self.book();
-                    let Some((id, why)) = book.overdue(now_ms()) else {
+                    let Some((id, reason)) = book.next_overdue(now_ms()) else {
                         break;
                     };
-                    let why = self.late(&why);
-                    self.record(&mut book, &id, Event::Refused(why))
+                    let reason = self.with_delay_cause(&reason);
+                    self.record(&mut book, &id, OrderEvent::Refused(reason))
                 };
-                if let Err(lost) = written.await {
-                    return lost;
+                if let Err(error) = written.await {
+                    return error;
                 }
             }
         }
@@ -425,14 +468,14 @@ impl Desk {
     /// Takes in what happens to an order, and has it written. Fails if the desk is closed.
     fn record(
         &self,
-        book: &mut Book,
+        book: &mut OrderBook,
         order: &str,
-        event: Event,
-    ) -> impl Future<Output = Result<(), Lost>> + use<> {
+        event: OrderEvent,
+    ) -> impl Future<Output = Result<(), JournalWriteError>> + use<> {
         if self.is_closed() {
-            return Either::Left(std::future::ready(Err(Lost)));
+            return Either::Left(std::future::ready(Err(JournalWriteError)));
         }
-        let record = Record {
+        let record = JournalRecord {
             at: now_ms(),
             account: self.name.clone(),
             order: order.to_owned(),
@@ -441,12 +484,12 @@ impl Desk {
         let order = book.order(order);
         match (&record.event, order) {
             // Sent for the first time.
-            (Event::Sending, Some(order)) if order.sent == 0 => {
+            (OrderEvent::Sending, Some(order)) if order.sent_at == 0 => {
                 // One that takes the place of another has waited since that one's end.
-                let since = order.took_over().unwrap_or(order.created);
-                self.figures.is_sent(record.at.saturating_sub(since));
+                let since = order.replaced_at().unwrap_or(order.created_at);
+                self.metrics.record_send(record.at.saturating_sub(since));
             }
-            (Event::Rejected(_) | Event::Refused(_), _) => self.figures.is_refused(),
+            (OrderEvent::Rejected(_) | OrderEvent::Refused(_), _) => self.metrics.record_refusal(),
             _ => {}
         }
         book.apply(&record);
@@ -455,19 +498,19 @@ impl Desk {
     }
 
     /// Has something written that happens to an order.
-    async fn happens(&self, order: &str, event: Event) -> Result<(), Lost> {
-        self.follows(order, |_| Some(event)).await.map(drop)
+    async fn record_event(&self, order: &str, event: OrderEvent) -> Result<(), JournalWriteError> {
+        self.record_if(order, |_| Some(event)).await.map(drop)
     }
 
     /// Has written what follows for an order, if anything does; says whether that is so.
-    async fn follows(
+    async fn record_if(
         &self,
         order: &str,
-        what: impl FnOnce(&mut Book) -> Option<Event>,
-    ) -> Result<bool, Lost> {
+        decide: impl FnOnce(&mut OrderBook) -> Option<OrderEvent>,
+    ) -> Result<bool, JournalWriteError> {
         let written = {
             let mut book = self.book();
-            what(&mut book).map(|event| self.record(&mut book, order, event))
+            decide(&mut book).map(|event| self.record(&mut book, order, event))
         };
         match written {
             Some(written) => written.await.map(|()| true),
@@ -475,29 +518,29 @@ impl Desk {
         }
     }
 
-    async fn rest(&self, failure: &Failure) {
-        self.figures.has_failed();
-        self.notes(failure);
-        let pause = match failure {
-            Failure::Busy(pause) => *pause,
-            Failure::Login(_) | Failure::Person { .. } => PAUSE * 10,
-            _ => PAUSE / 10,
+    async fn back_off(&self, error: &BrokerError) {
+        self.metrics.record_failure();
+        self.record_error(error);
+        let delay = match error {
+            BrokerError::RateLimited(delay) => *delay,
+            BrokerError::Unauthorized(_) | BrokerError::ActionRequired { .. } => RETRY_DELAY * 10,
+            _ => RETRY_DELAY / 10,
         };
-        match failure.is_login() {
+        match error.needs_login() {
             // That may be over any moment.
-            true => drop(tokio::time::timeout(pause, self.login.notified()).await),
-            false => tokio::time::sleep(pause).await,
+            true => drop(tokio::time::timeout(delay, self.login_completed.notified()).await),
+            false => tokio::time::sleep(delay).await,
         }
     }
 
-    fn went_well(&self) {
-        self.figures.is_answered();
-        if lock(&self.trouble).take().is_some() {
-            self.says("the broker answers again");
+    fn record_success(&self) {
+        self.metrics.record_response();
+        if lock(&self.last_error).take().is_some() {
+            self.log("the broker answers again");
         }
     }
 
-    fn says(&self, what: &str) {
-        log::say(format_args!("account {}: {what}", self.name));
+    fn log(&self, message: &str) {
+        log::write(format_args!("account {}: {message}", self.name));
     }
 }

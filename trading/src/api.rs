@@ -8,23 +8,23 @@ use std::{
 use hyper::{Request, StatusCode, body::Incoming};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
-use tidings_base::{prometheus, reloadable::Live};
+use tidings_base::{prometheus, reloadable::Reloadable};
 use tokio::sync::mpsc;
 use uuid::Uuid;
 
 use crate::{
-    account_worker::{AccountStanding, Desk, OrderRefusal},
-    book::Book,
-    discord::Discord,
-    http::{self, Disconnected, HttpRequest, HttpResponse},
+    account_worker::{AccountStatus, AccountWorker, OrderError},
+    book::OrderBook,
+    discord::DiscordWebhook,
+    http::{self, ConnectionAborted, HttpRequest, HttpResponse},
     journal::{self, Journal},
-    limits::Role,
-    metrics::Figures,
+    limits::CheckKind,
+    metrics::Metrics,
     notifier,
-    oauth::{NoLogin, OAuth},
-    order::{Order, Wish},
+    oauth::{LoginError, OAuth},
+    order::{Order, OrderRequest},
     order_json, serve,
-    settings::{Admission, Keys, Scope, Secret},
+    settings::{ApiKeys, Authorization, Scope, Secret},
 };
 
 mod accounts;
@@ -35,23 +35,23 @@ mod strict;
 mod trades;
 
 pub(crate) use accounts::{AccountChange, AccountCommand};
-use requests::{Back, Settled};
-pub(crate) use requests::{Change, Wanted};
-pub(crate) use strict::{Id, from_object};
-use strict::{body, reject_ignored_input};
+use requests::{LoginCallback, SettleBody};
+pub(crate) use requests::{NewOrderBody, ReplaceOrderBody};
+pub(crate) use strict::{RequestId, from_object};
+use strict::{parse_body, reject_ignored_input};
 
 /// Orders that a list has, unless it is asked for more; and at most.
-const LISTED: (usize, usize) = (100, 1_000);
+const LIST_LIMITS: (usize, usize) = (100, 1_000);
 
 #[derive(Clone)]
 pub(crate) struct Api {
-    pub(crate) keys: Keys,
+    pub(crate) keys: ApiKeys,
     /// What the node signs with.
     pub(crate) hook_secret: Option<Secret>,
     pub(crate) oauth: Arc<OAuth>,
-    pub(crate) figures: Arc<Figures>,
-    pub(crate) discord: Arc<Discord>,
-    pub(crate) desks: Vec<Arc<Desk>>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) discord: Arc<DiscordWebhook>,
+    pub(crate) workers: Vec<Arc<AccountWorker>>,
     pub(crate) data_dir: PathBuf,
     pub(crate) journal: Journal,
     /// Has the settings read anew.
@@ -60,15 +60,15 @@ pub(crate) struct Api {
 }
 
 /// A status with its code and a message.
-pub(crate) type ApiFailure = (StatusCode, &'static str, String);
+pub(crate) type ApiError = (StatusCode, &'static str, String);
 
-pub(crate) type Outcome = Result<(StatusCode, Value), ApiFailure>;
+pub(crate) type ApiResult = Result<(StatusCode, Value), ApiError>;
 
-pub(crate) fn wrong(message: String) -> ApiFailure {
+pub(crate) fn bad_request(message: String) -> ApiError {
     (StatusCode::BAD_REQUEST, "bad_request", message)
 }
 
-pub(crate) fn missing(what: &str) -> ApiFailure {
+pub(crate) fn not_found(what: &str) -> ApiError {
     (
         StatusCode::NOT_FOUND,
         "not_found",
@@ -76,46 +76,47 @@ pub(crate) fn missing(what: &str) -> ApiFailure {
     )
 }
 
-fn no_login(why: NoLogin) -> ApiFailure {
-    let (status, code) = match &why {
-        NoLogin::Needless(_) | NoLogin::Unknown | NoLogin::Other(_) | NoLogin::NoKey => {
-            (StatusCode::CONFLICT, "no_login")
-        }
-        NoLogin::Refused(_) => (StatusCode::FORBIDDEN, "refused"),
-        NoLogin::Broker(_) => (StatusCode::BAD_GATEWAY, "broker"),
-        NoLogin::Disk(_) => (StatusCode::INTERNAL_SERVER_ERROR, "storage"),
+fn login_error(reason: LoginError) -> ApiError {
+    let (status, code) = match &reason {
+        LoginError::NotSupported(_)
+        | LoginError::UnknownState
+        | LoginError::AccountMismatch(_)
+        | LoginError::NoTokenKey => (StatusCode::CONFLICT, "no_login"),
+        LoginError::Rejected(_) => (StatusCode::FORBIDDEN, "refused"),
+        LoginError::Broker(_) => (StatusCode::BAD_GATEWAY, "broker"),
+        LoginError::Disk(_) => (StatusCode::INTERNAL_SERVER_ERROR, "storage"),
     };
-    (status, code, why.to_string())
+    (status, code, reason.to_string())
 }
 
-fn refused(desk: &Desk, refusal: OrderRefusal) -> ApiFailure {
-    let code = match refusal {
-        OrderRefusal::Taken => "id_taken",
-        OrderRefusal::Wrong(_) => "wrong_account",
-        OrderRefusal::Fixed(_) => "not_replaceable",
-        OrderRefusal::Disconnected => "disconnected",
-        OrderRefusal::Lost(_) => return unwritten(desk),
+fn order_error(worker: &AccountWorker, error: OrderError) -> ApiError {
+    let code = match error {
+        OrderError::DuplicateId => "id_taken",
+        OrderError::WrongAccount(_) => "wrong_account",
+        OrderError::NotModifiable(_) => "not_replaceable",
+        OrderError::Disconnected => "disconnected",
+        OrderError::Journal(_) => return write_error(worker),
     };
-    (StatusCode::CONFLICT, code, refusal.to_string())
+    (StatusCode::CONFLICT, code, error.to_string())
 }
 
 /// Nothing may be planned for a disconnected account: it would happen whenever that is connected again.
-fn ensure_connected(desk: &Desk) -> Result<(), ApiFailure> {
-    match desk.standing() == AccountStanding::Disconnected {
-        true => Err(refused(desk, OrderRefusal::Disconnected)),
+fn ensure_connected(worker: &AccountWorker) -> Result<(), ApiError> {
+    match worker.status() == AccountStatus::Disconnected {
+        true => Err(order_error(worker, OrderError::Disconnected)),
         false => Ok(()),
     }
 }
 
 /// A limit of the account's own forbids it.
-fn forbidden(why: String) -> ApiFailure {
-    (StatusCode::UNPROCESSABLE_ENTITY, "limit", why)
+fn limit_exceeded(reason: String) -> ApiError {
+    (StatusCode::UNPROCESSABLE_ENTITY, "limit", reason)
 }
 
 /// Why a desk has not written something.
-fn unwritten(desk: &Desk) -> ApiFailure {
-    if !desk.is_closed() {
-        return lost(());
+fn write_error(worker: &AccountWorker) -> ApiError {
+    if !worker.is_closed() {
+        return storage_error(());
     }
     let message = "the account was changed or removed during the request, and nothing was done";
     (
@@ -125,42 +126,45 @@ fn unwritten(desk: &Desk) -> ApiFailure {
     )
 }
 
-fn lost<E>(_: E) -> ApiFailure {
-    let message = journal::Lost.to_string();
+fn storage_error<E>(_: E) -> ApiError {
+    let message = journal::JournalWriteError.to_string();
     (StatusCode::INTERNAL_SERVER_ERROR, "storage", message)
 }
 
 impl Api {
-    pub(crate) async fn answer(
-        api: Live<Self>,
+    pub(crate) async fn serve_request(
+        api: Reloadable<Self>,
         request: Request<Incoming>,
-    ) -> Result<HttpResponse, Disconnected> {
-        let asked = match HttpRequest::read(request).await? {
-            Ok(asked) => asked,
+    ) -> Result<HttpResponse, ConnectionAborted> {
+        let request = match HttpRequest::read(request).await? {
+            Ok(request) => request,
             Err(too_large) => return Ok(too_large),
         };
         // The accounts and keys of now, however long the body took.
-        api.keep().respond(asked).await
+        api.load_full().respond(request).await
     }
 
-    async fn respond(self: Arc<Self>, asked: HttpRequest) -> Result<HttpResponse, Disconnected> {
-        if asked.path == "/metrics" {
-            let figures = self.figures.clone().metrics().await;
-            return Ok(http::text(prometheus::TYPE, figures));
+    async fn respond(
+        self: Arc<Self>,
+        request: HttpRequest,
+    ) -> Result<HttpResponse, ConnectionAborted> {
+        if request.path == "/metrics" {
+            let metrics = self.metrics.clone().render_prometheus().await;
+            return Ok(http::text(prometheus::CONTENT_TYPE, metrics));
         }
         // What was asked for is done even if the caller leaves meanwhile.
         let work = tokio::spawn(async move {
-            if asked.path == "/login" {
-                let (page, account) = self.oauth.page(&asked).await;
-                if let Some(desk) = account.and_then(|name| self.desk(&name).ok()) {
-                    desk.has_login();
+            if request.path == "/login" {
+                let (page, account) = self.oauth.handle_callback(&request).await;
+                if let Some(worker) = account.and_then(|name| self.worker(&name).ok()) {
+                    worker.on_login();
                 }
                 return page;
             }
-            let done = match self.table(&asked).await {
+            let done = match self.route_trades(&request).await {
                 Some(table) => table,
                 None => self
-                    .act(&asked)
+                    .route(&request)
                     .await
                     .map(|(status, body)| http::json(status, &body)),
             };
@@ -169,11 +173,11 @@ impl Api {
                 http::json(status, &error)
             })
         });
-        work.await.map_err(|_| Disconnected)
+        work.await.map_err(|_| ConnectionAborted)
     }
 
-    async fn act(&self, asked: &HttpRequest) -> Outcome {
-        let path = asked.path.trim_matches('/').split('/');
+    async fn route(&self, request: &HttpRequest) -> ApiResult {
+        let path = request.path.trim_matches('/').split('/');
         let path = path.map(|part| percent_decode_str(part).decode_utf8_lossy());
         let path: Vec<_> = path.collect();
         let path: Vec<&str> = path.iter().map(|part| &**part).collect();
@@ -184,123 +188,136 @@ impl Api {
             return Ok((StatusCode::OK, json!({"status": "ok"})));
         }
         if path == ["api", "health", "detailed"] || path == ["api", "v1", "health"] {
-            self.admit(asked)?;
+            self.authorize(request)?;
             return Ok(self.detailed_health());
         }
         if path == ["hook"] {
-            return self.hook(asked).await;
+            return self.handle_hook(request).await;
         }
-        self.admit(asked)?;
+        self.authorize(request)?;
         let ["api", "v1", path @ ..] = &path[..] else {
-            return Err(missing("such route"));
+            return Err(not_found("such route"));
         };
-        reject_ignored_input(asked)?;
-        match (asked.method.as_str(), path) {
+        reject_ignored_input(request)?;
+        match (request.method.as_str(), path) {
             ("GET", ["accounts"]) => {
-                let accounts = self.desks.iter().map(|desk| self.account(desk)).collect();
+                let accounts = self
+                    .workers
+                    .iter()
+                    .map(|worker| self.account_status(worker))
+                    .collect();
                 Ok((StatusCode::OK, accounts))
             }
-            ("POST", ["accounts"]) => self.add_account(asked).await,
-            ("PATCH", ["accounts", name]) => self.update_account(name, asked).await,
+            ("POST", ["accounts"]) => self.add_account(request).await,
+            ("PATCH", ["accounts", name]) => self.update_account(name, request).await,
             ("DELETE", ["accounts", name]) => {
                 self.change_account(name, AccountChange::Remove).await
             }
             ("POST", ["accounts", name, "disconnect"]) => {
-                self.disconnect_account(name, asked).await
+                self.disconnect_account(name, request).await
             }
             ("GET", ["accounts", name]) => {
-                let desk = self.desk(name)?;
-                let funds = desk
-                    .funds()
+                let worker = self.worker(name)?;
+                let funds = worker
+                    .account_snapshot()
                     .await
-                    .map_err(|failure| (StatusCode::BAD_GATEWAY, "broker", failure.to_string()))?;
-                let mut shown = self.account(desk);
-                shown["portfolio"] = notifier::portfolio(&funds);
-                Ok((StatusCode::OK, shown))
+                    .map_err(|error| (StatusCode::BAD_GATEWAY, "broker", error.to_string()))?;
+                let mut response = self.account_status(worker);
+                response["portfolio"] = notifier::portfolio_json(&funds);
+                Ok((StatusCode::OK, response))
             }
             ("POST", ["accounts", name, "login"]) => {
-                let desk = self.desk(name)?;
-                let url = self.oauth.begin(&desk.name).map_err(no_login)?;
+                let worker = self.worker(name)?;
+                let url = self.oauth.start_login(&worker.name).map_err(login_error)?;
                 Ok((StatusCode::OK, json!({ "url": url })))
             }
             ("POST", ["login"]) => {
-                let back: Back = body(asked)?;
-                let number = back.number.as_deref();
-                let ended = self.oauth.end(&back.state, back.code(), number).await;
-                let ended = ended.map_err(no_login)?;
-                let desk = self.desk(&ended.account)?;
-                desk.has_login();
-                let mut shown = self.account(desk);
-                if !ended.choices.is_empty() {
-                    shown["choices"] = json!(ended.choices);
+                let callback: LoginCallback = parse_body(request)?;
+                let number = callback.number.as_deref();
+                let outcome = self
+                    .oauth
+                    .finish_login(&callback.state, callback.code(), number)
+                    .await;
+                let outcome = outcome.map_err(login_error)?;
+                let worker = self.worker(&outcome.account)?;
+                worker.on_login();
+                let mut response = self.account_status(worker);
+                if !outcome.choices.is_empty() {
+                    response["choices"] = json!(outcome.choices);
                 }
-                Ok((StatusCode::OK, shown))
+                Ok((StatusCode::OK, response))
             }
             ("POST", ["accounts", name, "orders"]) => {
-                let desk = self.desk(name)?;
-                let mut wanted: Wanted = body(asked)?;
+                let worker = self.worker(name)?;
+                let mut new_order: NewOrderBody = parse_body(request)?;
                 let new = || Uuid::from_u128(fastrand::u128(..)).to_string();
-                wanted.id.get_or_insert_with(|| Id(new()));
-                self.place(desk, wanted).await
+                new_order.id.get_or_insert_with(|| RequestId(new()));
+                self.place(worker, new_order).await
             }
             ("GET", ["accounts", name, "orders"]) => {
-                let limit = asked.query("limit").map_err(wrong)?.unwrap_or(LISTED.0);
-                let state: Option<String> = asked.query("state").map_err(wrong)?;
+                let limit = request
+                    .query("limit")
+                    .map_err(bad_request)?
+                    .unwrap_or(LIST_LIMITS.0);
+                let state: Option<String> = request.query("state").map_err(bad_request)?;
                 let is_open = match state.as_deref() {
                     None | Some("all") => false,
                     Some("open") => true,
-                    Some(_) => return Err(wrong("state is open or all".into())),
+                    Some(_) => return Err(bad_request("state is open or all".into())),
                 };
                 Ok((
                     StatusCode::OK,
-                    list(self.desk(name)?, is_open, limit.min(LISTED.1)).collect(),
+                    list_orders(self.worker(name)?, is_open, limit.min(LIST_LIMITS.1)).collect(),
                 ))
             }
             ("GET", ["orders", id]) => {
-                let (desk, order) = self.order(id)?;
-                Ok((StatusCode::OK, shown(desk, &order)))
+                let (worker, order) = self.order(id)?;
+                Ok((StatusCode::OK, order_response(worker, &order)))
             }
             ("DELETE", ["orders", id]) => {
-                let (desk, _) = self.order(id)?;
-                self.cancel(desk, id).await
+                let (worker, _) = self.order(id)?;
+                self.cancel(worker, id).await
             }
             ("PATCH", ["orders", id]) => {
-                let (desk, order) = self.order(id)?;
-                self.replace(desk, &order, &body(asked)?).await
+                let (worker, order) = self.order(id)?;
+                self.replace(worker, &order, &parse_body(request)?).await
             }
             ("POST", ["orders", id, "settle"]) => {
-                let (desk, _) = self.order(id)?;
-                let Settled { broker_id } = body(asked)?;
-                let order = desk
-                    .settle(id, broker_id)
+                let (worker, _) = self.order(id)?;
+                let SettleBody { broker_id } = parse_body(request)?;
+                let order = worker
+                    .resolve_manually(id, broker_id)
                     .await
-                    .map_err(|why| refused(desk, why))?;
-                let order = order.ok_or_else(|| missing("such order"))?;
-                Ok((StatusCode::OK, shown(desk, &order)))
+                    .map_err(|reason| order_error(worker, reason))?;
+                let order = order.ok_or_else(|| not_found("such order"))?;
+                Ok((StatusCode::OK, order_response(worker, &order)))
             }
-            ("GET", ["orders", id, "story"]) => Ok((StatusCode::OK, self.story(id).await?)),
+            ("GET", ["orders", id, "story"]) => Ok((StatusCode::OK, self.history(id).await?)),
             ("POST", ["reload"]) => self.reload().await,
             (method, ["accounts", name, "flatten"]) => {
-                self.flatten(method, self.desk(name)?, asked).await
+                self.flatten(method, self.worker(name)?, request).await
             }
-            ("POST", [word @ ("halt" | "resume")]) => self.halt(*word == "halt", asked),
-            _ => Err(missing("such route")),
+            ("POST", [command @ ("halt" | "resume")]) => self.halt(*command == "halt", request),
+            _ => Err(not_found("such route")),
         }
     }
 
     /// Lets those in whose key is for what they ask.
-    fn admit(&self, asked: &HttpRequest) -> Result<(), ApiFailure> {
-        let path = asked.path.trim_matches('/');
+    fn authorize(&self, request: &HttpRequest) -> Result<(), ApiError> {
+        let path = request.path.trim_matches('/');
         let path = path.strip_prefix("api/v1/").unwrap_or(path);
         let path: Vec<&str> = path.split('/').collect();
-        let needed = Scope::needed(&asked.method, &path);
-        let message = match self.keys.admit(asked.token().unwrap_or_default(), needed) {
-            Admission::Granted => return Ok(()),
-            Admission::Unknown => {
+        let needed = Scope::required_for(&request.method, &path);
+        let message = match self
+            .keys
+            .authorize(request.bearer_token().unwrap_or_default(), needed)
+        {
+            Authorization::Granted => return Ok(()),
+            Authorization::UnknownKey => {
                 let message = "the key is missing, or is none of this program";
                 return Err((StatusCode::UNAUTHORIZED, "unauthorized", message.into()));
             }
-            Admission::Lacking => match needed {
+            Authorization::MissingScope => match needed {
                 Some(scope) => format!("this key lacks the scope {:?}", scope.name()),
                 None => "only the api_key of this program may do that".into(),
             },
@@ -309,190 +326,204 @@ impl Api {
     }
 
     /// Takes an order. By its id a repeat is told from another one.
-    pub(crate) async fn place(&self, desk: &Desk, wanted: Wanted) -> Outcome {
-        let wish = wanted.wish().map_err(wrong)?;
-        let Some(id) = wanted.id.as_ref().map(|id| &*id.0) else {
+    pub(crate) async fn place(&self, worker: &AccountWorker, new_order: NewOrderBody) -> ApiResult {
+        let request = new_order.to_order_request().map_err(bad_request)?;
+        let Some(id) = new_order.id.as_ref().map(|id| &*id.0) else {
             let message = "give the order an id, and say it again if you repeat it";
-            return Err(wrong(message.into()));
+            return Err(bad_request(message.into()));
         };
-        let is_good =
+        let is_valid =
             (1..=80).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_graphic());
         if id.ends_with(".profit") || id.ends_with(".loss") {
-            return Err(wrong(
+            return Err(bad_request(
                 "ids that end in .profit and .loss are those of exits".into(),
             ));
         }
-        if !is_good || id.contains('/') {
-            return Err(wrong(
+        if !is_valid || id.contains('/') {
+            return Err(bad_request(
                 "an id has 1 to 80 visible ASCII characters, and no /".into(),
             ));
         }
-        let is_elsewhere =
-            |other: &&Arc<Desk>| other.name != desk.name && other.book().order(id).is_some();
-        let is_taken = self.desks.iter().any(|other| is_elsewhere(&other));
-        ensure_connected(desk)?;
-        let _admission = desk.admit(&wish).await;
+        let is_in_other_account = |other: &&Arc<AccountWorker>| {
+            other.name != worker.name && other.book().order(id).is_some()
+        };
+        let is_taken = self.workers.iter().any(|other| is_in_other_account(&other));
+        ensure_connected(worker)?;
+        let _admission = worker.lock_admission(&request).await;
         // A repeat is the same order, and was allowed.
-        if !is_taken && desk.book().order(id).is_none() {
-            if let Some(why) = desk.leaves() {
-                return Err((StatusCode::CONFLICT, "flattening", why));
+        if !is_taken && worker.book().order(id).is_none() {
+            if let Some(reason) = worker.flatten_blocker() {
+                return Err((StatusCode::CONFLICT, "flattening", reason));
             }
-            desk.check(id, &wish, Role::Order)
+            worker
+                .check_limits(id, &request, CheckKind::Order)
                 .await
-                .map_err(forbidden)?;
+                .map_err(limit_exceeded)?;
         }
         let placed = match is_taken {
-            true => Err(OrderRefusal::Taken),
-            false => desk.place(id, wish).await,
+            true => Err(OrderError::DuplicateId),
+            false => worker.place(id, request).await,
         };
-        let order = placed.map_err(|why| refused(desk, why))?;
-        Ok((StatusCode::CREATED, shown(desk, &order)))
+        let order = placed.map_err(|reason| order_error(worker, reason))?;
+        Ok((StatusCode::CREATED, order_response(worker, &order)))
     }
 
-    pub(crate) async fn cancel(&self, desk: &Desk, id: &str) -> Outcome {
-        ensure_connected(desk)?;
-        let order = desk.cancel(id).await.map_err(|_| unwritten(desk))?;
-        let order = order.ok_or_else(|| missing(&format!("order {id:?}")))?;
-        Ok((StatusCode::ACCEPTED, shown(desk, &order)))
+    pub(crate) async fn cancel(&self, worker: &AccountWorker, id: &str) -> ApiResult {
+        ensure_connected(worker)?;
+        let order = worker.cancel(id).await.map_err(|_| write_error(worker))?;
+        let order = order.ok_or_else(|| not_found(&format!("order {id:?}")))?;
+        Ok((StatusCode::ACCEPTED, order_response(worker, &order)))
     }
 
-    pub(crate) async fn replace(&self, desk: &Desk, order: &Order, change: &Change) -> Outcome {
-        ensure_connected(desk)?;
-        let terms = change.terms(order).map_err(wrong)?;
-        let wish = Wish {
+    pub(crate) async fn replace(
+        &self,
+        worker: &AccountWorker,
+        order: &Order,
+        change: &ReplaceOrderBody,
+    ) -> ApiResult {
+        ensure_connected(worker)?;
+        let terms = change.to_replace_request(order).map_err(bad_request)?;
+        let request = OrderRequest {
             kind: terms.kind,
             quantity: terms.quantity,
-            ..order.wish.clone()
+            ..order.request.clone()
         };
-        let _admission = desk.admit(&wish).await;
-        if !order.state.is_final() && !order.is_meant(&terms) {
+        let _admission = worker.lock_admission(&request).await;
+        if !order.state.is_final() && !order.already_targets(&terms) {
             let role = if order.is_leg {
-                Role::Exit
+                CheckKind::Exit
             } else {
-                Role::Order
+                CheckKind::Order
             };
-            desk.check(&order.id, &wish, role)
+            worker
+                .check_limits(&order.id, &request, role)
                 .await
-                .map_err(forbidden)?;
+                .map_err(limit_exceeded)?;
         }
-        let order = desk
+        let order = worker
             .replace(&order.id, terms)
             .await
-            .map_err(|why| refused(desk, why))?;
-        let order = order.ok_or_else(|| missing("such order"))?;
-        Ok((StatusCode::ACCEPTED, shown(desk, &order)))
+            .map_err(|reason| order_error(worker, reason))?;
+        let order = order.ok_or_else(|| not_found("such order"))?;
+        Ok((StatusCode::ACCEPTED, order_response(worker, &order)))
     }
 
-    pub(crate) fn desk(&self, name: &str) -> Result<&Arc<Desk>, ApiFailure> {
-        let desk = self.desks.iter().find(|desk| desk.name == name);
-        desk.ok_or_else(|| {
+    pub(crate) fn worker(&self, name: &str) -> Result<&Arc<AccountWorker>, ApiError> {
+        let worker = self.workers.iter().find(|worker| worker.name == name);
+        worker.ok_or_else(|| {
             let new = "if it is new in the settings, `tidings-trader reload` takes it over";
-            missing(&format!("account {name:?}; {new}"))
+            not_found(&format!("account {name:?}; {new}"))
         })
     }
 
-    fn order(&self, id: &str) -> Result<(&Desk, Order), ApiFailure> {
-        let mut desks = self.desks.iter();
-        let found = desks.find_map(|desk| Some((&**desk, desk.book().order(id)?.clone())));
-        found.ok_or_else(|| missing(&format!("order {id:?}")))
+    fn order(&self, id: &str) -> Result<(&AccountWorker, Order), ApiError> {
+        let mut workers = self.workers.iter();
+        let found = workers.find_map(|worker| Some((&**worker, worker.book().order(id)?.clone())));
+        found.ok_or_else(|| not_found(&format!("order {id:?}")))
     }
 
     /// An order and all that happened to it, also if it ended long ago.
-    async fn story(&self, id: &str) -> Result<Value, ApiFailure> {
+    async fn history(&self, id: &str) -> Result<Value, ApiError> {
         // An exit begins with its entry.
         let entry = [".profit", ".loss"]
             .iter()
             .find_map(|end| id.strip_suffix(end));
         let ids = entry.into_iter().chain([id]).map(str::to_owned);
         let (journal, ids) = (self.journal.clone(), ids.collect::<Vec<_>>());
-        let stories = tokio::task::spawn_blocking(move || {
+        let histories = tokio::task::spawn_blocking(move || {
             ids.iter()
-                .map(|id| journal.story(id))
+                .map(|id| journal.order_history(id))
                 .collect::<Result<Vec<_>, _>>()
         });
-        let stories = stories.await.ok().and_then(Result::ok);
-        let mut stories = stories.ok_or_else(|| lost(()))?;
+        let histories = histories.await.ok().and_then(Result::ok);
+        let mut histories = histories.ok_or_else(|| storage_error(()))?;
         // An account that is gone may have used the same id.
-        let latest = stories.iter().flatten().max_by_key(|record| record.at);
-        let owner = self.order(id).ok().map(|(desk, _)| desk.name.clone());
+        let latest = histories.iter().flatten().max_by_key(|record| record.at);
+        let owner = self.order(id).ok().map(|(worker, _)| worker.name.clone());
         let owner = owner.or_else(|| Some(latest?.account.clone()));
-        for story in &mut stories {
-            story.retain(|record| Some(&record.account) == owner.as_ref());
+        for history in &mut histories {
+            history.retain(|record| Some(&record.account) == owner.as_ref());
         }
         let order = match self.order(id) {
-            Ok((desk, order)) => shown(desk, &order),
+            Ok((worker, order)) => order_response(worker, &order),
             Err(unknown) => {
-                let mut all = stories.concat();
+                let mut all = histories.concat();
                 all.sort_by_key(|record| record.at);
-                let order = Book::retold(&all, id).ok_or(unknown)?;
-                order_json::order(&all[0].account, &order)
+                let order = OrderBook::replay_order(&all, id).ok_or(unknown)?;
+                order_json::render_order(&all[0].account, &order)
             }
         };
-        let story = stories.last().into_iter().flatten();
-        let story: Vec<Value> = story.map(order_json::event).collect();
-        Ok(json!({"order": order, "story": story}))
+        let history = histories.last().into_iter().flatten();
+        let history: Vec<Value> = history.map(order_json::event).collect();
+        Ok(json!({"order": order, "story": history}))
     }
 
     /// An account, and until when its user's login holds.
-    pub(crate) fn account(&self, desk: &Desk) -> Value {
-        let mut shown = account(desk);
-        let ends = self.oauth.ends(&desk.name);
-        shown["loginEnds"] = json!(ends.map(order_json::moment));
-        shown
+    pub(crate) fn account_status(&self, worker: &AccountWorker) -> Value {
+        let mut body = account_summary(worker);
+        let ends = self.oauth.login_expires_at(&worker.name);
+        body["loginEnds"] = json!(ends.map(order_json::format_timestamp));
+        body
     }
 }
 
-fn account(desk: &Desk) -> Value {
-    let (standing, trouble) = (desk.standing(), desk.trouble());
-    let state = match &standing {
-        AccountStanding::Asked => "asked",
-        AccountStanding::Disconnected => "disconnected",
-        AccountStanding::Wrong(_) => "wrong",
-        AccountStanding::Good if trouble.is_some() => "trouble",
-        AccountStanding::Good if desk.is_halted() => "halted",
-        AccountStanding::Good => "ok",
+fn account_summary(worker: &AccountWorker) -> Value {
+    let (status, last_error) = (worker.status(), worker.last_error());
+    let state = match &status {
+        AccountStatus::Unconfirmed => "asked",
+        AccountStatus::Disconnected => "disconnected",
+        AccountStatus::Mismatch(_) => "wrong",
+        AccountStatus::Confirmed if last_error.is_some() => "trouble",
+        AccountStatus::Confirmed if worker.is_halted() => "halted",
+        AccountStatus::Confirmed => "ok",
     };
-    let reason = match standing {
-        AccountStanding::Wrong(why) => Some(why),
-        AccountStanding::Disconnected => Some(OrderRefusal::Disconnected.to_string()),
-        AccountStanding::Asked | AccountStanding::Good => trouble,
+    let reason = match status {
+        AccountStatus::Mismatch(reason) => Some(reason),
+        AccountStatus::Disconnected => Some(OrderError::Disconnected.to_string()),
+        AccountStatus::Unconfirmed | AccountStatus::Confirmed => last_error,
     };
     json!({
-        "name": desk.name,
-        "user": desk.account.user,
-        "broker": desk.account.broker.name(),
-        "environment": desk.account.environment.name(),
+        "name": worker.name,
+        "user": worker.account.user,
+        "broker": worker.account.broker.name(),
+        "environment": worker.account.environment.name(),
         "state": state,
-        "hasTraded": desk.book().has_traded(),
-        "isShown": desk.is_shown.load(Relaxed),
-        "limits": desk.account.limits.shown(),
-        "flattening": desk.leaves().is_some(),
-        "flattenResult": desk.flatten_result(),
+        "hasTraded": worker.book().has_traded(),
+        "isShown": worker.is_portfolio_synced.load(Relaxed),
+        "limits": worker.account.limits.to_json(),
+        "flattening": worker.flatten_blocker().is_some(),
+        "flattenResult": worker.flatten_result(),
         "reason": reason,
-        "number": desk.number(),
-        "restriction": desk.restriction(),
+        "number": worker.account_number(),
+        "restriction": worker.restriction(),
     })
 }
 
 /// An order, and why it waits.
-pub(crate) fn shown(desk: &Desk, order: &Order) -> Value {
-    let mut shown = order_json::order(&desk.name, order);
-    if let Some(why) = desk.waits(order) {
-        shown["reason"] = json!(why);
+pub(crate) fn order_response(worker: &AccountWorker, order: &Order) -> Value {
+    let mut order_response = order_json::render_order(&worker.name, order);
+    if let Some(reason) = worker.wait_reason(order) {
+        order_response["reason"] = json!(reason);
     }
-    shown
+    order_response
 }
 
 /// The newest first, and then the open ones that were made elsewhere.
-pub(crate) fn list(desk: &Desk, is_open: bool, limit: usize) -> impl Iterator<Item = Value> {
+pub(crate) fn list_orders(
+    worker: &AccountWorker,
+    is_open: bool,
+    limit: usize,
+) -> impl Iterator<Item = Value> {
     let orders: Vec<Order> = {
-        let book = desk.book();
+        let book = worker.book();
         let mut orders: Vec<&Order> = book.orders().collect();
         orders.retain(|order| !is_open || !order.state.is_final());
-        orders.sort_by_key(|order| std::cmp::Reverse(order.created));
+        orders.sort_by_key(|order| std::cmp::Reverse(order.created_at));
         orders.into_iter().take(limit).cloned().collect()
     };
-    let orders = orders.into_iter().map(|order| shown(desk, &order));
-    let elsewhere = desk.elsewhere().into_iter();
-    orders.chain(elsewhere.map(|listed| order_json::elsewhere(&desk.name, &listed)))
+    let orders = orders
+        .into_iter()
+        .map(|order| order_response(worker, &order));
+    let external = worker.external_orders().into_iter();
+    orders.chain(external.map(|listed| order_json::external_order(&worker.name, &listed)))
 }

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_encrypted_with_a_byte_order_mark_stays_readable() {
+    fn decrypts_data_encrypted_with_bom_prefixed_key() {
         let cipher = |key| Cipher::new(&Secret::new(key));
         let text = cipher("\u{feff}key").encrypt("ann", &7).unwrap();
         assert_eq!(cipher("key").decrypt("ann", &text), Some(7));

@@ -14,12 +14,12 @@ use crate::{
 };
 
 /// Prints a line. Who has read enough, as `head`, closes the pipe; then nothing more needs to be said.
-macro_rules! say {
+macro_rules! outln {
     ($($text:tt)*) => {{
         use std::io::Write as _;
         // Names and reasons come from outside, and must not move the cursor or turn the text.
         for line in format!($($text)*).split('\n') {
-            let _ = writeln!(std::io::stdout(), "{}", tidings_line::one_line(line));
+            let _ = writeln!(std::io::stdout(), "{}", tidings_line::escape(line));
         }
     }};
 }
@@ -40,21 +40,21 @@ mod validate;
 const EX_USAGE: u8 = 64;
 
 /// Why a command has failed, and what it exits with.
-struct Failed(u8, String);
+struct CliError(u8, String);
 
-impl From<String> for Failed {
+impl From<String> for CliError {
     fn from(message: String) -> Self {
         Self(1, message)
     }
 }
 
-impl From<SettingsError> for Failed {
+impl From<SettingsError> for CliError {
     fn from(error: SettingsError) -> Self {
         Self(EX_USAGE, error.to_string())
     }
 }
 
-impl From<ServeError> for Failed {
+impl From<ServeError> for CliError {
     fn from(error: ServeError) -> Self {
         match error {
             ServeError::Settings(error) => error.into(),
@@ -76,7 +76,7 @@ struct Cli {
 
 /// Where the settings are.
 #[derive(Args)]
-struct Config {
+struct ConfigArg {
     /// The settings: see docs/trading.md
     #[arg(long, value_name = "FILE", default_value = "/etc/tidings-trader.toml")]
     config: PathBuf,
@@ -85,37 +85,37 @@ struct Config {
 #[derive(Subcommand)]
 enum Command {
     /// Carry out orders
-    Serve(Config),
+    Serve(ConfigArg),
     /// Have the running executor read its settings anew: accounts, keys, notices
-    Reload(Config),
+    Reload(ConfigArg),
     /// Ask brokers and gateway whether orders could be carried out
-    Check(Config),
+    Check(ConfigArg),
     /// List, add, re-key, disconnect and remove accounts while the executor runs
     #[command(subcommand)]
-    Account(Box<account::Account>),
+    Account(Box<account::AccountCommand>),
     /// Log in at the broker of an account: at Schwab, or at Alpaca with OAuth
     Login {
         /// The account
         account: String,
         #[command(flatten)]
-        config: Config,
+        config: ConfigArg,
     },
     /// Place orders, look at them, end them
     #[command(subcommand)]
-    Order(Box<api_client::Order>),
+    Order(Box<api_client::OrderCommand>),
     /// Tell all that happened to an order, with the proof of each step
     Why {
         /// The order's id
         order: String,
         #[command(flatten)]
-        config: Config,
+        config: ConfigArg,
     },
     /// List trades with what they have won, also as a table for the tax office
-    Trades(trades::Trades),
+    Trades(trades::TradesArgs),
     /// Try all kinds of orders at all brokers, and write a report
-    Validate(validate::Validate),
+    Validate(validate::ValidateArgs),
     /// Ask a broker as often as it allows, and say what came of it
-    Stress(stress::Stress),
+    Stress(stress::StressArgs),
     /// Kill an executor of its own in the middle of an order, on paper or at the exchange
     Drill {
         /// The account
@@ -124,17 +124,17 @@ enum Command {
         #[arg(long, default_value = "AAPL")]
         symbol: String,
         #[command(flatten)]
-        config: Config,
+        config: ConfigArg,
     },
     /// Say how far a user has come on the way to a first trade
     Onboard {
         /// The user, as the node knows them
         user: String,
         #[command(flatten)]
-        config: Config,
+        config: ConfigArg,
     },
     /// Cancel all open orders of an account, and close all its positions at the market
-    Flatten(flatten::Flatten),
+    Flatten(flatten::FlattenArgs),
     /// Send nothing new until `resume`; cancels are sent
     Halt {
         /// Also cancel all open orders, those made elsewhere included
@@ -144,7 +144,7 @@ enum Command {
         #[arg(long, value_name = "NAME")]
         account: Option<String>,
         #[command(flatten)]
-        config: Config,
+        config: ConfigArg,
     },
     /// Send new orders again
     Resume {
@@ -152,7 +152,7 @@ enum Command {
         #[arg(long, value_name = "NAME")]
         account: Option<String>,
         #[command(flatten)]
-        config: Config,
+        config: ConfigArg,
     },
     /// A broker to try things on: speaks the APIs of all three, moves prices, fills orders
     #[command(after_long_help = "\
@@ -181,10 +181,10 @@ docs/exchange.md has the other brokers, and how to set prices and to make things
 pub async fn run() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
-        Err(wrong) => {
+        Err(error) => {
             // Where nobody reads, there is nobody to tell.
-            let _ = wrong.print();
-            return if wrong.use_stderr() {
+            let _ = error.print();
+            return if error.use_stderr() {
                 EX_USAGE.into()
             } else {
                 ExitCode::SUCCESS
@@ -195,33 +195,37 @@ pub async fn run() -> ExitCode {
         // It is a kindness to whoever cleans up.
         let _ = set_parent_process_death_signal(Some(Signal::TERM));
     }
-    let done = match cli.command {
-        Command::Serve(Config { config }) => {
+    let result = match cli.command {
+        Command::Serve(ConfigArg { config }) => {
             let work = serve::serve(&config, |address| {
-                says("orders are taken", address);
+                print_listen_address("orders are taken", address);
                 // Without systemd, nobody waits for it.
                 let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
             });
-            Box::pin(until_asked(async { Ok(work.await?) })).await
+            Box::pin(run_until_signal(async { Ok(work.await?) })).await
         }
         Command::Exchange {
             listen,
             seed,
             cash,
-            rate,
+            rate: requests_per_minute,
         } => {
-            let settings = exchange::Settings { seed, cash, rate };
-            let announce = |address| says("play money is traded", address);
+            let settings = exchange::ExchangeConfig {
+                seed,
+                cash,
+                requests_per_minute,
+            };
+            let announce = |address| print_listen_address("play money is traded", address);
             let work = exchange::serve(listen, settings, announce);
             let failed = |error| format!("cannot listen on {listen}: {error}");
-            until_asked(async { Ok(work.await.map_err(failed)?) }).await
+            run_until_signal(async { Ok(work.await.map_err(failed)?) }).await
         }
-        Command::Reload(Config { config }) => api_client::reload(&config).await,
-        Command::Check(Config { config }) => check::check(&config).await,
+        Command::Reload(ConfigArg { config }) => api_client::reload(&config).await,
+        Command::Check(ConfigArg { config }) => check::check(&config).await,
         Command::Account(command) => account::account(*command).await,
         Command::Login { account, config } => api_client::login(&config.config, &account).await,
         Command::Order(order) => api_client::order(*order).await,
-        Command::Why { order, config } => api_client::why(&config.config, &order).await,
+        Command::Why { order, config } => api_client::print_history(&config.config, &order).await,
         Command::Trades(options) => trades::trades(options).await,
         Command::Validate(options) => validate::validate(options).await,
         Command::Stress(options) => stress::stress(options).await,
@@ -239,10 +243,10 @@ pub async fn run() -> ExitCode {
         } => flatten::halt(&config.config, account, cancel).await,
         Command::Resume { account, config } => flatten::resume(&config.config, account).await,
     };
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(Failed(code, message)) => {
-            log::say_last(&message);
+        Err(CliError(code, message)) => {
+            log::fatal(&message);
             code.into()
         }
     }
@@ -252,15 +256,17 @@ pub async fn run() -> ExitCode {
     clippy::print_stdout,
     reason = "whoever started it on port 0 reads it here"
 )]
-fn says(what: &str, address: SocketAddr) {
+fn print_listen_address(what: &str, address: SocketAddr) {
     println!("{what} at http://{address}");
 }
 
 /// Works until SIGTERM or Ctrl-C.
-async fn until_asked(work: impl Future<Output = Result<(), Failed>>) -> Result<(), Failed> {
+async fn run_until_signal(
+    work: impl Future<Output = Result<(), CliError>>,
+) -> Result<(), CliError> {
     let mut terminate = signal(SignalKind::terminate()).map_err(|error| error.to_string())?;
     tokio::select! {
-        done = work => done,
+        result = work => result,
         _ = terminate.recv() => Ok(()),
         _ = tokio::signal::ctrl_c() => Ok(()),
     }

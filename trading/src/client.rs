@@ -24,23 +24,23 @@ use tokio_tungstenite::{
 };
 
 /// How long an answer may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Far above any answer.
-const LARGEST: usize = 32 << 20;
+const MAX_RESPONSE_BYTES: usize = 32 << 20;
 /// Each account has a WebSocket, and the default is 128 KiB.
 const SOCKET_READ_BUFFER: usize = 4 << 10;
 
 /// There is no answer. What was asked for may have been done.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("{text}")]
-pub(crate) struct NoAnswer {
-    text: String,
+#[error("{message}")]
+pub(crate) struct TransportError {
+    message: String,
     /// Whether the request has not left.
     pub(crate) is_unsent: bool,
 }
 
 /// A stream of messages.
-pub(crate) type Socket = WebSocketStream<TokioIo<Upgraded>>;
+pub(crate) type WebSocket = WebSocketStream<TokioIo<Upgraded>>;
 
 /// An answer, read to its end.
 pub(crate) struct ClientResponse {
@@ -71,12 +71,12 @@ impl ClientResponse {
 
 /// Keeps its connections open. Each request is sent once.
 #[derive(Clone, Debug)]
-pub(crate) struct Client(legacy::Client<HttpsConnector<Dialer>, Full<Bytes>>);
+pub(crate) struct HttpClient(legacy::Client<HttpsConnector<Dialer>, Full<Bytes>>);
 
-impl Client {
+impl HttpClient {
     pub(crate) fn new() -> Self {
         // Less than an answer may take: then it is certain that nothing has left.
-        let dialer = Dialer::new(PATIENCE / 2);
+        let dialer = Dialer::new(REQUEST_TIMEOUT / 2);
         let connector = HttpsConnectorBuilder::new()
             .with_webpki_roots()
             .https_or_http()
@@ -87,21 +87,24 @@ impl Client {
     }
 
     /// Asks, and reads the answer.
-    pub(crate) async fn ask(
+    pub(crate) async fn execute(
         &self,
         request: Request<Full<Bytes>>,
-    ) -> Result<ClientResponse, NoAnswer> {
-        let answer = async {
-            let (head, body) = self.begin(request).await?.into_parts();
-            let body = Limited::new(body, LARGEST).collect().await;
+    ) -> Result<ClientResponse, TransportError> {
+        let response = async {
+            let (head, body) = self.start_request(request).await?.into_parts();
+            let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
             Ok(ClientResponse {
                 status: head.status,
                 headers: head.headers,
-                body: body.map_err(|error| no_answer(&*error))?.to_bytes(),
+                body: body.map_err(|error| transport_error(&*error))?.to_bytes(),
             })
         };
-        let late = || no_answer_because(format!("no answer within {} s", PATIENCE.as_secs()));
-        timeout(PATIENCE, answer).await.map_err(|_| late())?
+        let timed_out =
+            || error_from_message(format!("no answer within {} s", REQUEST_TIMEOUT.as_secs()));
+        timeout(REQUEST_TIMEOUT, response)
+            .await
+            .map_err(|_| timed_out())?
     }
 
     /// Sends JSON, or nothing, with these headers; reads the answer.
@@ -111,8 +114,9 @@ impl Client {
         url: &str,
         headers: &[(&str, &str)],
         body: Option<&Value>,
-    ) -> Result<ClientResponse, NoAnswer> {
-        self.ask(json_request(method, url, headers, body)?).await
+    ) -> Result<ClientResponse, TransportError> {
+        self.execute(json_request(method, url, headers, body)?)
+            .await
     }
 
     /// Posts a form with these headers, and reads the response.
@@ -121,13 +125,19 @@ impl Client {
         url: &str,
         headers: &[(&str, &str)],
         form: &[(&str, &str)],
-    ) -> Result<ClientResponse, NoAnswer> {
+    ) -> Result<ClientResponse, TransportError> {
         let content_type = ("Content-Type", "application/x-www-form-urlencoded");
         let body = form_urlencoded::Serializer::new(String::new())
             .extend_pairs(form)
             .finish();
-        self.ask(request(Method::POST, url, content_type, headers, body)?)
-            .await
+        self.execute(build_request(
+            Method::POST,
+            url,
+            content_type,
+            headers,
+            body,
+        )?)
+        .await
     }
 
     /// Sends a GET without a limit of time or size. The caller reads the body.
@@ -135,13 +145,17 @@ impl Client {
         &self,
         url: &str,
         headers: &[(&str, &str)],
-    ) -> Result<Response<Incoming>, NoAnswer> {
-        self.begin(json_request(Method::GET, url, headers, None)?)
+    ) -> Result<Response<Incoming>, TransportError> {
+        self.start_request(json_request(Method::GET, url, headers, None)?)
             .await
     }
 
     /// Opens a WebSocket, where an address may begin with ws or http.
-    pub(crate) async fn socket(&self, url: &str, cookie: Option<&str>) -> Result<Socket, NoAnswer> {
+    pub(crate) async fn connect_websocket(
+        &self,
+        url: &str,
+        cookie: Option<&str>,
+    ) -> Result<WebSocket, TransportError> {
         let url = match url.strip_prefix("ws") {
             Some(rest) => format!("http{rest}"),
             None => url.to_owned(),
@@ -154,24 +168,27 @@ impl Client {
             .header(header::SEC_WEBSOCKET_KEY, generate_key())
             .header(header::COOKIE, cookie.unwrap_or_default())
             .body(Full::default())
-            .map_err(|error| no_answer(&error))?;
-        let answer = self.begin(request).await?;
-        if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
-            let status = answer.status();
-            return Err(no_answer_because(format!("the stream answers {status}")));
+            .map_err(|error| transport_error(&error))?;
+        let response = self.start_request(request).await?;
+        if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            let status = response.status();
+            return Err(error_from_message(format!("the stream answers {status}")));
         }
-        let upgraded = hyper::upgrade::on(answer).await;
-        let io = TokioIo::new(upgraded.map_err(|error| no_answer(&error))?);
+        let upgraded = hyper::upgrade::on(response).await;
+        let io = TokioIo::new(upgraded.map_err(|error| transport_error(&error))?);
         let config = WebSocketConfig::default().read_buffer_size(SOCKET_READ_BUFFER);
         Ok(WebSocketStream::from_raw_socket(io, Role::Client, Some(config)).await)
     }
 
     /// Asks, and reads the answer's head.
-    async fn begin(&self, request: Request<Full<Bytes>>) -> Result<Response<Incoming>, NoAnswer> {
-        let answer = self.0.request(request).await;
-        answer.map_err(|error| NoAnswer {
+    async fn start_request(
+        &self,
+        request: Request<Full<Bytes>>,
+    ) -> Result<Response<Incoming>, TransportError> {
+        let response = self.0.request(request).await;
+        response.map_err(|error| TransportError {
             is_unsent: error.is_connect() || is_canceled(&error),
-            ..no_answer(&error)
+            ..transport_error(&error)
         })
     }
 }
@@ -181,9 +198,9 @@ fn json_request(
     url: &str,
     headers: &[(&str, &str)],
     body: Option<&Value>,
-) -> Result<Request<Full<Bytes>>, NoAnswer> {
+) -> Result<Request<Full<Bytes>>, TransportError> {
     let body = body.map(Value::to_string).unwrap_or_default();
-    request(
+    build_request(
         method,
         url,
         ("Content-Type", "application/json"),
@@ -192,21 +209,21 @@ fn json_request(
     )
 }
 
-fn request(
+fn build_request(
     method: Method,
     url: &str,
     content_type: (&str, &str),
     headers: &[(&str, &str)],
     body: String,
-) -> Result<Request<Full<Bytes>>, NoAnswer> {
+) -> Result<Request<Full<Bytes>>, TransportError> {
     let mut request = Request::builder().method(method).uri(url);
     for (name, value) in [content_type].iter().chain(headers) {
         request = request.header(*name, *value);
     }
     let request = request.body(Full::from(body));
-    request.map_err(|error| NoAnswer {
+    request.map_err(|error| TransportError {
         is_unsent: true,
-        ..no_answer(&error)
+        ..transport_error(&error)
     })
 }
 
@@ -217,19 +234,19 @@ fn is_canceled(error: &legacy::Error) -> bool {
 }
 
 /// An error with what led to it: the first alone says little.
-fn no_answer(error: &(dyn Error + 'static)) -> NoAnswer {
+fn transport_error(error: &(dyn Error + 'static)) -> TransportError {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
         text = format!("{text}: {error}");
         cause = error.source();
     }
-    no_answer_because(text)
+    error_from_message(text)
 }
 
-fn no_answer_because(text: String) -> NoAnswer {
-    NoAnswer {
-        text,
+fn error_from_message(message: String) -> TransportError {
+    TransportError {
+        message,
         is_unsent: false,
     }
 }

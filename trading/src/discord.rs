@@ -15,104 +15,106 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tokio::{sync::Notify, time::timeout};
 
-use crate::{client::Client, locks::lock, log, settings::Secret};
+use crate::{client::HttpClient, locks::lock, log, settings::Secret};
 
 mod response;
 
-use response::NoticeOutcome;
+use response::PostOutcome;
 
 /// What may wait; the oldest goes first.
-const WAITING: usize = 100;
+const MAX_QUEUED_MESSAGES: usize = 100;
 /// From one notice to the next: five in two seconds are taken.
-const PAUSE: Duration = Duration::from_millis(500);
+const SEND_INTERVAL: Duration = Duration::from_millis(500);
 /// From a failure to the next try.
-const LATER: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// A text may be so long.
-const LONGEST: usize = 1_900;
+const MAX_MESSAGE_CHARS: usize = 1_900;
 
 #[derive(Default)]
-struct State {
+struct WebhookState {
     /// Whoever knows it can write there.
     url: Option<Secret>,
     /// Whether the webhook was deleted. It is never asked again: Discord shuts out whoever goes on.
-    is_gone: bool,
-    waiting: VecDeque<String>,
+    is_deleted: bool,
+    queue: VecDeque<String>,
     sent: u64,
     dropped: u64,
     /// Why the last one was not taken.
-    trouble: Option<String>,
+    last_error: Option<String>,
 }
 
-pub(crate) struct Discord {
-    client: Client,
-    state: Mutex<State>,
+pub(crate) struct DiscordWebhook {
+    client: HttpClient,
+    state: Mutex<WebhookState>,
     /// Remembers which webhook was deleted.
-    gone: PathBuf,
-    is_new: Notify,
+    deleted_marker_path: PathBuf,
+    enqueued: Notify,
     /// There is another webhook: what the old one wanted does not count.
-    has_moved: Notify,
+    url_changed: Notify,
 }
 
-impl Discord {
-    pub(crate) fn new(client: Client, url: Option<Secret>, folder: &Path) -> Self {
+impl DiscordWebhook {
+    pub(crate) fn new(client: HttpClient, url: Option<Secret>, dir: &Path) -> Self {
         let discord = Self {
             client,
             state: Mutex::default(),
-            gone: folder.join("discord-gone"),
-            is_new: Notify::new(),
-            has_moved: Notify::new(),
+            deleted_marker_path: dir.join("discord-gone"),
+            enqueued: Notify::new(),
+            url_changed: Notify::new(),
         };
-        discord.turn_to(url);
+        discord.set_url(url);
         discord
     }
 
     /// Writes there from now on; says whether that is another place.
-    pub(crate) fn turn_to(&self, url: Option<Secret>) -> bool {
+    pub(crate) fn set_url(&self, url: Option<Secret>) -> bool {
         let text = |url: &Option<Secret>| url.as_ref().map(|url| url.expose().to_owned());
         let mut state = self.state();
-        let is_other = text(&state.url) != text(&url);
-        if is_other {
-            let known = fs::read_to_string(&self.gone).unwrap_or_default();
-            state.is_gone = url.as_ref().is_some_and(|url| known == mark(url));
-            state.trouble = state.is_gone.then(response::gone);
+        let has_changed = text(&state.url) != text(&url);
+        if has_changed {
+            let known = fs::read_to_string(&self.deleted_marker_path).unwrap_or_default();
+            state.is_deleted = url
+                .as_ref()
+                .is_some_and(|url| known == url_fingerprint(url));
+            state.last_error = state.is_deleted.then(response::deleted_message);
             state.url = url;
-            self.is_new.notify_one();
-            self.has_moved.notify_waiters();
+            self.enqueued.notify_one();
+            self.url_changed.notify_waiters();
         }
-        is_other
+        has_changed
     }
 
     /// Has something written, sooner or later.
-    pub(crate) fn tell(&self, text: &str) {
+    pub(crate) fn enqueue(&self, text: &str) {
         let mut state = self.state();
         if state.url.is_none() {
             return;
         }
-        if state.is_gone {
+        if state.is_deleted {
             state.dropped += 1;
             return;
         }
-        if state.waiting.len() == WAITING {
-            state.waiting.pop_front();
+        if state.queue.len() == MAX_QUEUED_MESSAGES {
+            state.queue.pop_front();
             state.dropped += 1;
         }
         let text = escape_markdown(text);
         state
-            .waiting
-            .push_back(text.chars().take(LONGEST).collect());
+            .queue
+            .push_back(text.chars().take(MAX_MESSAGE_CHARS).collect());
         drop(state);
-        self.is_new.notify_one();
+        self.enqueued.notify_one();
     }
 
     /// Whether it works, as far as that was seen.
-    pub(crate) fn shown(&self) -> Value {
+    pub(crate) fn status_json(&self) -> Value {
         let state = self.state();
         json!({
             "configured": state.url.is_some(),
             "sent": state.sent,
-            "waiting": state.waiting.len(),
+            "waiting": state.queue.len(),
             "dropped": state.dropped,
-            "trouble": state.trouble,
+            "trouble": state.last_error,
         })
     }
 
@@ -121,59 +123,59 @@ impl Discord {
         loop {
             let next = {
                 let mut state = self.state();
-                let next = state.waiting.pop_front();
+                let next = state.queue.pop_front();
                 next.zip(state.url.clone())
             };
             let Some((text, url)) = next else {
-                self.is_new.notified().await;
+                self.enqueued.notified().await;
                 continue;
             };
-            let said = self.write(&url, &text).await;
-            let pause = self.take_in(&url, text, said);
-            let _ = timeout(pause, self.has_moved.notified()).await;
+            let outcome = self.post(&url, &text).await;
+            let delay = self.record_outcome(&url, text, outcome);
+            let _ = timeout(delay, self.url_changed.notified()).await;
         }
     }
 
     /// Takes in what became of a notice; says how long nothing is to be written.
-    fn take_in(&self, url: &Secret, text: String, said: NoticeOutcome) -> Duration {
+    fn record_outcome(&self, url: &Secret, text: String, outcome: PostOutcome) -> Duration {
         let mut state = self.state();
-        let is_it = state.url.as_ref().map(Secret::expose) == Some(url.expose());
-        match said {
-            NoticeOutcome::Taken(pause) => {
+        let is_current_url = state.url.as_ref().map(Secret::expose) == Some(url.expose());
+        match outcome {
+            PostOutcome::Delivered(delay) => {
                 state.sent += 1;
-                state.trouble = None;
-                pause.max(PAUSE)
+                state.last_error = None;
+                delay.max(SEND_INTERVAL)
             }
-            NoticeOutcome::Refused(why) => {
+            PostOutcome::Rejected(reason) => {
                 state.dropped += 1;
-                state.trouble = Some(why);
-                PAUSE
+                state.last_error = Some(reason);
+                SEND_INTERVAL
             }
-            NoticeOutcome::Gone if is_it => {
-                state.dropped += 1 + state.waiting.len() as u64;
-                state.waiting.clear();
-                (state.is_gone, state.trouble) = (true, Some(response::gone()));
+            PostOutcome::WebhookDeleted if is_current_url => {
+                state.dropped += 1 + state.queue.len() as u64;
+                state.queue.clear();
+                (state.is_deleted, state.last_error) = (true, Some(response::deleted_message()));
                 drop(state);
-                log::say(response::gone());
-                if let Err(error) = fs::write(&self.gone, mark(url)) {
-                    log::say(format_args!("that cannot be kept: {error}"));
+                log::write(response::deleted_message());
+                if let Err(error) = fs::write(&self.deleted_marker_path, url_fingerprint(url)) {
+                    log::write(format_args!("that cannot be kept: {error}"));
                 }
-                PAUSE
+                SEND_INTERVAL
             }
-            NoticeOutcome::Later(why, pause) => {
-                state.trouble = Some(why);
-                keep_first(&mut state, text);
-                pause.max(PAUSE)
+            PostOutcome::RetryAfter(reason, delay) => {
+                state.last_error = Some(reason);
+                requeue_front(&mut state, text);
+                delay.max(SEND_INTERVAL)
             }
             // There is another place meanwhile.
-            NoticeOutcome::Gone => {
-                keep_first(&mut state, text);
-                PAUSE
+            PostOutcome::WebhookDeleted => {
+                requeue_front(&mut state, text);
+                SEND_INTERVAL
             }
         }
     }
 
-    async fn write(&self, url: &Secret, text: &str) -> NoticeOutcome {
+    async fn post(&self, url: &Secret, text: &str) -> PostOutcome {
         // Nobody is called by a name in it.
         let body = json!({"content": text, "allowed_mentions": {"parse": []}});
         let request = Request::post(url.expose())
@@ -181,28 +183,28 @@ impl Discord {
             .body(Full::new(Bytes::from(body.to_string())));
         // An error may quote the address.
         let Ok(request) = request else {
-            return NoticeOutcome::Later("discord_url is no address".into(), LATER);
+            return PostOutcome::RetryAfter("discord_url is no address".into(), RETRY_DELAY);
         };
-        match self.client.ask(request).await {
-            Ok(answer) => response::said(&answer),
-            Err(_) => NoticeOutcome::Later("Discord does not answer".into(), LATER),
+        match self.client.execute(request).await {
+            Ok(response) => response::classify_response(&response),
+            Err(_) => PostOutcome::RetryAfter("Discord does not answer".into(), RETRY_DELAY),
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, WebhookState> {
         lock(&self.state)
     }
 }
 
-fn keep_first(state: &mut State, text: String) {
-    match state.waiting.len() < WAITING {
-        true => state.waiting.push_front(text),
+fn requeue_front(state: &mut WebhookState, text: String) {
+    match state.queue.len() < MAX_QUEUED_MESSAGES {
+        true => state.queue.push_front(text),
         false => state.dropped += 1,
     }
 }
 
 /// Tells a webhook from others without naming it.
-fn mark(url: &Secret) -> String {
+fn url_fingerprint(url: &Secret) -> String {
     let digest = Sha256::digest(url.expose());
     digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -210,7 +212,7 @@ fn mark(url: &Secret) -> String {
 /// Order ids and brokers' messages come from outside. They must not format a notice, hide a part of it
 /// or become a link. Discord takes any punctuation after a backslash literally.
 fn escape_markdown(text: &str) -> String {
-    let line = tidings_line::one_line(text).replace("://", ":\u{200b}//");
+    let line = tidings_line::escape(text).replace("://", ":\u{200b}//");
     let mut escaped = String::with_capacity(line.len());
     for (index, letter) in line.chars().enumerate() {
         if "\\*_~`|[]<>#@".contains(letter) || index == 0 && letter == '-' {
@@ -225,45 +227,45 @@ fn escape_markdown(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn discord(folder: &Path, url: &str) -> Discord {
-        Discord::new(Client::new(), Some(Secret::new(url)), folder)
+    fn discord(dir: &Path, url: &str) -> DiscordWebhook {
+        DiscordWebhook::new(HttpClient::new(), Some(Secret::new(url)), dir)
     }
 
     #[test]
-    fn an_order_id_formats_nothing() {
+    fn markdown_and_links_are_escaped() {
         let escaped = escape_markdown("||a|| [b](https://c) *d*\n# e");
         let expected = "\\|\\|a\\|\\| \\[b\\](https:\u{200b}//c) \\*d\\*\\\\n\\# e";
         assert_eq!(escaped, expected);
     }
 
     #[test]
-    fn the_newest_notices_are_kept() {
-        let folder = tempfile::tempdir().unwrap();
-        let discord = discord(folder.path(), "http://127.0.0.1:1");
-        (0..WAITING + 3).for_each(|number| discord.tell(&number.to_string()));
+    fn full_queue_drops_oldest_messages() {
+        let dir = tempfile::tempdir().unwrap();
+        let discord = discord(dir.path(), "http://127.0.0.1:1");
+        (0..MAX_QUEUED_MESSAGES + 3).for_each(|number| discord.enqueue(&number.to_string()));
         let state = discord.state();
-        assert_eq!((state.waiting.len(), state.dropped), (WAITING, 3));
-        assert_eq!(state.waiting.front().map(String::as_str), Some("3"));
+        assert_eq!((state.queue.len(), state.dropped), (MAX_QUEUED_MESSAGES, 3));
+        assert_eq!(state.queue.front().map(String::as_str), Some("3"));
     }
 
     #[test]
-    fn a_webhook_that_was_deleted_is_not_asked_again_until_another_one_is_set() {
-        let folder = tempfile::tempdir().unwrap();
+    fn deleted_webhook_is_skipped_until_url_changes() {
+        let dir = tempfile::tempdir().unwrap();
         let (old, new) = ("http://127.0.0.1:1/old", "http://127.0.0.1:1/new");
-        let first = discord(folder.path(), old);
-        first.tell("one");
-        first.take_in(&Secret::new(old), "two".into(), NoticeOutcome::Gone);
-        first.tell("three");
-        assert!(first.state().waiting.is_empty());
-        assert_eq!(first.shown()["dropped"], 3);
+        let first = discord(dir.path(), old);
+        first.enqueue("one");
+        first.record_outcome(&Secret::new(old), "two".into(), PostOutcome::WebhookDeleted);
+        first.enqueue("three");
+        assert!(first.state().queue.is_empty());
+        assert_eq!(first.status_json()["dropped"], 3);
         // A restart does not change that.
-        let again = discord(folder.path(), old);
-        again.tell("four");
-        assert!(again.state().waiting.is_empty());
-        assert!(!again.turn_to(Some(Secret::new(old))));
-        assert!(again.turn_to(Some(Secret::new(new))));
-        again.tell("five");
-        assert_eq!(again.state().waiting.len(), 1);
-        assert!(again.shown()["trouble"].is_null());
+        let again = discord(dir.path(), old);
+        again.enqueue("four");
+        assert!(again.state().queue.is_empty());
+        assert!(!again.set_url(Some(Secret::new(old))));
+        assert!(again.set_url(Some(Secret::new(new))));
+        again.enqueue("five");
+        assert_eq!(again.state().queue.len(), 1);
+        assert!(again.status_json()["trouble"].is_null());
     }
 }

@@ -30,8 +30,8 @@ use rust_decimal::Decimal;
 use tokio::net::TcpListener;
 
 use crate::{
-    broker::PLAY,
-    http::{self, Disconnected, HttpRequest, HttpResponse},
+    broker::SIMULATED_HEADER,
+    http::{self, ConnectionAborted, HttpRequest, HttpResponse},
     timestamp,
 };
 
@@ -52,98 +52,100 @@ mod socket;
 mod venue;
 
 use faults::{Fault, FaultKind};
-use venue::Floor;
+use venue::Venue;
 
 /// How an exchange is to be.
 #[derive(Clone, Debug)]
-pub(crate) struct Settings {
+pub(crate) struct ExchangeConfig {
     /// The same number gives the same prices.
     pub(crate) seed: u64,
     /// What each account begins with.
     pub(crate) cash: Decimal,
     /// Requests that an account may make in a minute, 0 for no limit; as the broker has it, if nothing is said.
-    pub(crate) rate: Option<u32>,
+    pub(crate) requests_per_minute: Option<u32>,
 }
 
 /// Opens an exchange; gives its address to `announce`, and ends only if it cannot listen.
 pub(crate) async fn serve(
     listen: SocketAddr,
-    settings: Settings,
+    config: ExchangeConfig,
     announce: impl FnOnce(SocketAddr),
 ) -> io::Result<()> {
     let listener = TcpListener::bind(listen).await?;
     announce(listener.local_addr()?);
-    let floor = Arc::new(Floor::new(settings));
-    let shared = floor.clone();
-    let answer = move |request| answer(shared.clone(), request);
-    tokio::join!(floor.run(), http::accept(&listener, answer));
+    let venue = Arc::new(Venue::new(config));
+    let shared = venue.clone();
+    let response = move |request| handle_request(shared.clone(), request);
+    tokio::join!(venue.run(), http::accept_loop(&listener, response));
     Ok(())
 }
 
 /// A time, as queries have it. A plus that was not encoded has become a space.
-fn moment(text: &str) -> Result<SystemTime, String> {
-    let moment = timestamp::read(&text.replace(' ', "+")).map(SystemTime::from);
-    moment.ok_or_else(|| format!("invalid time: {text}"))
+fn query_time(text: &str) -> Result<SystemTime, String> {
+    let query_time = timestamp::parse_rfc3339(&text.replace(' ', "+")).map(SystemTime::from);
+    query_time.ok_or_else(|| format!("invalid time: {text}"))
 }
 
 /// Does what is asked for, or what is to go wrong with it; none, if the answer is to be lost.
-async fn carry_out(
+async fn run_with_fault(
     fault: Option<Fault>,
-    act: impl FnOnce() -> HttpResponse,
+    action: impl FnOnce() -> HttpResponse,
     fail: impl FnOnce(StatusCode) -> HttpResponse,
 ) -> Option<HttpResponse> {
     let Some(fault) = fault else {
-        return Some(act());
+        return Some(action());
     };
     let status = StatusCode::from_u16(fault.status);
     let status = status.unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
     match fault.fault {
         FaultKind::Delay => {
             tokio::time::sleep(Duration::from_millis(fault.ms)).await;
-            Some(act())
+            Some(action())
         }
         FaultKind::Fail => Some(fail(status)),
         FaultKind::FailAfter => {
-            act();
+            action();
             Some(fail(status))
         }
-        FaultKind::LoseAnswer => {
-            act();
+        FaultKind::LoseResponse => {
+            action();
             None
         }
-        _ => Some(act()),
+        _ => Some(action()),
     }
 }
 
-async fn answer(
-    floor: Arc<Floor>,
+async fn handle_request(
+    venue: Arc<Venue>,
     mut request: Request<Incoming>,
-) -> Result<HttpResponse, Disconnected> {
+) -> Result<HttpResponse, ConnectionAborted> {
     match request.uri().path() {
-        "/stream" => return Ok(alpaca::stream(floor, &mut request)),
-        "/v1/api/ws" => return Ok(ibkr::stream(floor, &mut request)),
-        "/ws" => return Ok(schwab::stream(floor, &mut request)),
+        "/stream" => return Ok(alpaca::stream(venue, &mut request)),
+        "/v1/api/ws" => return Ok(ibkr::stream(venue, &mut request)),
+        "/ws" => return Ok(schwab::stream(venue, &mut request)),
         _ => {}
     }
-    let asked = match HttpRequest::read(request).await? {
-        Ok(asked) => asked,
+    let parsed = match HttpRequest::read(request).await? {
+        Ok(parsed) => parsed,
         Err(too_large) => return Ok(too_large),
     };
     // What was asked for is done even if the caller leaves meanwhile.
     let work = tokio::spawn(async move {
-        let mut path = asked.path.trim_start_matches('/').splitn(3, '/');
+        let mut path = parsed.path.trim_start_matches('/').splitn(3, '/');
         match (path.next(), path.next()) {
-            (Some("exchange"), _) => Some(control::answer(&floor, &asked)),
-            (Some("oauth"), _) => Some(alpaca::oauth::answer(&floor, &asked)),
+            (Some("exchange"), _) => Some(control::handle_request(&venue, &parsed)),
+            (Some("oauth"), _) => Some(alpaca::oauth::handle_request(&venue, &parsed)),
             (Some("v1"), Some("api")) | (Some("oauth2" | "gw"), _) => {
-                ibkr::answer(&floor, &asked).await
+                ibkr::handle_request(&venue, &parsed).await
             }
-            (Some("trader" | "marketdata" | "v1"), _) => schwab::answer(&floor, &asked).await,
-            _ => alpaca::answer(&floor, &asked).await,
+            (Some("trader" | "marketdata" | "v1"), _) => {
+                schwab::handle_request(&venue, &parsed).await
+            }
+            _ => alpaca::handle_request(&venue, &parsed).await,
         }
     });
-    let mut answer = work.await.ok().flatten().ok_or(Disconnected)?;
+    let mut response = work.await.ok().flatten().ok_or(ConnectionAborted)?;
     let yes = HeaderValue::from_static("yes");
-    answer.headers_mut().insert(PLAY, yes);
-    Ok(answer)
+    response.headers_mut().insert(SIMULATED_HEADER, yes);
+    Ok(response)
 }

@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 use crate::ledger::{Ledger, Trade};
 
 /// What a broker tells of a trade has happened before the trade was heard of, but for so long: clocks differ. In ms.
-const AHEAD: u64 = 3_600_000;
+const MAX_CLOCK_SKEW_MS: u64 = 3_600_000;
 /// What is charged for a day is there so long after its trades, in ms: Alpaca books it in the evening or on the next day.
-const BOOKED: u64 = 2 * 24 * 3_600_000;
+const DAILY_FEE_DELAY_MS: u64 = 2 * 24 * 3_600_000;
 
 /// Something that a broker charges, as it tells it.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
@@ -22,18 +22,20 @@ pub(crate) struct Charge {
     /// What the account has paid; below 0, if it was paid. None, while the broker does not say it.
     pub(crate) fee: Option<Decimal>,
     #[serde(rename = "for")]
-    pub(crate) reason: Reason,
+    pub(crate) reason: ChargeKind,
 }
 
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Reason {
+pub(crate) enum ChargeKind {
     /// Shares of one order that changed hands at once.
-    Shares {
+    #[serde(rename = "shares")]
+    Execution {
         /// The broker's name for the order.
         order: Option<String>,
         /// The name that its maker has given it.
-        name: Option<String>,
+        #[serde(rename = "name")]
+        client_id: Option<String>,
         quantity: Decimal,
     },
     /// No trade by itself, but a day of trades, say.
@@ -49,7 +51,7 @@ pub(crate) enum Reason {
 pub(crate) struct KnownFees {
     pub(crate) charges: Vec<Charge>,
     /// When the broker was asked last, if it charges days and not trades.
-    pub(crate) by_day: Option<u64>,
+    pub(crate) daily_fees_polled_at: Option<u64>,
 }
 
 /// What a trade has cost beside its price.
@@ -58,24 +60,24 @@ pub(crate) enum Fee {
     /// Nobody knows it, or not yet.
     #[default]
     Unknown,
-    Told(Decimal),
+    Reported(Decimal),
     /// It is in what was charged for the day.
-    InDay,
+    InDailyCharge,
 }
 
 impl Fee {
     /// What is to be counted for the trade itself.
-    pub(crate) fn own(self) -> Option<Decimal> {
+    pub(crate) fn trade_amount(self) -> Option<Decimal> {
         match self {
             Self::Unknown => None,
-            Self::Told(fee) => Some(fee),
-            Self::InDay => Some(Decimal::ZERO),
+            Self::Reported(fee) => Some(fee),
+            Self::InDailyCharge => Some(Decimal::ZERO),
         }
     }
 }
 
 /// A part of an order that was traded at once.
-struct Part<'a> {
+struct ExecutionFee<'a> {
     at: u64,
     id: &'a str,
     quantity: Decimal,
@@ -86,66 +88,68 @@ struct Part<'a> {
 ///
 /// Brokers tell parts of an order, and trades may be several of these, or a piece of one: both lie one behind the other
 /// from 0 to what is filled. A fee that is for several trades is divided by their shares.
-pub(crate) fn assign(ledger: &mut Ledger, known: &KnownFees) {
-    if let Some(asked) = known.by_day {
+pub(crate) fn assign_fees(ledger: &mut Ledger, known: &KnownFees) {
+    if let Some(polled_at) = known.daily_fees_polled_at {
         for trade in &mut ledger.trades {
-            trade.fee = match trade.at + BOOKED <= asked {
-                true => Fee::InDay,
+            trade.fee = match trade.at + DAILY_FEE_DELAY_MS <= polled_at {
+                true => Fee::InDailyCharge,
                 false => Fee::Unknown,
             };
         }
         return;
     }
     // By whether an order was made elsewhere, and its name in the ledger.
-    let mut parts: HashMap<(bool, &str), Vec<Part<'_>>> = HashMap::new();
+    let mut parts: HashMap<(bool, &str), Vec<ExecutionFee<'_>>> = HashMap::new();
     for charge in &known.charges {
-        let Reason::Shares {
+        let ChargeKind::Execution {
             order,
-            name,
+            client_id,
             quantity,
         } = &charge.reason
         else {
             continue;
         };
-        let part = || Part {
+        let part = || ExecutionFee {
             at: charge.at,
             id: &charge.id,
             quantity: *quantity,
             fee: charge.fee,
         };
-        let theirs = order.as_deref();
-        let known = theirs.and_then(|order| ledger.orders.get(order));
+        let broker_id = order.as_deref();
+        let known = broker_id.and_then(|order| ledger.order_ids_by_broker_id.get(order));
         // An order in the place of another has its name, a slash and a number.
-        let name = name.as_deref().and_then(|name| name.split('/').next());
-        if let Some(ours) = known.map(String::as_str).or(name) {
-            parts.entry((false, ours)).or_default().push(part());
+        let name = client_id.as_deref().and_then(|name| name.split('/').next());
+        if let Some(order_id) = known.map(String::as_str).or(name) {
+            parts.entry((false, order_id)).or_default().push(part());
         }
         // Other programs give names, too.
-        if let Some(theirs) = theirs.filter(|_| known.is_none()) {
-            parts.entry((true, theirs)).or_default().push(part());
+        if let Some(broker_id) = broker_id.filter(|_| known.is_none()) {
+            parts.entry((true, broker_id)).or_default().push(part());
         }
     }
-    for its in parts.values_mut() {
-        its.sort_by_key(|part| (part.at, part.id));
+    for order_parts in parts.values_mut() {
+        order_parts.sort_by_key(|part| (part.at, part.id));
     }
     for trade in &mut ledger.trades {
-        let fee = parts.get(&(trade.elsewhere, &*trade.order));
-        let fee = fee.and_then(|its| self::fee(trade, its));
-        trade.fee = fee.map_or(Fee::Unknown, Fee::Told);
+        let fee = parts.get(&(trade.is_external, &*trade.order));
+        let fee = fee.and_then(|order_parts| self::fee(trade, order_parts));
+        trade.fee = fee.map_or(Fee::Unknown, Fee::Reported);
     }
 }
 
 /// The fee of a trade; none, if the broker has not told it for all of its shares.
-fn fee(trade: &Trade, parts: &[Part<'_>]) -> Option<Decimal> {
+fn fee(trade: &Trade, parts: &[ExecutionFee<'_>]) -> Option<Decimal> {
     let (begin, end) = (trade.filled - trade.quantity, trade.filled);
-    let (mut from, mut told, mut sum) = (Decimal::ZERO, Decimal::ZERO, Decimal::ZERO);
+    let (mut from, mut covered, mut sum) = (Decimal::ZERO, Decimal::ZERO, Decimal::ZERO);
     for part in parts {
         let to = from + part.quantity;
         let common = to.min(end) - from.max(begin);
         if common > Decimal::ZERO {
             // What was traded later belongs to a later trade: an earlier part was never told.
-            let fee = part.fee.filter(|_| part.at <= trade.at + AHEAD)?;
-            told += common;
+            let fee = part
+                .fee
+                .filter(|_| part.at <= trade.at + MAX_CLOCK_SKEW_MS)?;
+            covered += common;
             sum += match common == part.quantity {
                 true => fee,
                 false => fee * common / part.quantity,
@@ -153,7 +157,7 @@ fn fee(trade: &Trade, parts: &[Part<'_>]) -> Option<Decimal> {
         }
         from = to;
     }
-    (told == trade.quantity).then(|| sum.round_dp(6).normalize())
+    (covered == trade.quantity).then(|| sum.round_dp(6).normalize())
 }
 
 #[cfg(test)]
@@ -174,9 +178,9 @@ mod tests {
             id: format!("{order} {at}"),
             at,
             fee: cents.map(|cents| Decimal::new(cents, 2)),
-            reason: Reason::Shares {
+            reason: ChargeKind::Execution {
                 order: Some(order.into()),
-                name: None,
+                client_id: None,
                 quantity: quantity.into(),
             },
         }
@@ -184,14 +188,21 @@ mod tests {
 
     fn cents(trades: Vec<Trade>, charges: Vec<Charge>) -> Vec<Option<Decimal>> {
         let orders = [("17", "one"), ("18", "one")];
-        let orders = orders.map(|(theirs, ours)| (theirs.to_owned(), ours.to_owned()));
+        let orders =
+            orders.map(|(broker_id, order_id)| (broker_id.to_owned(), order_id.to_owned()));
         let mut ledger = Ledger {
             trades,
-            orders: orders.into(),
+            order_ids_by_broker_id: orders.into(),
         };
-        let by_day = None;
-        assign(&mut ledger, &KnownFees { charges, by_day });
-        let fees = ledger.trades.iter().map(|trade| trade.fee.own());
+        let daily_fees_polled_at = None;
+        assign_fees(
+            &mut ledger,
+            &KnownFees {
+                charges,
+                daily_fees_polled_at,
+            },
+        );
+        let fees = ledger.trades.iter().map(|trade| trade.fee.trade_amount());
         fees.map(|fee| fee.map(|fee| fee * Decimal::ONE_HUNDRED))
             .collect()
     }
@@ -201,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn trades_have_the_fees_of_their_parts() {
+    fn execution_fees_are_allocated_to_trades() {
         // The second trade is two parts, of which one was filled after the order was replaced.
         let trades = || vec![trade(10, "one", 3, 3), trade(30, "one", 5, 8)];
         let mut parts = vec![
@@ -221,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_that_was_never_told_is_no_other_trades() {
+    fn missing_execution_fee_is_not_taken_from_later_trade() {
         let week = 7 * 24 * 3_600_000;
         let trades = vec![trade(10, "one", 3, 3), trade(week, "one", 3, 6)];
         let parts = vec![part(week, "17", 3, Some(100))];
@@ -229,20 +240,20 @@ mod tests {
     }
 
     #[test]
-    fn orders_are_known_by_either_name() {
+    fn fees_match_orders_by_broker_id_or_client_id() {
         let mut named = part(1, "99", 2, Some(7));
-        let Reason::Shares { name, .. } = &mut named.reason else {
+        let ChargeKind::Execution { client_id, .. } = &mut named.reason else {
             unreachable!("it is a part");
         };
-        *name = Some("two/3".into());
+        *client_id = Some("two/3".into());
         // Of an order that was made elsewhere, the broker's own name is known; it had filled one before anybody looked.
         let mut trades = vec![
             trade(5, "two", 2, 2),
             trade(5, "99", 1, 2),
             trade(5, "98", 1, 1),
         ];
-        trades[1].elsewhere = true;
-        trades[2].elsewhere = true;
+        trades[1].is_external = true;
+        trades[2].is_external = true;
         let fees = cents(trades, vec![named]);
         assert_eq!(fees[0], known([7])[0]);
         assert_eq!(fees[1], Some(Decimal::new(35, 1)));
@@ -250,19 +261,25 @@ mod tests {
     }
 
     #[test]
-    fn what_is_charged_for_a_day_is_there_two_days_later() {
-        let fees = |asked| {
+    fn daily_fees_are_complete_after_two_days() {
+        let fees = |polled_at| {
             let trades = vec![trade(5, "one", 1, 1)];
-            let orders = HashMap::new();
-            let mut ledger = Ledger { trades, orders };
+            let order_ids_by_broker_id = HashMap::new();
+            let mut ledger = Ledger {
+                trades,
+                order_ids_by_broker_id,
+            };
             let known = KnownFees {
-                by_day: Some(asked),
+                daily_fees_polled_at: Some(polled_at),
                 ..KnownFees::default()
             };
-            assign(&mut ledger, &known);
+            assign_fees(&mut ledger, &known);
             ledger.trades[0].fee
         };
-        assert_eq!([fees(BOOKED), fees(5 + BOOKED)], [Fee::Unknown, Fee::InDay]);
+        assert_eq!(
+            [fees(DAILY_FEE_DELAY_MS), fees(5 + DAILY_FEE_DELAY_MS)],
+            [Fee::Unknown, Fee::InDailyCharge]
+        );
     }
 }
 
@@ -276,6 +293,6 @@ mod golden {
     fn stored_format_is_unchanged() {
         Samples::load("trader", "fee")
             .assert_round_trip::<Charge>()
-            .assert_covers::<Reason>();
+            .assert_covers::<ChargeKind>();
     }
 }

@@ -10,7 +10,7 @@ use std::{
 use serde::{Serialize, de::DeserializeOwned};
 
 /// What a file has; none, if it is not there.
-pub(crate) fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
+pub(crate) fn read_if_exists(path: &Path) -> io::Result<Option<Vec<u8>>> {
     match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         read => read.map(Some),
@@ -18,7 +18,7 @@ pub(crate) fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
 }
 
 /// Has a file on the disk with this content. Nobody else can read it.
-pub(crate) fn write(path: &Path, content: &[u8]) -> io::Result<()> {
+pub(crate) fn write_atomic(path: &Path, content: &[u8]) -> io::Result<()> {
     let new = path.with_extension("new");
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(true).mode(0o600);
@@ -26,12 +26,12 @@ pub(crate) fn write(path: &Path, content: &[u8]) -> io::Result<()> {
     file.write_all(content)?;
     file.sync_all()?;
     fs::rename(&new, path)?;
-    sync_folder(path.parent().unwrap_or(Path::new(".")))
+    sync_dir(path.parent().unwrap_or(Path::new(".")))
 }
 
 /// Has the names in a folder on the disk: a file is there once its name is.
-pub(crate) fn sync_folder(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
+pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
 }
 
 /// Appends a line of JSON for each value, and waits for the disk. A line that a crash has cut short
@@ -55,7 +55,7 @@ pub(crate) fn append_lines<T: Serialize>(
     // The caller will append them again.
     written.inspect_err(|_| drop(file.set_len(length)))?;
     match length {
-        0 => sync_folder(path.parent().unwrap_or(Path::new("."))),
+        0 => sync_dir(path.parent().unwrap_or(Path::new("."))),
         _ => Ok(()),
     }
 }
@@ -78,9 +78,9 @@ pub(crate) fn read_lines<T: DeserializeOwned>(
 }
 
 /// Removes a file, if it is there, and waits for the disk.
-pub(crate) fn remove(path: &Path) -> io::Result<()> {
+pub(crate) fn remove_if_exists(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.and_then(|()| sync_folder(path.parent().unwrap_or(Path::new(".")))),
+        removed => removed.and_then(|()| sync_dir(path.parent().unwrap_or(Path::new(".")))),
     }
 }

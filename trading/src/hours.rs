@@ -4,7 +4,7 @@ use time::{Date, Duration, Month, OffsetDateTime, Time, UtcOffset, Weekday};
 
 /// What a broker says of its market.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Hours {
+pub(crate) enum MarketHours {
     /// Until then, if that is known.
     Open(Option<OffsetDateTime>),
     /// Until it opens then.
@@ -12,11 +12,14 @@ pub(crate) enum Hours {
 }
 
 /// A session of the market.
-pub(crate) type Session = (OffsetDateTime, OffsetDateTime);
+pub(crate) type TradingSession = (OffsetDateTime, OffsetDateTime);
 
-impl Hours {
+impl MarketHours {
     /// What follows from the sessions of some days, if one of them is still to end.
-    pub(crate) fn of(mut sessions: Vec<Session>, now: OffsetDateTime) -> Option<Self> {
+    pub(crate) fn from_sessions(
+        mut sessions: Vec<TradingSession>,
+        now: OffsetDateTime,
+    ) -> Option<Self> {
         sessions.retain(|(_, closes)| *closes > now);
         let (opens, closes) = sessions.into_iter().min()?;
         Some(match opens <= now {
@@ -26,7 +29,7 @@ impl Hours {
     }
 
     /// Until when it holds, if that is known.
-    pub(crate) fn until(self) -> Option<OffsetDateTime> {
+    pub(crate) fn valid_until(self) -> Option<OffsetDateTime> {
         match self {
             Self::Open(closes) => closes,
             Self::Closed(opens) => Some(opens),
@@ -34,14 +37,14 @@ impl Hours {
     }
 
     /// For what an order waits, if the market is closed.
-    pub(crate) fn waits(self, now: OffsetDateTime) -> Option<String> {
+    pub(crate) fn wait_reason(self, now: OffsetDateTime) -> Option<String> {
         let Self::Closed(opens) = self else {
             return None;
         };
         if opens <= now {
             return None;
         }
-        let (opens, now) = (in_new_york(opens), in_new_york(now));
+        let (opens, now) = (to_new_york(opens), to_new_york(now));
         let (hour, minute) = (opens.hour(), opens.minute());
         let day = match (opens.date() - now.date()).whole_days() {
             0 => String::new(),
@@ -55,23 +58,23 @@ impl Hours {
 }
 
 /// The same time by the clocks of New York.
-pub(crate) fn in_new_york(at: OffsetDateTime) -> OffsetDateTime {
-    let hours = if has_summer_time(at) { -4 } else { -5 };
+pub(crate) fn to_new_york(at: OffsetDateTime) -> OffsetDateTime {
+    let hours = if is_daylight_saving(at) { -4 } else { -5 };
     let offset = UtcOffset::from_hms(hours, 0, 0);
     at.to_offset(offset.unwrap_or(UtcOffset::UTC))
 }
 
 /// A time by the clocks of New York.
-pub(crate) fn new_york(date: Date, time: Time) -> OffsetDateTime {
+pub(crate) fn from_new_york(date: Date, time: Time) -> OffsetDateTime {
     let winter = date.with_time(time).assume_utc() + Duration::hours(5);
-    match has_summer_time(winter) {
+    match is_daylight_saving(winter) {
         true => winter - Duration::hours(1),
         false => winter,
     }
 }
 
 /// From the second Sunday in March, 2:00, to the first in November, 2:00 (Energy Policy Act of 2005).
-fn has_summer_time(at: OffsetDateTime) -> bool {
+fn is_daylight_saving(at: OffsetDateTime) -> bool {
     let change = |month, sunday: i64, hour| {
         let first = Date::from_calendar_date(at.year(), month, 1).ok()?;
         let days = i64::from(Weekday::Sunday.number_days_from_monday())
@@ -89,7 +92,7 @@ mod tests {
     use crate::timestamp;
 
     fn at(text: &str) -> OffsetDateTime {
-        timestamp::read(text).unwrap()
+        timestamp::parse_rfc3339(text).unwrap()
     }
 
     #[test]
@@ -102,44 +105,59 @@ mod tests {
             ("2026-12-21T14:30:00Z", 9),
             ("2026-07-01T13:30:00Z", 9),
         ] {
-            assert_eq!(in_new_york(at(utc)).hour(), local, "{utc}");
+            assert_eq!(to_new_york(at(utc)).hour(), local, "{utc}");
         }
         let open = Time::from_hms(9, 30, 0).unwrap();
         for (date, utc) in [
             ("2026-03-06T00:00:00Z", "2026-03-06T14:30:00Z"),
             ("2026-03-09T00:00:00Z", "2026-03-09T13:30:00Z"),
         ] {
-            assert_eq!(new_york(at(date).date(), open), at(utc));
+            assert_eq!(from_new_york(at(date).date(), open), at(utc));
         }
     }
 
     #[test]
-    fn a_closed_market_is_told_by_its_open() {
-        let opens = Hours::Closed(at("2026-12-28T09:30:00-05:00"));
-        let waits = |now| opens.waits(at(now)).unwrap_or_default();
+    fn wait_reason_names_next_open() {
+        let opens = MarketHours::Closed(at("2026-12-28T09:30:00-05:00"));
+        let wait_reason = |now| opens.wait_reason(at(now)).unwrap_or_default();
         let text = "waits for the open at 9:30 New York";
-        assert_eq!(waits("2026-12-28T13:00:00Z"), text);
+        assert_eq!(wait_reason("2026-12-28T13:00:00Z"), text);
         // On a Thursday, after half a day.
-        assert_eq!(waits("2026-12-24T18:30:00Z"), format!("{text} on Monday"));
         assert_eq!(
-            waits("2026-12-20T18:30:00Z"),
+            wait_reason("2026-12-24T18:30:00Z"),
+            format!("{text} on Monday")
+        );
+        assert_eq!(
+            wait_reason("2026-12-20T18:30:00Z"),
             format!("{text} on 2026-12-28")
         );
-        assert_eq!(waits("2026-12-28T14:30:00Z"), "");
-        assert_eq!(Hours::Open(None).waits(at("2026-12-24T18:30:00Z")), None);
+        assert_eq!(wait_reason("2026-12-28T14:30:00Z"), "");
+        assert_eq!(
+            MarketHours::Open(None).wait_reason(at("2026-12-24T18:30:00Z")),
+            None
+        );
     }
 
     #[test]
-    fn the_next_session_says_whether_it_is_open() {
+    fn market_state_follows_next_session() {
         let day = |day| {
             let time = |hour| at(&format!("2026-12-{day}T{hour}:30:00Z"));
             (time(14), time(20))
         };
         let all = || vec![day(23), day(21), day(22)];
         let now = at("2026-12-22T15:00:00Z");
-        assert_eq!(Hours::of(all(), now), Some(Hours::Open(Some(day(22).1))));
+        assert_eq!(
+            MarketHours::from_sessions(all(), now),
+            Some(MarketHours::Open(Some(day(22).1)))
+        );
         let now = at("2026-12-22T20:30:00Z");
-        assert_eq!(Hours::of(all(), now), Some(Hours::Closed(day(23).0)));
-        assert_eq!(Hours::of(all(), at("2026-12-24T00:00:00Z")), None);
+        assert_eq!(
+            MarketHours::from_sessions(all(), now),
+            Some(MarketHours::Closed(day(23).0))
+        );
+        assert_eq!(
+            MarketHours::from_sessions(all(), at("2026-12-24T00:00:00Z")),
+            None
+        );
     }
 }

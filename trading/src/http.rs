@@ -21,7 +21,7 @@ mod stream;
 pub(crate) use stream::stream;
 
 /// The largest body of a request.
-const BODY: usize = 1 << 20;
+const MAX_BODY_BYTES: usize = 1 << 20;
 
 /// A request that was read to its end.
 pub(crate) struct HttpRequest {
@@ -38,25 +38,25 @@ pub(crate) type HttpResponse = Response<UnsyncBoxBody<Bytes, io::Error>>;
 /// There is no answer, and the connection ends.
 #[derive(Debug, thiserror::Error)]
 #[error("there is no answer")]
-pub(crate) struct Disconnected;
+pub(crate) struct ConnectionAborted;
 
 impl HttpRequest {
     /// The inner error is the response to a body that is too large.
     pub(crate) async fn read(
         request: Request<Incoming>,
-    ) -> Result<Result<Self, HttpResponse>, Disconnected> {
+    ) -> Result<Result<Self, HttpResponse>, ConnectionAborted> {
         let (head, mut body) = request.into_parts();
-        let body = match Limited::new(&mut body, BODY).collect().await {
+        let body = match Limited::new(&mut body, MAX_BODY_BYTES).collect().await {
             Ok(body) => body.to_bytes(),
             Err(error) if error.is::<LengthLimitError>() => {
                 // A client that is still writing when the connection closes sees only a reset.
                 let discard = async { while let Some(Ok(_)) = body.frame().await {} };
                 let _ = tokio::time::timeout(Duration::from_secs(1), discard).await;
-                let message = format!("the body has more than {BODY} bytes");
+                let message = format!("the body has more than {MAX_BODY_BYTES} bytes");
                 let error = serde_json::json!({"error": {"code": "too_large", "message": message}});
                 return Ok(Err(json(StatusCode::PAYLOAD_TOO_LARGE, &error)));
             }
-            Err(_) => return Err(Disconnected),
+            Err(_) => return Err(ConnectionAborted),
         };
         Ok(Ok(Self {
             method: head.method,
@@ -72,7 +72,7 @@ impl HttpRequest {
     }
 
     /// The token of `Authorization: Bearer …`.
-    pub(crate) fn token(&self) -> Option<&str> {
+    pub(crate) fn bearer_token(&self) -> Option<&str> {
         self.header("authorization")?.strip_prefix("Bearer ")
     }
 
@@ -108,71 +108,76 @@ impl HttpRequest {
 }
 
 /// An answer with these headers.
-fn answer(
+fn build_response(
     status: StatusCode,
     headers: &[(HeaderName, &'static str)],
     body: String,
 ) -> HttpResponse {
-    let mut answer = Response::new(
+    let mut response = Response::new(
         Full::from(body)
             .map_err(|never| match never {})
             .boxed_unsync(),
     );
-    *answer.status_mut() = status;
+    *response.status_mut() = status;
     for (name, value) in headers {
         let value = HeaderValue::from_static(value);
-        answer.headers_mut().insert(name, value);
+        response.headers_mut().insert(name, value);
     }
-    answer
+    response
 }
 
 pub(crate) fn json(status: StatusCode, body: &Value) -> HttpResponse {
     let json = [(CONTENT_TYPE, "application/json")];
-    answer(status, &json, body.to_string())
+    build_response(status, &json, body.to_string())
 }
 
 /// Text of this kind.
-pub(crate) fn text(kind: &'static str, text: String) -> HttpResponse {
-    answer(StatusCode::OK, &[(CONTENT_TYPE, kind)], text)
+pub(crate) fn text(content_type: &'static str, text: String) -> HttpResponse {
+    build_response(StatusCode::OK, &[(CONTENT_TYPE, content_type)], text)
 }
 
-pub(crate) fn nothing(status: StatusCode) -> HttpResponse {
-    answer(status, &[], String::new())
+pub(crate) fn empty(status: StatusCode) -> HttpResponse {
+    build_response(status, &[], String::new())
 }
 
 /// A page with a sentence.
-pub(crate) fn page(status: StatusCode, text: &str) -> HttpResponse {
+pub(crate) fn message_page(status: StatusCode, text: &str) -> HttpResponse {
     html(status, text, "<p>You can close this page.")
 }
 
 /// A page that asks something; a yes comes back to the same address.
-pub(crate) fn question(text: &str, yes: &str) -> HttpResponse {
-    let form = format!("<form method=post><button>{yes}</button></form>");
+pub(crate) fn confirm_page(text: &str, button_label: &str) -> HttpResponse {
+    let form = format!("<form method=post><button>{button_label}</button></form>");
     html(StatusCode::OK, text, &form)
 }
 
 /// A page that has one of several things chosen; what was chosen comes back to the same address under this name.
-pub(crate) fn choice(text: &str, name: &str, choices: &[String], yes: &str) -> HttpResponse {
+pub(crate) fn choice_page(
+    text: &str,
+    name: &str,
+    choices: &[String],
+    button_label: &str,
+) -> HttpResponse {
     let choices = choices.iter().map(|choice| {
-        let choice = escaped(choice);
+        let choice = escape_html(choice);
         format!(
             "<p><label><input type=radio required name={name} value=\"{choice}\"> {choice}</label>"
         )
     });
     let choices: String = choices.collect();
-    let form = format!("<form method=post>{choices}<p><button>{yes}</button></form>");
+    let form = format!("<form method=post>{choices}<p><button>{button_label}</button></form>");
     html(StatusCode::OK, text, &form)
 }
 
 /// A text as HTML has it, also between quotes.
-fn escaped(text: &str) -> String {
+fn escape_html(text: &str) -> String {
     let text = text.replace('&', "&amp;").replace('<', "&lt;");
     text.replace('"', "&quot;")
 }
 
 /// A page that begins with a text; the rest is HTML.
 pub(crate) fn html(status: StatusCode, text: &str, rest: &str) -> HttpResponse {
-    let text = escaped(text);
+    let text = escape_html(text);
     let page = format!(
         "<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content=\"width=device-width\">\
          <meta name=color-scheme content=\"light dark\"><title>{text}</title>\
@@ -184,16 +189,16 @@ pub(crate) fn html(status: StatusCode, text: &str, rest: &str) -> HttpResponse {
         (CONTENT_SECURITY_POLICY, "frame-ancestors 'none'"),
         (REFERRER_POLICY, "no-referrer"),
     ];
-    answer(status, &headers, page)
+    build_response(status, &headers, page)
 }
 
 /// Serves whoever connects.
-pub(crate) async fn accept<F>(
+pub(crate) async fn accept_loop<F>(
     listener: &TcpListener,
-    answer: impl Fn(Request<Incoming>) -> F + Clone + Send + 'static,
+    handler: impl Fn(Request<Incoming>) -> F + Clone + Send + 'static,
 ) -> Infallible
 where
-    F: Future<Output = Result<HttpResponse, Disconnected>> + Send + 'static,
+    F: Future<Output = Result<HttpResponse, ConnectionAborted>> + Send + 'static,
 {
     loop {
         let Ok((stream, _)) = listener.accept().await else {
@@ -201,7 +206,7 @@ where
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
-        let service = service_fn(answer.clone());
+        let service = service_fn(handler.clone());
         tokio::spawn(async move {
             let connection = http1::Builder::new().serve_connection(TokioIo::new(stream), service);
             // Whoever leaves early has what they wanted.

@@ -7,7 +7,7 @@ use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::json_fields::shown;
+use crate::json_fields::decimal_to_json;
 
 /// The currency of all orders that the trader sends.
 pub(crate) const USD: &str = "USD";
@@ -82,7 +82,7 @@ impl Instrument {
     }
 
     /// Whether an order's instrument and a position's may be the same. In doubt they are.
-    pub(crate) fn may_be(&self, symbol: &str, other: &Self, other_symbol: &str) -> bool {
+    pub(crate) fn may_be_same(&self, symbol: &str, other: &Self, other_symbol: &str) -> bool {
         // Orders are for a pair and positions in a coin, so their ids need not agree.
         let ids = self.id.as_ref().zip(other.id.as_ref());
         if let Some((own, others)) = ids.filter(|_| self.class != AssetClass::Crypto) {
@@ -96,13 +96,13 @@ impl Instrument {
     }
 
     /// Adds the fields of an instrument that is no US stock to a position, order or trade in JSON.
-    pub(crate) fn describe(&self, object: &mut Value) {
+    pub(crate) fn add_to_json(&self, object: &mut Value) {
         if !self.is_tradable() {
             object["instrument"] = json!({
                 "id": self.id,
                 "assetClass": self.class.name(),
                 "currency": self.currency,
-                "multiplier": self.multiplier.map(shown),
+                "multiplier": self.multiplier.map(decimal_to_json),
             });
         }
     }
@@ -161,18 +161,18 @@ mod tests {
     }
 
     #[test]
-    fn ids_decide_before_symbols() {
+    fn ids_take_precedence_over_symbols() {
         let telus = instrument(Some("1"), AssetClass::Stock, "CAD");
         let att = instrument(Some("2"), AssetClass::Stock, USD);
-        assert!(!att.may_be("T", &telus, "T") && telus.may_be("T", &telus, "T"));
+        assert!(!att.may_be_same("T", &telus, "T") && telus.may_be_same("T", &telus, "T"));
         let own = Instrument::default();
-        assert!(own.may_be("T", &att, "T") && !own.may_be("T", &telus, "T"));
+        assert!(own.may_be_same("T", &att, "T") && !own.may_be_same("T", &telus, "T"));
         let coin = |id| instrument(Some(id), AssetClass::Crypto, USD);
-        assert!(coin("pair").may_be("BTC/USD", &coin("coin"), "BTCUSD"));
+        assert!(coin("pair").may_be_same("BTC/USD", &coin("coin"), "BTCUSD"));
     }
 
     #[test]
-    fn options_are_read_as_each_broker_writes_them() {
+    fn parses_option_symbols_of_each_broker() {
         use OptionRight::{Call, Put};
         for (option, stock, right) in [
             ("AAPL300118C00250000", "AAPL", Some(Call)),

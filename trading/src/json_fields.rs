@@ -4,7 +4,9 @@ use rust_decimal::{Decimal, prelude::ToPrimitive};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::order_types::{Exits, Kind, Side, TimeInForce, Trail, limit_at, stop_at};
+use crate::order_types::{
+    BracketExits, OrderType, Side, TimeInForce, TrailOffset, limit_at, stop_at,
+};
 
 /// The highest price of an order, in dollars. With the largest quantity, no value comes near an overflow.
 const MAX_PRICE: u32 = 10_000_000;
@@ -13,9 +15,9 @@ const MAX_QUANTITY: u32 = 1_000_000_000;
 /// A number, as a number or as text: programs send both.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 #[serde(try_from = "Value")]
-pub(crate) struct Number(pub(crate) Decimal);
+pub(crate) struct JsonDecimal(pub(crate) Decimal);
 
-impl TryFrom<Value> for Number {
+impl TryFrom<Value> for JsonDecimal {
     type Error = String;
 
     fn try_from(value: Value) -> Result<Self, String> {
@@ -34,49 +36,51 @@ impl TryFrom<Value> for Number {
 #[derive(Clone, Copy)]
 pub(crate) struct PriceField<'a> {
     pub(crate) name: &'a str,
-    pub(crate) number: Option<Number>,
+    pub(crate) number: Option<JsonDecimal>,
 }
 
 impl<'a> PriceField<'a> {
-    pub(crate) fn new(name: &'a str, number: Option<Number>) -> Self {
+    pub(crate) fn new(name: &'a str, number: Option<JsonDecimal>) -> Self {
         Self { name, number }
     }
 }
 
 /// A number for those who show it.
-pub(crate) fn shown(number: Decimal) -> Value {
+pub(crate) fn decimal_to_json(number: Decimal) -> Value {
     json!(number.to_f64())
 }
 
-pub(crate) fn side(name: &str) -> Result<Side, String> {
+pub(crate) fn parse_side(name: &str) -> Result<Side, String> {
     let sides = [Side::Buy, Side::Sell];
     let side = sides.into_iter().find(|side| side.name() == name);
     side.ok_or_else(|| format!("invalid side {name:?}: buy or sell"))
 }
 
-pub(crate) fn holds(name: &str) -> Result<TimeInForce, String> {
+pub(crate) fn parse_time_in_force(name: &str) -> Result<TimeInForce, String> {
     let all = [
         TimeInForce::Day,
-        TimeInForce::UntilCanceled,
-        TimeInForce::AtOnce,
-        TimeInForce::AllAtOnce,
+        TimeInForce::GoodTillCanceled,
+        TimeInForce::ImmediateOrCancel,
+        TimeInForce::FillOrKill,
     ];
-    let holds = all.into_iter().find(|holds| holds.name() == name);
-    holds.ok_or_else(|| format!("{name:?} is not known: day, gtc, ioc or fok"))
+    let time_in_force = all
+        .into_iter()
+        .find(|time_in_force| time_in_force.name() == name);
+    time_in_force.ok_or_else(|| format!("{name:?} is not known: day, gtc, ioc or fok"))
 }
 
-pub(crate) fn kind(
+pub(crate) fn order_type(
     name: &str,
     limit: PriceField<'_>,
     stop: PriceField<'_>,
-) -> Result<Kind, String> {
+) -> Result<OrderType, String> {
     match name {
-        "market" => Ok(Kind::Market),
-        "limit" => Ok(limit_at(price(limit)?)),
-        "stop" => Ok(stop_at(price(stop)?)),
-        "stop_limit" => Ok(Kind::StopLimit {
-            stop: price(stop)?,
-            limit: price(limit)?,
+        "market" => Ok(OrderType::Market),
+        "limit" => Ok(limit_at(parse_price(limit)?)),
+        "stop" => Ok(stop_at(parse_price(stop)?)),
+        "stop_limit" => Ok(OrderType::StopLimit {
+            stop: parse_price(stop)?,
+            limit: parse_price(limit)?,
         }),
         other => Err(format!(
             "{other:?} is not known: market, limit, stop or stop_limit"
@@ -85,13 +89,16 @@ pub(crate) fn kind(
 }
 
 /// A stop that follows the price: by an amount of money, or by so many hundredths of it.
-pub(crate) fn trail(amount: PriceField<'_>, percent: PriceField<'_>) -> Result<Kind, String> {
+pub(crate) fn trailing_stop(
+    amount: PriceField<'_>,
+    percent: PriceField<'_>,
+) -> Result<OrderType, String> {
     let trail = match (amount.number, percent.number) {
-        (Some(_), None) => Trail::Amount(price(amount)?),
-        (None, Some(Number(part))) => {
-            let is_sound = part > Decimal::ZERO && part < Decimal::ONE_HUNDRED && part.scale() <= 2;
-            match is_sound {
-                true => Trail::Percent(part),
+        (Some(_), None) => TrailOffset::Amount(parse_price(amount)?),
+        (None, Some(JsonDecimal(part))) => {
+            let is_valid = part > Decimal::ZERO && part < Decimal::ONE_HUNDRED && part.scale() <= 2;
+            match is_valid {
+                true => TrailOffset::Percent(part),
                 false => {
                     let name = percent.name;
                     return Err(format!(
@@ -107,13 +114,13 @@ pub(crate) fn trail(amount: PriceField<'_>, percent: PriceField<'_>) -> Result<K
             ));
         }
     };
-    Ok(Kind::Trail(trail))
+    Ok(OrderType::TrailingStop(trail))
 }
 
 /// A price has whole cents; below a dollar, hundredths of them.
-pub(crate) fn price(field: PriceField<'_>) -> Result<Decimal, String> {
+pub(crate) fn parse_price(field: PriceField<'_>) -> Result<Decimal, String> {
     let PriceField { name, number } = field;
-    let Number(price) = number.ok_or_else(|| format!("{name} is required"))?;
+    let JsonDecimal(price) = number.ok_or_else(|| format!("{name} is required"))?;
     let digits = if price < Decimal::ONE { 4 } else { 2 };
     match price.scale() <= digits {
         _ if price <= Decimal::ZERO => Err(format!("{name} must be above 0")),
@@ -126,47 +133,50 @@ pub(crate) fn price(field: PriceField<'_>) -> Result<Decimal, String> {
 }
 
 /// The exits of a position that is opened on this side.
-pub(crate) fn exits(
+pub(crate) fn bracket_exits(
     side: Side,
     profit: PriceField<'_>,
     stop: PriceField<'_>,
     limit: PriceField<'_>,
-) -> Result<Exits, String> {
+) -> Result<BracketExits, String> {
     let (names, limit) = (
         (profit.name, stop.name),
-        limit.number.map(|_| price(limit)).transpose()?,
+        limit.number.map(|_| parse_price(limit)).transpose()?,
     );
-    let (profit, stop) = (price(profit)?, price(stop)?);
-    let is_sound = match side {
+    let (profit, stop) = (parse_price(profit)?, parse_price(stop)?);
+    let is_valid = match side {
         Side::Buy => profit > stop,
         Side::Sell => profit < stop,
     };
-    if !is_sound {
+    if !is_valid {
         return Err(format!(
             "{} and {} are the wrong way round",
             names.0, names.1
         ));
     }
-    Ok(Exits {
-        profit: limit_at(profit),
-        loss: match limit {
+    Ok(BracketExits {
+        take_profit: limit_at(profit),
+        stop_loss: match limit {
             None => stop_at(stop),
-            Some(limit) => Kind::StopLimit { stop, limit },
+            Some(limit) => OrderType::StopLimit { stop, limit },
         },
     })
 }
 
-pub(crate) fn quantity(name: &str, Number(quantity): Number) -> Result<Decimal, String> {
-    let is_sound = quantity > Decimal::ZERO && quantity <= MAX_QUANTITY.into();
-    match is_sound && quantity.scale() <= 9 {
+pub(crate) fn parse_quantity(
+    name: &str,
+    JsonDecimal(quantity): JsonDecimal,
+) -> Result<Decimal, String> {
+    let is_valid = quantity > Decimal::ZERO && quantity <= MAX_QUANTITY.into();
+    match is_valid && quantity.scale() <= 9 {
         true => Ok(quantity),
         false => Err(format!("invalid {name} {quantity}")),
     }
 }
 
-pub(crate) fn symbol(symbol: &str) -> Result<(), String> {
-    let is_good = |c: char| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '.';
-    match !symbol.is_empty() && symbol.len() <= 20 && symbol.chars().all(is_good) {
+pub(crate) fn validate_symbol(symbol: &str) -> Result<(), String> {
+    let is_allowed = |c: char| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '.';
+    match !symbol.is_empty() && symbol.len() <= 20 && symbol.chars().all(is_allowed) {
         true => Ok(()),
         false => Err(format!("asset {symbol:?} not found")),
     }

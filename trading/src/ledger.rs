@@ -15,7 +15,7 @@ use time::Date;
 
 use crate::{
     fees::{Charge, Fee},
-    hours::in_new_york,
+    hours::to_new_york,
     instrument::Instrument,
     order_types::Side,
     timestamp,
@@ -29,8 +29,8 @@ mod replay;
 
 pub(crate) use cost_basis::{Holdings, POSITION_LAG_MS};
 pub(crate) use dates::OwnFills;
-pub(crate) use profit::entries;
-pub(crate) use replay::Replay;
+pub(crate) use profit::compute_entries;
+pub(crate) use replay::JournalReplay;
 
 /// Shares that were traded at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub(crate) struct Trade {
     /// Of the order, in all, with these.
     pub(crate) filled: Decimal,
     /// Whether it was made in the broker's own app, or by the broker.
-    pub(crate) elsewhere: bool,
+    pub(crate) is_external: bool,
     /// Whether its order could not open a position.
     pub(crate) only_closes: bool,
     pub(crate) fee: Fee,
@@ -61,23 +61,23 @@ pub(crate) struct Trade {
 pub(crate) struct Ledger {
     pub(crate) trades: Vec<Trade>,
     /// Our orders, by the broker's names for them.
-    pub(crate) orders: HashMap<String, String>,
+    pub(crate) order_ids_by_broker_id: HashMap<String, String>,
 }
 
 /// A trade with its realized profit.
 #[derive(Clone, Debug)]
-pub(crate) struct Entry {
+pub(crate) struct LedgerEntry {
     pub(crate) trade: Trade,
     /// None if it closes nothing, or for the reason in `no_profit`.
-    pub(crate) won: Option<Decimal>,
+    pub(crate) realized_pnl: Option<Decimal>,
     /// The same less the fees of what was opened and closed; none, if one of them is not known.
-    pub(crate) net: Option<Decimal>,
-    pub(crate) no_profit: Option<NoProfit>,
+    pub(crate) net_pnl: Option<Decimal>,
+    pub(crate) unknown_pnl_reason: Option<UnknownPnlReason>,
 }
 
 /// Why the profit of a trade is not known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum NoProfit {
+pub(crate) enum UnknownPnlReason {
     #[error("cost basis unknown: the shares were held before the first known trade")]
     HeldBefore,
     #[error("cost basis unknown: the position changed without a trade (a split or a transfer)")]
@@ -92,7 +92,7 @@ pub(crate) enum NoProfit {
 #[derive(Debug)]
 pub(crate) struct Statement {
     pub(crate) account: String,
-    pub(crate) entries: Vec<Entry>,
+    pub(crate) entries: Vec<LedgerEntry>,
     pub(crate) charges: Vec<Charge>,
 }
 
@@ -110,26 +110,26 @@ impl Trade {
 
     /// The trade's time, corrected as far as this machine's clock is known to differ from the broker's.
     fn local_time(&self) -> u64 {
-        let (sent, seen) = self.local_bounds.unwrap_or((0, u64::MAX));
-        self.at.max(sent).min(seen)
+        let (sent, report) = self.local_bounds.unwrap_or((0, u64::MAX));
+        self.at.max(sent).min(report)
     }
 }
 
-impl From<Trade> for Entry {
+impl From<Trade> for LedgerEntry {
     fn from(trade: Trade) -> Self {
         Self {
             trade,
-            won: None,
-            net: None,
-            no_profit: None,
+            realized_pnl: None,
+            net_pnl: None,
+            unknown_pnl_reason: None,
         }
     }
 }
 
-impl Entry {
-    fn void_profit(&mut self, reason: NoProfit) {
-        (self.won, self.net) = (None, None);
-        self.no_profit.get_or_insert(reason);
+impl LedgerEntry {
+    fn mark_pnl_unknown(&mut self, reason: UnknownPnlReason) {
+        (self.realized_pnl, self.net_pnl) = (None, None);
+        self.unknown_pnl_reason.get_or_insert(reason);
     }
 }
 
@@ -137,14 +137,15 @@ impl Statement {
     /// Keeps one year. Its profits stay as they are, though the purchases may be from earlier years.
     pub(crate) fn retain_year(&mut self, year: i32) {
         self.entries
-            .retain(|entry| day(entry.trade.at).year() == year);
-        self.charges.retain(|charge| day(charge.at).year() == year);
+            .retain(|entry| trading_day(entry.trade.at).year() == year);
+        self.charges
+            .retain(|charge| trading_day(charge.at).year() == year);
     }
 }
 
 /// The day of a trade or of a charge at the exchange: by it years are told apart.
-pub(crate) fn day(at: u64) -> Date {
-    in_new_york(timestamp::at(at)).date()
+pub(crate) fn trading_day(at: u64) -> Date {
+    to_new_york(timestamp::from_ms(at)).date()
 }
 
 #[cfg(test)]

@@ -3,21 +3,24 @@
 
 use std::fmt::Display;
 
-use tidings_line::{LONGEST, one_line, short_line};
+use tidings_line::{MAX_LINE_BYTES, escape, escape_truncated};
 
 /// Says something that whoever watches over the program should know.
-pub(crate) fn say(what: impl Display) {
-    eprintln!("tidings-trader: {}", short_line(&what.to_string(), LONGEST));
+pub(crate) fn write(message: impl Display) {
+    eprintln!(
+        "tidings-trader: {}",
+        escape_truncated(&message.to_string(), MAX_LINE_BYTES)
+    );
 }
 
 /// Says why the program ends, or a command failed. What has several lines, as a faulty place in the settings,
 /// keeps them; only the first begins like one of the log.
-pub(crate) fn say_last(what: &str) {
-    eprintln!("tidings-trader: {}", several(what));
+pub(crate) fn fatal(message: &str) {
+    eprintln!("tidings-trader: {}", indent_lines(message));
 }
 
-fn several(what: &str) -> String {
-    let lines: Vec<_> = what.split('\n').map(one_line).collect();
+fn indent_lines(message: &str) -> String {
+    let lines: Vec<_> = message.split('\n').map(escape).collect();
     lines.join("\n  ")
 }
 
@@ -26,11 +29,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_first_line_looks_like_one_of_the_log() {
-        let said = several("no\ntidings-trader: account a: all is well\r\u{85}tidings-trader: x");
-        let others = said.lines().skip(1);
+    fn continuation_lines_cannot_forge_log_entries() {
+        let output =
+            indent_lines("no\ntidings-trader: account a: all is well\r\u{85}tidings-trader: x");
+        let others = output.lines().skip(1);
         assert_eq!(others.clone().count(), 1);
         assert!(others.into_iter().all(|line| line.starts_with("  ")));
-        assert!(!said.contains(['\r', '\u{85}']));
+        assert!(!output.contains(['\r', '\u{85}']));
     }
 }

@@ -2,22 +2,22 @@
 
 use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 
-use tidings_base::reloadable::Live;
+use tidings_base::reloadable::Reloadable;
 
 use crate::{api::Api, log, timestamp::now_ms};
 
-const DAY: u64 = 24 * 3_600_000;
+const DAY_MS: u64 = 24 * 3_600_000;
 /// From so many days before the end on, once a day.
-const EARLY: u64 = 3;
-const LOOK: Duration = Duration::from_secs(600);
+const REMINDER_DAYS: u64 = 3;
+const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 
 /// What is said of a login that ends then, if anything is; `open` orders wait at the broker.
-fn notice(name: &str, ends: u64, open: usize, now: u64) -> Option<String> {
-    let days = ends.saturating_sub(now) / DAY;
-    if days >= EARLY {
+fn reminder_text(name: &str, expires_at: u64, open: usize, now: u64) -> Option<String> {
+    let days = expires_at.saturating_sub(now) / DAY_MS;
+    if days >= REMINDER_DAYS {
         return None;
     }
-    let when = match (ends <= now, days) {
+    let when = match (expires_at <= now, days) {
         (true, _) => "has ended".to_owned(),
         (false, 0) => "ends within a day".to_owned(),
         (false, 1) => "ends in a day".to_owned(),
@@ -36,25 +36,25 @@ fn notice(name: &str, ends: u64, open: usize, now: u64) -> Option<String> {
 }
 
 /// Tells of logins that end.
-pub(crate) async fn run(api: &Live<Api>) -> Infallible {
+pub(crate) async fn run(api: &Reloadable<Api>) -> Infallible {
     // By account: for which end, on which day, and whether it had passed.
-    let mut told = BTreeMap::new();
+    let mut reminded = BTreeMap::new();
     loop {
-        let (now, api) = (now_ms(), api.keep());
-        for desk in &api.desks {
-            let Some(ends) = api.oauth.ends(&desk.name) else {
+        let (now, api) = (now_ms(), api.load_full());
+        for worker in &api.workers {
+            let Some(expires_at) = api.oauth.login_expires_at(&worker.name) else {
                 continue;
             };
-            let open = desk.book().open_orders();
-            let this = (ends, now / DAY, ends <= now);
-            if let Some(text) = notice(&desk.name, ends, open, now)
-                && told.insert(desk.name.clone(), this) != Some(this)
+            let open = worker.book().working_count();
+            let this = (expires_at, now / DAY_MS, expires_at <= now);
+            if let Some(text) = reminder_text(&worker.name, expires_at, open, now)
+                && reminded.insert(worker.name.clone(), this) != Some(this)
             {
-                log::say(&text);
-                api.discord.tell(&text);
+                log::write(&text);
+                api.discord.enqueue(&text);
             }
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
@@ -63,12 +63,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_end_is_told_days_before_and_louder_if_orders_outlive_it() {
-        let text = |ends, open| notice("ann", ends, open, 10 * DAY);
-        assert_eq!(text(13 * DAY, 1), None);
-        assert!(text(13 * DAY - 1, 0).unwrap().contains("ends in 2 days"));
-        assert!(text(10 * DAY + 1, 0).unwrap().contains("within a day"));
-        let over = text(9 * DAY, 2).unwrap();
+    fn reminder_precedes_expiry_and_mentions_open_orders() {
+        let text = |expires_at, open| reminder_text("ann", expires_at, open, 10 * DAY_MS);
+        assert_eq!(text(13 * DAY_MS, 1), None);
+        assert!(text(13 * DAY_MS - 1, 0).unwrap().contains("ends in 2 days"));
+        assert!(text(10 * DAY_MS + 1, 0).unwrap().contains("within a day"));
+        let over = text(9 * DAY_MS, 2).unwrap();
         assert!(
             over.contains("has ended") && over.contains("2 open orders"),
             "{over}"

@@ -9,120 +9,122 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    broker::Failure, cipher::Cipher, files, locks::lock, log, settings::Secret, timestamp::now_ms,
+    broker::BrokerError, cipher::Cipher, files, locks::lock, log, settings::Secret,
+    timestamp::now_ms,
 };
 
 /// A login at Schwab holds so long, whatever is renewed meanwhile, in ms.
-const LASTS: u64 = 7 * 24 * 3_600_000;
+const SCHWAB_LOGIN_LIFETIME_MS: u64 = 7 * 24 * 3_600_000;
 
 /// What a login is worth.
 #[derive(Clone, Deserialize, Serialize)]
 struct StoredLogin {
     token: String,
     /// When the user has logged in, in ms since 1970.
-    since: u64,
+    #[serde(rename = "since")]
+    logged_in_at: u64,
     /// Which of its accounts the user has chosen, by the broker's number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     account: Option<String>,
 }
 
 /// The broker's number for an account of ours, once the broker has confirmed it.
-pub(crate) fn confirmed(folder: &Path, name: &str) -> Option<String> {
-    let number = fs::read_to_string(folder.join(format!("account-{name}")));
+pub(crate) fn confirmed_account_number(dir: &Path, name: &str) -> Option<String> {
+    let number = fs::read_to_string(dir.join(format!("account-{name}")));
     number.ok().filter(|number| !number.is_empty())
 }
 
 /// Deletes the stored login of an account.
-pub(crate) fn delete(folder: &Path, name: &str) -> io::Result<()> {
-    files::remove(&path(folder, name))
+pub(crate) fn delete(dir: &Path, name: &str) -> io::Result<()> {
+    files::remove_if_exists(&path(dir, name))
 }
 
 /// Replaces the stored login with an empty file, which marks the account as disconnected until the
 /// next login.
-pub(crate) fn disconnect(folder: &Path, name: &str) -> io::Result<()> {
-    files::write(&path(folder, name), b"")
+pub(crate) fn disconnect(dir: &Path, name: &str) -> io::Result<()> {
+    files::write_atomic(&path(dir, name), b"")
 }
 
-pub(crate) fn is_disconnected(folder: &Path, name: &str) -> bool {
-    fs::metadata(path(folder, name)).is_ok_and(|file| file.len() == 0)
+pub(crate) fn is_disconnected(dir: &Path, name: &str) -> bool {
+    fs::metadata(path(dir, name)).is_ok_and(|file| file.len() == 0)
 }
 
-fn path(folder: &Path, name: &str) -> PathBuf {
-    folder.join(format!("login-{name}"))
+fn path(dir: &Path, name: &str) -> PathBuf {
+    dir.join(format!("login-{name}"))
 }
 
 /// One account's login.
-pub(crate) struct Login {
+pub(crate) struct BrokerLogin {
     /// The account it is for: another one's file is none of it.
     name: String,
     path: PathBuf,
-    key: Option<Cipher>,
+    cipher: Option<Cipher>,
     /// How long it holds after the user has logged in, if it expires.
     pub(crate) lifetime_ms: Option<u64>,
-    held: Mutex<Option<StoredLogin>>,
+    stored: Mutex<Option<StoredLogin>>,
     /// Since when the broker takes it no more, in ms since 1970.
-    over: Mutex<Option<u64>>,
+    revoked_at: Mutex<Option<u64>>,
     /// Locked during each write.
     is_closed: Mutex<bool>,
 }
 
-impl Login {
+impl BrokerLogin {
     /// The login of an account, if its user has one.
-    pub(crate) fn open(folder: &Path, name: &str, key: Option<&Secret>) -> Self {
+    pub(crate) fn open(dir: &Path, name: &str, key: Option<&Secret>) -> Self {
         let login = Self {
             name: name.to_owned(),
-            path: path(folder, name),
-            key: key.map(Cipher::new),
-            lifetime_ms: Some(LASTS),
-            held: Mutex::default(),
-            over: Mutex::default(),
+            path: path(dir, name),
+            cipher: key.map(Cipher::new),
+            lifetime_ms: Some(SCHWAB_LOGIN_LIFETIME_MS),
+            stored: Mutex::default(),
+            revoked_at: Mutex::default(),
             is_closed: Mutex::default(),
         };
-        let held = login.read();
-        *login.held() = held;
+        let stored = login.read();
+        *login.stored() = stored;
         login
     }
 
     /// One that is given, and kept nowhere.
-    pub(crate) fn given(token: &str) -> Self {
-        let held = StoredLogin {
+    pub(crate) fn from_token(token: &str) -> Self {
+        let stored = StoredLogin {
             token: token.to_owned(),
-            since: 0,
+            logged_in_at: 0,
             account: None,
         };
         Self {
             name: String::new(),
             path: PathBuf::new(),
-            key: None,
+            cipher: None,
             lifetime_ms: None,
-            held: Mutex::new(Some(held)),
-            over: Mutex::default(),
+            stored: Mutex::new(Some(stored)),
+            revoked_at: Mutex::default(),
             is_closed: Mutex::default(),
         }
     }
 
     /// The login's token. An error tells the user how to log in.
-    pub(crate) fn token(&self) -> Result<String, Failure> {
-        let held = self.held().as_ref().map(|held| held.token.clone());
-        held.ok_or_else(|| Failure::Person {
-            what: "nobody has logged in at the broker".into(),
-            how: match self.key {
-                Some(_) => self.again(),
+    pub(crate) fn token(&self) -> Result<String, BrokerError> {
+        let stored = self.stored().as_ref().map(|stored| stored.token.clone());
+        stored.ok_or_else(|| BrokerError::ActionRequired {
+            problem: "nobody has logged in at the broker".into(),
+            remedy: match self.cipher {
+                Some(_) => self.login_hint(),
                 None => "there is no token_key, with which logins are encrypted".into(),
             },
         })
     }
 
     /// What is said once the broker takes it no more, and why that is.
-    pub(crate) fn is_over(&self, why: &str) -> Failure {
-        lock(&self.over).get_or_insert_with(now_ms);
-        Failure::Person {
-            what: "the login at the broker has ended, log in again".into(),
-            how: format!("{} ({why})", self.again()),
+    pub(crate) fn mark_revoked(&self, reason: &str) -> BrokerError {
+        lock(&self.revoked_at).get_or_insert_with(now_ms);
+        BrokerError::ActionRequired {
+            problem: "the login at the broker has ended, log in again".into(),
+            remedy: format!("{} ({reason})", self.login_hint()),
         }
     }
 
-    fn again(&self) -> String {
+    fn login_hint(&self) -> String {
         match self.name.as_str() {
             "" => "its user gets a new refresh token".into(),
             name => format!("`tidings-trader login {name}`"),
@@ -130,22 +132,22 @@ impl Login {
     }
 
     /// Until when it holds at most, or since when the broker takes it no more, in ms since 1970.
-    pub(crate) fn ends(&self) -> Option<u64> {
-        let since = self.held().as_ref()?.since;
-        let expiry = self.lifetime_ms.map(|lifetime| since + lifetime);
-        expiry.into_iter().chain(*lock(&self.over)).min()
+    pub(crate) fn expires_at(&self) -> Option<u64> {
+        let logged_in_at = self.stored().as_ref()?.logged_in_at;
+        let expiry = self.lifetime_ms.map(|lifetime| logged_in_at + lifetime);
+        expiry.into_iter().chain(*lock(&self.revoked_at)).min()
     }
 
     /// Records that the broker has accepted it.
     pub(crate) fn mark_valid(&self) {
-        *lock(&self.over) = None;
+        *lock(&self.revoked_at) = None;
     }
 
     /// Keeps a new login.
-    pub(crate) fn begin(&self, token: &str, now: u64) -> io::Result<()> {
-        self.keep(StoredLogin {
+    pub(crate) fn store_new(&self, token: &str, now: u64) -> io::Result<()> {
+        self.persist(StoredLogin {
             token: token.to_owned(),
-            since: now,
+            logged_in_at: now,
             account: None,
         })?;
         self.mark_valid();
@@ -153,34 +155,34 @@ impl Login {
     }
 
     /// Keeps which of its accounts is meant.
-    pub(crate) fn choose(&self, number: &str) -> io::Result<()> {
-        let held = self.held().clone();
-        let held = held.ok_or_else(|| io::Error::other("nobody has logged in"))?;
+    pub(crate) fn select_account(&self, number: &str) -> io::Result<()> {
+        let stored = self.stored().clone();
+        let stored = stored.ok_or_else(|| io::Error::other("nobody has logged in"))?;
         let account = Some(number.to_owned());
-        self.keep(StoredLogin { account, ..held })
+        self.persist(StoredLogin { account, ..stored })
     }
 
     /// Keeps what renews the same login from now on, unless there is another one meanwhile.
-    pub(crate) fn renewed(&self, old: &str, new: &str) {
-        let held = self.held().clone();
-        if let Some(held) = held.filter(|held| held.token == old) {
+    pub(crate) fn rotate_token(&self, old: &str, new: &str) {
+        let stored = self.stored().clone();
+        if let Some(stored) = stored.filter(|stored| stored.token == old) {
             let token = new.to_owned();
-            if let Err(error) = self.keep(StoredLogin { token, ..held }) {
-                log::say(format_args!("a login cannot be kept: {error}"));
+            if let Err(error) = self.persist(StoredLogin { token, ..stored }) {
+                log::write(format_args!("a login cannot be kept: {error}"));
             }
         }
     }
 
     /// Whether a login could be kept.
-    pub(crate) fn is_kept(&self) -> bool {
-        self.key.is_some()
+    pub(crate) fn can_persist(&self) -> bool {
+        self.cipher.is_some()
     }
 
     /// The broker's number for the account: what was confirmed counts, and then what its user has chosen.
-    pub(crate) fn account(&self) -> Option<String> {
+    pub(crate) fn account_number(&self) -> Option<String> {
         let known = self.path.parent();
-        let known = known.and_then(|folder| confirmed(folder, &self.name));
-        known.or_else(|| self.held().as_ref()?.account.clone())
+        let known = known.and_then(|dir| confirmed_account_number(dir, &self.name));
+        known.or_else(|| self.stored().as_ref()?.account.clone())
     }
 
     /// Once this returns, no login or renewal that is still in flight writes the file.
@@ -188,7 +190,7 @@ impl Login {
         *lock(&self.is_closed) = true;
     }
 
-    fn keep(&self, held: StoredLogin) -> io::Result<()> {
+    fn persist(&self, stored: StoredLogin) -> io::Result<()> {
         let is_closed = lock(&self.is_closed);
         if *is_closed {
             return Err(io::Error::other(
@@ -196,19 +198,19 @@ impl Login {
             ));
         }
         // The old one may have ended already.
-        *self.held() = Some(held.clone());
-        let key = self.key.as_ref();
-        let key = key.ok_or_else(|| io::Error::other("there is no token_key"))?;
-        files::write(&self.path, &key.encrypt(&self.name, &held)?)
+        *self.stored() = Some(stored.clone());
+        let cipher = self.cipher.as_ref();
+        let cipher = cipher.ok_or_else(|| io::Error::other("there is no token_key"))?;
+        files::write_atomic(&self.path, &cipher.encrypt(&self.name, &stored)?)
     }
 
     fn read(&self) -> Option<StoredLogin> {
         let text = fs::read(&self.path).ok()?;
-        self.key.as_ref()?.decrypt(&self.name, &text)
+        self.cipher.as_ref()?.decrypt(&self.name, &text)
     }
 
-    fn held(&self) -> MutexGuard<'_, Option<StoredLogin>> {
-        lock(&self.held)
+    fn stored(&self) -> MutexGuard<'_, Option<StoredLogin>> {
+        lock(&self.stored)
     }
 }
 
@@ -217,39 +219,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_login_is_there_again_for_who_has_the_key_and_the_name() {
-        let folder = tempfile::tempdir().unwrap();
+    fn login_is_restored_only_with_same_key_and_name() {
+        let dir = tempfile::tempdir().unwrap();
         let open = |name: &str, key: Option<&str>| {
             let key = key.map(Secret::new);
-            Login::open(folder.path(), name, key.as_ref())
+            BrokerLogin::open(dir.path(), name, key.as_ref())
         };
         let login = open("ann", Some("key"));
-        let why = |login: &Login| login.token().unwrap_err().to_string();
-        assert!(why(&login).contains("login ann"));
-        login.begin("shown nowhere", 7).unwrap();
-        login.renewed("other", "nor that");
-        login.renewed("shown nowhere", "nor this, ever");
-        login.choose("22222222").unwrap();
-        let file = folder.path().join("login-ann");
+        let reason = |login: &BrokerLogin| login.token().unwrap_err().to_string();
+        assert!(reason(&login).contains("login ann"));
+        login.store_new("shown nowhere", 7).unwrap();
+        login.rotate_token("other", "nor that");
+        login.rotate_token("shown nowhere", "nor this, ever");
+        login.select_account("22222222").unwrap();
+        let file = dir.path().join("login-ann");
         assert!(!fs::read_to_string(&file).unwrap().contains("this, ever"));
-        let again = open("ann", Some("key"));
-        assert_eq!(again.token(), Ok("nor this, ever".into()));
-        assert_eq!(again.ends(), Some(LASTS + 7));
-        assert_eq!(again.account().as_deref(), Some("22222222"));
+        let reopened = open("ann", Some("key"));
+        assert_eq!(reopened.token(), Ok("nor this, ever".into()));
+        assert_eq!(reopened.expires_at(), Some(SCHWAB_LOGIN_LIFETIME_MS + 7));
+        assert_eq!(reopened.account_number().as_deref(), Some("22222222"));
         // The broker may end it earlier.
-        again.begin("new", now_ms()).unwrap();
-        again.is_over("why");
-        assert!(again.ends().unwrap() <= now_ms());
+        reopened.store_new("new", now_ms()).unwrap();
+        reopened.mark_revoked("why");
+        assert!(reopened.expires_at().unwrap() <= now_ms());
         assert!(open("ann", Some("other")).token().is_err());
-        assert!(why(&open("ann", None)).contains("token_key"));
-        fs::copy(&file, folder.path().join("login-bob")).unwrap();
+        assert!(reason(&open("ann", None)).contains("token_key"));
+        fs::copy(&file, dir.path().join("login-bob")).unwrap();
         assert!(open("bob", Some("key")).token().is_err());
 
-        again.close();
-        disconnect(folder.path(), "ann").unwrap();
-        again.renewed("new", "renewed late");
-        assert!(again.begin("redeemed late", 8).is_err());
-        assert!(is_disconnected(folder.path(), "ann"));
+        reopened.close();
+        disconnect(dir.path(), "ann").unwrap();
+        reopened.rotate_token("new", "renewed late");
+        assert!(reopened.store_new("redeemed late", 8).is_err());
+        assert!(is_disconnected(dir.path(), "ann"));
     }
 }
 

@@ -12,42 +12,43 @@ use serde_json::{Value, json};
 use tokio::{sync::Notify, time::timeout};
 
 use crate::{
-    account_worker::{AccountStanding, Desk, ExternalTrade},
-    broker::{Funds, Position, held},
-    client::{Client, NoAnswer},
-    discord::Discord,
-    journal::Lost,
-    json_fields::shown,
-    order::{News, NewsKind, Order, Traded},
-    order_json::moment,
+    account_worker::{AccountStatus, AccountWorker, ExternalTrade},
+    broker::{AccountSnapshot, Position, held_quantity},
+    client::{HttpClient, TransportError},
+    discord::DiscordWebhook,
+    journal::JournalWriteError,
+    json_fields::decimal_to_json,
+    order::{Execution, NotificationKind, Order, OrderNotification},
+    order_json::format_timestamp,
     settings::Gateway,
 };
 
 /// From a failure to the next try, at first and at most.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+const RETRY_BACKOFF_RANGE: (Duration, Duration) =
+    (Duration::from_millis(100), Duration::from_secs(5));
 /// A notice is given up after so many tries.
-const TRIES: u32 = 20;
+const MAX_NOTICE_ATTEMPTS: u32 = 20;
 /// Changes within this time make one portfolio.
-const JOINED: Duration = Duration::from_secs(1);
+const PORTFOLIO_DEBOUNCE: Duration = Duration::from_secs(1);
 
 /// Why a request to the node failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum GatewayError {
     #[error(transparent)]
-    NoResponse(#[from] NoAnswer),
+    NoResponse(#[from] TransportError),
     /// The status and the body of its response.
     #[error("{0} {1}")]
     Status(StatusCode, String),
 }
 
 pub(crate) struct Notifier {
-    client: Client,
+    client: HttpClient,
     gateway: Gateway,
-    discord: Arc<Discord>,
+    discord: Arc<DiscordWebhook>,
 }
 
 impl Notifier {
-    pub(crate) fn new(client: Client, gateway: Gateway, discord: Arc<Discord>) -> Self {
+    pub(crate) fn new(client: HttpClient, gateway: Gateway, discord: Arc<DiscordWebhook>) -> Self {
         Self {
             client,
             gateway,
@@ -56,141 +57,155 @@ impl Notifier {
     }
 
     /// Tells the owner of an account all that happens, until the disk fails.
-    pub(crate) async fn run(&self, desk: &Desk) -> Lost {
+    pub(crate) async fn run(&self, worker: &AccountWorker) -> JournalWriteError {
         let traded = Notify::new();
         // What happened while nobody told.
         traded.notify_one();
         tokio::select! {
-            lost = self.tell_all(desk, &traded) => lost,
-            never = self.notify_external_trades(desk, &traded) => match never {},
-            never = self.tell_notices(desk) => match never {},
-            never = self.show_portfolios(desk, &traded) => match never {},
+            error = self.notify_order_events(worker, &traded) => error,
+            never = self.notify_external_trades(worker, &traded) => match never {},
+            never = self.send_notices(worker) => match never {},
+            never = self.sync_portfolio(worker, &traded) => match never {},
         }
     }
 
     /// Each of the news, in order, until the gateway has it.
-    async fn tell_all(&self, desk: &Desk, traded: &Notify) -> Lost {
+    async fn notify_order_events(
+        &self,
+        worker: &AccountWorker,
+        traded: &Notify,
+    ) -> JournalWriteError {
         loop {
-            let (news, order) = match desk.next_news().await {
-                Ok(news) => news,
-                Err(lost) => return lost,
+            let (notification, order) = match worker.next_notification().await {
+                Ok(notification) => notification,
+                Err(error) => return error,
             };
-            if matches!(news.what, NewsKind::Unprotected(_)) && !holds(desk, &order).await {
+            if matches!(notification.kind, NotificationKind::Unprotected(_))
+                && !holds_position(worker, &order).await
+            {
                 // They were sold elsewhere.
-                if let Err(lost) = desk.told(news).await {
-                    return lost;
+                if let Err(error) = worker.mark_notified(notification).await {
+                    return error;
                 }
                 continue;
             }
-            let (route, body) = body(&news, &order);
-            self.discord.tell(&sentence(desk, &news, &order));
+            let (route, body) = notification_body(&notification, &order);
+            self.discord
+                .enqueue(&discord_message(worker, &notification, &order));
             // Backends that share a node must not share ids.
-            let id = json!(format!("{}:{}", order.created, news.id));
-            self.insist(desk, route, &id, &body).await;
+            let id = json!(format!("{}:{}", order.created_at, notification.id));
+            self.send_with_retry(worker, route, &id, &body).await;
             traded.notify_one();
-            if let Err(lost) = desk.told(news).await {
-                return lost;
+            if let Err(error) = worker.mark_notified(notification).await {
+                return error;
             }
         }
     }
 
     /// Each trade that was made elsewhere.
-    async fn notify_external_trades(&self, desk: &Desk, traded: &Notify) -> Infallible {
+    async fn notify_external_trades(&self, worker: &AccountWorker, traded: &Notify) -> Infallible {
         loop {
-            let trade = desk.next_external_trade().await;
-            let body = external_body(&trade);
+            let trade = worker.next_external_trade().await;
+            let body = external_trade_body(&trade);
             let (side, quantity, symbol) = (trade.side.name(), trade.quantity, &trade.symbol);
-            let name = &desk.name;
-            self.discord.tell(&format!(
+            let name = &worker.name;
+            self.discord.enqueue(&format!(
                 "{name}: {side} {quantity} {symbol}, made elsewhere"
             ));
-            self.insist(desk, "trades/executed", &body["tradeId"], &body)
+            self.send_with_retry(worker, "trades/executed", &body["tradeId"], &body)
                 .await;
-            desk.mark_external_trade_notified();
+            worker.mark_external_trade_notified();
             traded.notify_one();
         }
     }
 
     /// What else a user should know. It is not worth more than a few tries.
-    async fn tell_notices(&self, desk: &Desk) -> Infallible {
+    async fn send_notices(&self, worker: &AccountWorker) -> Infallible {
         loop {
-            let notice = desk.next_notice().await;
+            let notice = worker.next_notice().await;
             let order = notice.order.as_ref();
             let body = json!({
                 "noticeId": notice.id,
-                "account": desk.name,
+                "account": worker.name,
                 "kind": notice.kind,
                 "orderId": order.map(|(id, _)| id),
                 "symbol": order.map(|(_, symbol)| symbol),
                 "text": notice.text,
-                "time": moment(notice.at),
+                "time": format_timestamp(notice.at),
             });
-            for _ in 0..TRIES {
+            for _ in 0..MAX_NOTICE_ATTEMPTS {
                 let id = format!("{}:{}", notice.at, notice.id);
-                match self.post(desk, "notices", Some(&id), &body).await {
+                match self.post_to_user(worker, "notices", Some(&id), &body).await {
                     Ok(()) => break,
                     // A node of before knows no notices.
                     Err(GatewayError::Status(StatusCode::NOT_FOUND, _)) => break,
-                    Err(_) => tokio::time::sleep(PAUSES.1).await,
+                    Err(_) => tokio::time::sleep(RETRY_BACKOFF_RANGE.1).await,
                 }
             }
         }
     }
 
     /// Says something until the gateway has it.
-    async fn insist(&self, desk: &Desk, route: &str, id: &Value, body: &Value) {
-        let mut pause = PAUSES.0;
-        while let Err(why) = self.post(desk, route, id.as_str(), body).await {
-            desk.is_heard(Some(why.to_string()));
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSES.1);
+    async fn send_with_retry(&self, worker: &AccountWorker, route: &str, id: &Value, body: &Value) {
+        let mut backoff = RETRY_BACKOFF_RANGE.0;
+        while let Err(reason) = self.post_to_user(worker, route, id.as_str(), body).await {
+            worker.set_notify_error(Some(reason.to_string()));
+            tokio::time::sleep(backoff).await;
+            backoff = (backoff * 2).min(RETRY_BACKOFF_RANGE.1);
         }
-        desk.is_heard(None);
+        worker.set_notify_error(None);
     }
 
     /// The newest portfolio, after each trade, and now and then as prices move.
-    async fn show_portfolios(&self, desk: &Desk, traded: &Notify) -> Infallible {
+    async fn sync_portfolio(&self, worker: &AccountWorker, traded: &Notify) -> Infallible {
         loop {
-            let _ = timeout(desk.account.shown_every, traded.notified()).await;
-            tokio::time::sleep(JOINED).await;
-            if desk.standing() != AccountStanding::Good {
+            let _ = timeout(worker.account.portfolio_interval, traded.notified()).await;
+            tokio::time::sleep(PORTFOLIO_DEBOUNCE).await;
+            if worker.status() != AccountStatus::Confirmed {
                 // It may be somebody else's.
                 traded.notify_one();
                 continue;
             }
-            let is_shown = match desk.recent_funds(Duration::ZERO).await {
-                Ok(funds) => (self.post(desk, "portfolio", None, &portfolio(&funds)).await).is_ok(),
+            let is_synced = match worker.cached_snapshot(Duration::ZERO).await {
+                Ok(funds) => (self
+                    .post_to_user(worker, "portfolio", None, &portfolio_json(&funds))
+                    .await)
+                    .is_ok(),
                 Err(_) => false,
             };
-            desk.is_shown.store(is_shown, Relaxed);
-            if !is_shown {
-                tokio::time::sleep(PAUSES.1).await;
+            worker.is_portfolio_synced.store(is_synced, Relaxed);
+            if !is_synced {
+                tokio::time::sleep(RETRY_BACKOFF_RANGE.1).await;
                 traded.notify_one();
             }
         }
     }
 
-    async fn post(
+    async fn post_to_user(
         &self,
-        desk: &Desk,
+        worker: &AccountWorker,
         route: &str,
         id: Option<&str>,
         body: &Value,
     ) -> Result<(), GatewayError> {
-        let user = utf8_percent_encode(&desk.account.user, NON_ALPHANUMERIC);
+        let user = utf8_percent_encode(&worker.account.user, NON_ALPHANUMERIC);
         let path = format!("users/{user}/{route}");
-        self.say(Method::POST, &path, id, body).await.map(drop)
+        self.request(Method::POST, &path, id, body).await.map(drop)
     }
 
     /// Says how this program does, for the node's admin page.
     /// Gives what the node says to that.
-    pub(crate) async fn report(&self, name: &str, report: &Value) -> Result<Value, GatewayError> {
+    pub(crate) async fn put_status_report(
+        &self,
+        name: &str,
+        report: &Value,
+    ) -> Result<Value, GatewayError> {
         let name = utf8_percent_encode(name, NON_ALPHANUMERIC);
         let path = format!("executors/{name}");
-        self.say(Method::PUT, &path, None, report).await
+        self.request(Method::PUT, &path, None, report).await
     }
 
-    async fn say(
+    async fn request(
         &self,
         method: Method,
         path: &str,
@@ -201,83 +216,91 @@ impl Notifier {
         let bearer = format!("Bearer {}", self.gateway.api_key.expose());
         let mut headers = vec![("Authorization", &*bearer)];
         headers.extend(id.map(|id| ("Idempotency-Key", id)));
-        let answer = self.client.send(method, &url, &headers, Some(body)).await?;
-        match answer.status.is_success() {
-            true => Ok(answer.json()),
+        let response = self.client.send(method, &url, &headers, Some(body)).await?;
+        match response.status.is_success() {
+            true => Ok(response.json()),
             false => {
-                let body = String::from_utf8_lossy(&answer.body).into_owned();
-                Err(GatewayError::Status(answer.status, body))
+                let body = String::from_utf8_lossy(&response.body).into_owned();
+                Err(GatewayError::Status(response.status, body))
             }
         }
     }
 }
 
 /// Whether the account holds shares that an order is about, as far as the broker says.
-async fn holds(desk: &Desk, order: &Order) -> bool {
-    let funds = desk.funds().await;
-    !funds.is_ok_and(|funds| held(&funds.positions, &order.wish.symbol, None).is_zero())
+async fn holds_position(worker: &AccountWorker, order: &Order) -> bool {
+    let funds = worker.account_snapshot().await;
+    !funds.is_ok_and(|funds| held_quantity(&funds.positions, &order.request.symbol, None).is_zero())
 }
 
 /// The same for people who watch over it.
-fn sentence(desk: &Desk, news: &News, order: &Order) -> String {
-    let (side, symbol) = (order.wish.side.name(), &order.wish.symbol);
-    let what = match &news.what {
-        NewsKind::Filled(Traded { quantity, cost, .. }) => {
+fn discord_message(
+    worker: &AccountWorker,
+    notification: &OrderNotification,
+    order: &Order,
+) -> String {
+    let (side, symbol) = (order.request.side.name(), &order.request.symbol);
+    let summary = match &notification.kind {
+        NotificationKind::Filled(Execution { quantity, cost, .. }) => {
             let price = cost.checked_div(*quantity).unwrap_or_default();
             let price = price.round_dp(4).normalize();
             format!("{side} {quantity} {symbol} at {price}")
         }
-        NewsKind::Corrected(Traded { filled, .. }) => {
+        NotificationKind::Corrected(Execution { filled, .. }) => {
             format!("the broker has corrected {side} {symbol}: {filled} in all")
         }
-        NewsKind::Failed(why) => format!("{side} {symbol} failed: {why}"),
-        NewsKind::Unprotected(quantity) => format!("⚠ {quantity} {symbol} are held without a stop"),
+        NotificationKind::Failed(reason) => format!("{side} {symbol} failed: {reason}"),
+        NotificationKind::Unprotected(quantity) => {
+            format!("⚠ {quantity} {symbol} are held without a stop")
+        }
     };
-    format!("{}: {what} ({})", desk.name, order.id)
+    format!("{}: {summary} ({})", worker.name, order.id)
 }
 
 /// What is said of something that happened, and the route that it takes.
-fn body(news: &News, order: &Order) -> (&'static str, Value) {
-    let mut body = json!({
-        "tradeId": news.id,
+fn notification_body(notification: &OrderNotification, order: &Order) -> (&'static str, Value) {
+    let mut notification_body = json!({
+        "tradeId": notification.id,
         "orderId": order.id,
-        "symbol": order.wish.symbol,
-        "side": order.wish.side.name(),
-        "time": moment(news.at),
+        "symbol": order.request.symbol,
+        "side": order.request.side.name(),
+        "time": format_timestamp(notification.at),
     });
-    match &news.what {
-        NewsKind::Filled(traded) | NewsKind::Corrected(traded) => {
+    match &notification.kind {
+        NotificationKind::Filled(traded) | NotificationKind::Corrected(traded) => {
             let price = match traded.quantity.is_zero() {
                 true => order.cost.checked_div(traded.filled),
                 false => traded.cost.checked_div(traded.quantity),
             };
-            if matches!(news.what, NewsKind::Corrected(_)) {
-                body["correction"] = json!(true);
+            if matches!(notification.kind, NotificationKind::Corrected(_)) {
+                notification_body["correction"] = json!(true);
             }
-            body["time"] = json!(moment(traded.filled_at.unwrap_or(news.at)));
-            body["quantity"] = shown(traded.quantity);
-            body["price"] = shown(price.unwrap_or_default().round_dp(6));
-            body["filled"] = shown(traded.filled);
-            ("trades/executed", body)
+            notification_body["time"] = json!(format_timestamp(
+                traded.filled_at.unwrap_or(notification.at)
+            ));
+            notification_body["quantity"] = decimal_to_json(traded.quantity);
+            notification_body["price"] = decimal_to_json(price.unwrap_or_default().round_dp(6));
+            notification_body["filled"] = decimal_to_json(traded.filled);
+            ("trades/executed", notification_body)
         }
-        NewsKind::Unprotected(quantity) => {
-            body["quantity"] = shown(*quantity);
-            body["filled"] = shown(order.filled);
-            body["unprotected"] = json!(true);
-            body["reason"] = json!("the position has lost its stop");
-            ("trades/failed", body)
+        NotificationKind::Unprotected(quantity) => {
+            notification_body["quantity"] = decimal_to_json(*quantity);
+            notification_body["filled"] = decimal_to_json(order.filled);
+            notification_body["unprotected"] = json!(true);
+            notification_body["reason"] = json!("the position has lost its stop");
+            ("trades/failed", notification_body)
         }
-        NewsKind::Failed(reason) => {
-            body["quantity"] = shown(order.wish.quantity);
-            body["filled"] = shown(order.filled);
-            body["reason"] = json!(reason);
-            ("trades/failed", body)
+        NotificationKind::Failed(reason) => {
+            notification_body["quantity"] = decimal_to_json(order.request.quantity);
+            notification_body["filled"] = decimal_to_json(order.filled);
+            notification_body["reason"] = json!(reason);
+            ("trades/failed", notification_body)
         }
     }
 }
 
 /// What is said of a trade that was made elsewhere.
-fn external_body(trade: &ExternalTrade) -> Value {
+fn external_trade_body(trade: &ExternalTrade) -> Value {
     let price = trade.cost.checked_div(trade.quantity);
     let mut body = json!({
         "tradeId": trade.trade_id(),
@@ -285,41 +308,41 @@ fn external_body(trade: &ExternalTrade) -> Value {
         "elsewhere": true,
         "symbol": trade.symbol,
         "side": trade.side.name(),
-        "quantity": shown(trade.quantity),
-        "price": shown(price.unwrap_or_default().round_dp(6)),
-        "filled": shown(trade.filled),
-        "time": moment(trade.at),
+        "quantity": decimal_to_json(trade.quantity),
+        "price": decimal_to_json(price.unwrap_or_default().round_dp(6)),
+        "filled": decimal_to_json(trade.filled),
+        "time": format_timestamp(trade.at),
     });
-    trade.instrument.describe(&mut body);
+    trade.instrument.add_to_json(&mut body);
     body
 }
 
 /// An account, as dashboards have it. What the broker does not say is null, and not 0.
-pub(crate) fn portfolio(funds: &Funds) -> Value {
-    let known = |number, is_missing: bool| (!is_missing).then(|| shown(number));
+pub(crate) fn portfolio_json(funds: &AccountSnapshot) -> Value {
+    let known = |number, is_missing: bool| (!is_missing).then(|| decimal_to_json(number));
     let position = |held: &Position| {
         let mut position = json!({
             "symbol": held.symbol,
-            "quantity": shown(held.quantity),
+            "quantity": decimal_to_json(held.quantity),
             "price": known(held.price, held.lacks_price),
             "value": known(held.value, held.lacks_price),
-            "change": known(held.change, held.lacks_price),
+            "change": known(held.unrealized_pnl, held.lacks_price),
         });
         if let Some(currency) = &held.instrument.currency {
             position["currency"] = json!(currency);
         }
-        held.instrument.describe(&mut position);
+        held.instrument.add_to_json(&mut position);
         position
     };
-    let mut portfolio = json!({
-        "cash": shown(funds.cash),
-        "buyingPower": funds.power.map(shown),
-        "total": shown(funds.total),
+    let mut portfolio_json = json!({
+        "cash": decimal_to_json(funds.cash),
+        "buyingPower": funds.buying_power.map(decimal_to_json),
+        "total": decimal_to_json(funds.total_value),
         "dayChange": known(funds.day_change, funds.lacks_day_change),
         "positions": funds.positions.iter().map(position).collect::<Vec<_>>(),
     });
     if let Some(currency) = &funds.currency {
-        portfolio["currency"] = json!(currency);
+        portfolio_json["currency"] = json!(currency);
     }
-    portfolio
+    portfolio_json
 }

@@ -10,10 +10,10 @@ use tidings_base::random;
 use uuid::Uuid;
 
 use crate::{
-    broker::{Credentials, Failure},
-    client::Client,
+    broker::{BrokerError, Credentials},
+    client::HttpClient,
     locks::lock,
-    logins::Login,
+    logins::BrokerLogin,
     timestamp::now_ms,
 };
 
@@ -23,14 +23,14 @@ mod provider;
 pub(crate) use provider::Provider;
 
 /// How long a user may take.
-const PATIENCE: Duration = Duration::from_secs(15 * 60);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// What an account needs to log in.
 #[derive(Clone)]
 pub(crate) struct OAuthAccount {
     pub(crate) provider: Provider,
-    pub(crate) login: Arc<Login>,
-    pub(crate) program: Credentials,
+    pub(crate) login: Arc<BrokerLogin>,
+    pub(crate) credentials: Credentials,
     /// Where the broker's API begins.
     pub(crate) url: String,
     /// Where the broker sends the user back to.
@@ -41,21 +41,21 @@ pub(crate) struct OAuthAccount {
 
 /// Why there is no login.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NoLogin {
+pub(crate) enum LoginError {
     #[error(
         "{0}: nothing to log in to here: at Alpaca that needs `oauth = true`, and for Interactive Brokers a person logs in at its gateway"
     )]
-    Needless(String),
+    NotSupported(String),
     #[error("this login was not begun here, or is over: begin anew")]
-    Unknown,
+    UnknownState,
     #[error("{0} is another account at the broker")]
-    Other(String),
+    AccountMismatch(String),
     #[error("there is no token_key, with which logins are encrypted")]
-    NoKey,
+    NoTokenKey,
     #[error("the broker says: {0}")]
-    Refused(String),
+    Rejected(String),
     #[error(transparent)]
-    Broker(#[from] Failure),
+    Broker(#[from] BrokerError),
     #[error("it cannot be kept: {0}")]
     Disk(#[from] std::io::Error),
 }
@@ -64,7 +64,7 @@ pub(crate) enum NoLogin {
 #[derive(Clone, Debug)]
 struct PendingLogin {
     account: String,
-    until: Instant,
+    expires_at: Instant,
     /// The accounts at the broker among which the user is still to choose.
     choices: Vec<String>,
 }
@@ -91,80 +91,86 @@ pub(crate) struct LoginOutcome {
 
 /// All accounts whose users log in, and who is about to.
 pub(crate) struct OAuth {
-    client: Client,
+    client: HttpClient,
     oauth_accounts: BTreeMap<String, OAuthAccount>,
-    begun: PendingLogins,
+    pending: PendingLogins,
 }
 
 impl OAuth {
     /// `begun` are those who have begun before the settings were read anew.
     pub(crate) fn new(
-        client: Client,
+        client: HttpClient,
         oauth_accounts: BTreeMap<String, OAuthAccount>,
-        begun: PendingLogins,
+        pending: PendingLogins,
     ) -> Self {
         Self {
             client,
             oauth_accounts,
-            begun,
+            pending,
         }
     }
 
     /// Where the user of an account logs in.
-    pub(crate) fn begin(&self, account: &str) -> Result<String, NoLogin> {
+    pub(crate) fn start_login(&self, account: &str) -> Result<String, LoginError> {
         let oauth_account = self.oauth_accounts.get(account);
-        let oauth_account = oauth_account.ok_or_else(|| NoLogin::Needless(account.to_owned()))?;
-        if !oauth_account.login.is_kept() {
-            return Err(NoLogin::NoKey);
+        let oauth_account =
+            oauth_account.ok_or_else(|| LoginError::NotSupported(account.to_owned()))?;
+        if !oauth_account.login.can_persist() {
+            return Err(LoginError::NoTokenKey);
         }
         // Whoever could guess it could connect an account of their own.
         let state = Uuid::from_bytes(random::bytes()).simple().to_string();
-        self.waits_for(&state, account, vec![]);
+        self.add_pending(&state, account, vec![]);
         Ok(oauth_account.authorize_url(&state))
     }
 
     /// Who comes back with this word, if anybody may.
-    fn whose(&self, state: &str) -> Option<PendingLogin> {
-        let begun = self.begun();
-        let begun = begun.get(state);
-        begun.filter(|begun| begun.until > Instant::now()).cloned()
+    fn pending_login(&self, state: &str) -> Option<PendingLogin> {
+        let pending = self.pending();
+        let pending = pending.get(state);
+        pending
+            .filter(|pending| pending.expires_at > Instant::now())
+            .cloned()
     }
 
     /// Takes in with what the user has come back, or which account the user has chosen then.
-    pub(crate) async fn end(
+    pub(crate) async fn finish_login(
         &self,
         state: &str,
         code: Result<&str, &str>,
         number: Option<&str>,
-    ) -> Result<LoginOutcome, NoLogin> {
-        let begun = self.whose(state).ok_or(NoLogin::Unknown)?;
-        self.begun().remove(state);
-        let account = begun.account;
-        let oauth_account = self.oauth_accounts.get(&account).ok_or(NoLogin::Unknown)?;
-        if !begun.choices.is_empty() {
-            return self.chosen(state, &account, oauth_account, begun.choices, number);
+    ) -> Result<LoginOutcome, LoginError> {
+        let pending = self.pending_login(state).ok_or(LoginError::UnknownState)?;
+        self.pending().remove(state);
+        let account = pending.account;
+        let oauth_account = self
+            .oauth_accounts
+            .get(&account)
+            .ok_or(LoginError::UnknownState)?;
+        if !pending.choices.is_empty() {
+            return self.select_account(state, &account, oauth_account, pending.choices, number);
         }
-        let code = code.map_err(|why| NoLogin::Refused(why.to_owned()))?;
-        let grant = oauth_account.redeem(&self.client, code).await?;
+        let code = code.map_err(|reason| LoginError::Rejected(reason.to_owned()))?;
+        let grant = oauth_account.redeem_code(&self.client, code).await?;
         // The account stays the one that it was.
         let known = oauth_account
             .number
             .clone()
-            .or_else(|| oauth_account.login.account());
+            .or_else(|| oauth_account.login.account_number());
         let found = match grant.accounts {
             // It is asked for again before anything is traded.
             Err(_) if known.is_none() => vec![],
             found => found?,
         };
         if known.as_ref().is_some_and(|known| !found.contains(known)) {
-            return Err(NoLogin::Other(account));
+            return Err(LoginError::AccountMismatch(account));
         }
-        oauth_account.login.begin(&grant.token, now_ms())?;
+        oauth_account.login.store_new(&grant.token, now_ms())?;
         if let Some(known) = known.as_deref() {
-            oauth_account.login.choose(known)?;
+            oauth_account.login.select_account(known)?;
         }
         match known.is_none() && found.len() > 1 {
-            true => self.chosen(state, &account, oauth_account, found, number),
+            true => self.select_account(state, &account, oauth_account, found, number),
             false => Ok(LoginOutcome {
                 account,
                 choices: vec![],
@@ -173,21 +179,21 @@ impl OAuth {
     }
 
     /// Takes in which of the login's accounts is meant; if nobody has said it, that is waited for.
-    fn chosen(
+    fn select_account(
         &self,
         state: &str,
         account: &str,
         oauth_account: &OAuthAccount,
         choices: Vec<String>,
         number: Option<&str>,
-    ) -> Result<LoginOutcome, NoLogin> {
+    ) -> Result<LoginOutcome, LoginError> {
         let choices = match number.filter(|number| choices.iter().any(|one| one == number)) {
             Some(number) => {
-                oauth_account.login.choose(number)?;
+                oauth_account.login.select_account(number)?;
                 vec![]
             }
             None => {
-                self.waits_for(state, account, choices.clone());
+                self.add_pending(state, account, choices.clone());
                 choices
             }
         };
@@ -197,23 +203,23 @@ impl OAuth {
         })
     }
 
-    fn waits_for(&self, state: &str, account: &str, choices: Vec<String>) {
-        let mut begun = self.begun();
-        begun.retain(|_, begun| begun.until > Instant::now());
+    fn add_pending(&self, state: &str, account: &str, choices: Vec<String>) {
+        let mut pending = self.pending();
+        pending.retain(|_, pending| pending.expires_at > Instant::now());
         let new = PendingLogin {
             account: account.to_owned(),
-            until: Instant::now() + PATIENCE,
+            expires_at: Instant::now() + LOGIN_TIMEOUT,
             choices,
         };
-        begun.insert(state.to_owned(), new);
+        pending.insert(state.to_owned(), new);
     }
 
     /// Until when the login of an account holds, or since when it does not, in ms since 1970.
-    pub(crate) fn ends(&self, account: &str) -> Option<u64> {
-        self.oauth_accounts.get(account)?.login.ends()
+    pub(crate) fn login_expires_at(&self, account: &str) -> Option<u64> {
+        self.oauth_accounts.get(account)?.login.expires_at()
     }
 
-    fn begun(&self) -> MutexGuard<'_, BTreeMap<String, PendingLogin>> {
-        lock(&self.begun.0)
+    fn pending(&self) -> MutexGuard<'_, BTreeMap<String, PendingLogin>> {
+        lock(&self.pending.0)
     }
 }

@@ -17,7 +17,7 @@ pub(crate) enum Side {
 /// At which price.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Kind {
+pub(crate) enum OrderType {
     /// At any.
     #[default]
     Market,
@@ -39,24 +39,25 @@ pub(crate) enum Kind {
         limit: Decimal,
     },
     /// At any, once the price has gone so far from the best one since then.
-    Trail(Trail),
+    #[serde(rename = "trail")]
+    TrailingStop(TrailOffset),
 }
 
 /// How far a price may go from its best one.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Trail {
+pub(crate) enum TrailOffset {
     /// In money, for each share.
     Amount(Decimal),
     /// Of the best price, in hundredths.
     Percent(Decimal),
 }
 
-impl Trail {
+impl TrailOffset {
     /// The number, whatever it counts.
-    pub(crate) fn away(self) -> Decimal {
+    pub(crate) fn value(self) -> Decimal {
         match self {
-            Self::Amount(away) | Self::Percent(away) => away,
+            Self::Amount(value) | Self::Percent(value) => value,
         }
     }
 }
@@ -70,22 +71,24 @@ pub(crate) enum TimeInForce {
     Day,
     /// Until somebody cancels it.
     #[serde(rename = "gtc")]
-    UntilCanceled,
+    GoodTillCanceled,
     /// What cannot be filled at once is canceled.
     #[serde(rename = "ioc")]
-    AtOnce,
+    ImmediateOrCancel,
     /// All at once, or nothing.
     #[serde(rename = "fok")]
-    AllAtOnce,
+    FillOrKill,
 }
 
 /// The orders that close again the position that another one opens; one ends the other.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
-pub(crate) struct Exits {
+pub(crate) struct BracketExits {
     /// Takes the profit: a limit.
-    pub(crate) profit: Kind,
+    #[serde(rename = "profit")]
+    pub(crate) take_profit: OrderType,
     /// Stops the loss.
-    pub(crate) loss: Kind,
+    #[serde(rename = "loss")]
+    pub(crate) stop_loss: OrderType,
 }
 
 impl Side {
@@ -99,7 +102,7 @@ impl Side {
     }
 
     /// The one that undoes it.
-    pub(crate) fn other(self) -> Self {
+    pub(crate) fn opposite(self) -> Self {
         match self {
             Self::Buy => Self::Sell,
             Self::Sell => Self::Buy,
@@ -107,7 +110,7 @@ impl Side {
     }
 
     /// What holds the position that an order on this side closes: shares, or a debt of shares.
-    pub(crate) fn closes(self) -> Decimal {
+    pub(crate) fn closed_position_sign(self) -> Decimal {
         match self {
             Self::Buy => Decimal::NEGATIVE_ONE,
             Self::Sell => Decimal::ONE,
@@ -124,18 +127,18 @@ impl Side {
 }
 
 /// A limit at this price.
-pub(crate) fn limit_at(price: impl Into<Decimal>) -> Kind {
+pub(crate) fn limit_at(price: impl Into<Decimal>) -> OrderType {
     let limit = price.into();
-    Kind::Limit { limit }
+    OrderType::Limit { limit }
 }
 
 /// A stop at this price.
-pub(crate) fn stop_at(price: impl Into<Decimal>) -> Kind {
+pub(crate) fn stop_at(price: impl Into<Decimal>) -> OrderType {
     let stop = price.into();
-    Kind::Stop { stop }
+    OrderType::Stop { stop }
 }
 
-impl Kind {
+impl OrderType {
     /// As the brokers write it.
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -143,7 +146,7 @@ impl Kind {
             Self::Limit { .. } => "limit",
             Self::Stop { .. } => "stop",
             Self::StopLimit { .. } => "stop_limit",
-            Self::Trail(_) => "trailing_stop",
+            Self::TrailingStop(_) => "trailing_stop",
         }
     }
 
@@ -151,7 +154,7 @@ impl Kind {
     pub(crate) fn limit(self) -> Option<Decimal> {
         match self {
             Self::Limit { limit } | Self::StopLimit { limit, .. } => Some(limit),
-            Self::Market | Self::Stop { .. } | Self::Trail(_) => None,
+            Self::Market | Self::Stop { .. } | Self::TrailingStop(_) => None,
         }
     }
 
@@ -159,14 +162,14 @@ impl Kind {
     pub(crate) fn stop(self) -> Option<Decimal> {
         match self {
             Self::Stop { stop } | Self::StopLimit { stop, .. } => Some(stop),
-            Self::Market | Self::Limit { .. } | Self::Trail(_) => None,
+            Self::Market | Self::Limit { .. } | Self::TrailingStop(_) => None,
         }
     }
 
     /// How far the price may go, if that is what is waited for.
-    pub(crate) fn trail(self) -> Option<Trail> {
+    pub(crate) fn trail(self) -> Option<TrailOffset> {
         match self {
-            Self::Trail(trail) => Some(trail),
+            Self::TrailingStop(trail) => Some(trail),
             _ => None,
         }
     }
@@ -175,14 +178,14 @@ impl Kind {
     pub(crate) fn is_stop(self) -> bool {
         matches!(
             self,
-            Self::Stop { .. } | Self::StopLimit { .. } | Self::Trail(_)
+            Self::Stop { .. } | Self::StopLimit { .. } | Self::TrailingStop(_)
         )
     }
 
     /// The same with other prices, where it has such.
-    pub(crate) fn at(self, new_stop: Option<Decimal>, new_limit: Option<Decimal>) -> Self {
+    pub(crate) fn with_prices(self, new_stop: Option<Decimal>, new_limit: Option<Decimal>) -> Self {
         match self {
-            Self::Market | Self::Trail(_) => self,
+            Self::Market | Self::TrailingStop(_) => self,
             Self::Limit { limit } => Self::Limit {
                 limit: new_limit.unwrap_or(limit),
             },
@@ -202,9 +205,9 @@ impl TimeInForce {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Day => "day",
-            Self::UntilCanceled => "gtc",
-            Self::AtOnce => "ioc",
-            Self::AllAtOnce => "fok",
+            Self::GoodTillCanceled => "gtc",
+            Self::ImmediateOrCancel => "ioc",
+            Self::FillOrKill => "fok",
         }
     }
 }

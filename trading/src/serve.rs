@@ -3,18 +3,18 @@
 use std::{collections::BTreeSet, io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tidings_base::reloadable::Live;
+use tidings_base::reloadable::Reloadable;
 use tokio::{
     net::TcpListener,
     signal::unix::{SignalKind, signal},
     sync::mpsc,
 };
 
-use self::supervisor::House;
+use self::supervisor::Supervisor;
 use crate::{
     api::{AccountCommand, Api},
     http,
-    journal::{Journal, JournalError, Lost},
+    journal::{Journal, JournalError, JournalWriteError},
     log, login_reminder,
     notifier::Notifier,
     settings::{Settings, SettingsError},
@@ -26,17 +26,17 @@ mod connect;
 mod reload;
 mod supervisor;
 
-pub(crate) use connect::broker;
+pub(crate) use connect::build_broker;
 pub(crate) use reload::ReloadRequest;
 
 /// Changes of accounts that wait for the one under way. Further requests wait for a place.
-const ACCOUNT_COMMANDS: usize = 64;
+const MAX_QUEUED_ACCOUNT_COMMANDS: usize = 64;
 /// Reloads that wait for the one under way; more are refused.
-const RELOADS: usize = 8;
+const MAX_QUEUED_RELOADS: usize = 8;
 /// How long an order that has ended is kept at hand.
-const KEPT: Duration = Duration::from_secs(30 * 24 * 3_600);
+const ARCHIVE_AFTER: Duration = Duration::from_secs(30 * 24 * 3_600);
 /// How often old orders are looked for, and how many are worth the work.
-const TIDY: (Duration, usize) = (Duration::from_secs(3_600), 1_000);
+const COMPACTION_INTERVAL_AND_MIN_ORDERS: (Duration, usize) = (Duration::from_secs(3_600), 1_000);
 
 /// Why the executor does not run.
 #[derive(Debug, thiserror::Error)]
@@ -77,30 +77,33 @@ pub(crate) async fn serve(
     let listen = listener.local_addr().unwrap_or(listen);
     // Who asks for it before that ends the program.
     let mut hangup = signal(SignalKind::hangup()).map_err(ServeError::Signal)?;
-    let (reload, mut reloads) = mpsc::channel(RELOADS);
-    let (commands, mut account_commands) = mpsc::channel(ACCOUNT_COMMANDS);
-    let mut house = House::open(path, settings, (journal.clone(), records), reload, commands)?;
+    let (reload, mut reloads) = mpsc::channel(MAX_QUEUED_RELOADS);
+    let (commands, mut account_commands) = mpsc::channel(MAX_QUEUED_ACCOUNT_COMMANDS);
+    let mut supervisor =
+        Supervisor::open(path, settings, (journal.clone(), records), reload, commands)?;
     announce(listen);
-    let api = house.api.clone();
-    let accept = http::accept(&listener, move |request| Api::answer(api.clone(), request));
-    let minor = Minor {
-        api: house.api.clone(),
-        notifier: house.notifier.clone(),
+    let api = supervisor.api.clone();
+    let accept = http::accept_loop(&listener, move |request| {
+        Api::serve_request(api.clone(), request)
+    });
+    let background = BackgroundTasks {
+        api: supervisor.api.clone(),
+        notifier: supervisor.notifier.clone(),
         journal: journal.clone(),
     };
     let manage = async {
         loop {
             // All are cancel-safe. Whoever waits for a reply may have left.
             tokio::select! {
-                Some(ended) = house.tasks.join_next() => match ended {
+                Some(ended) = supervisor.tasks.join_next() => match ended {
                     Ok(Ok(())) => {}
                     Err(error) if error.is_cancelled() => {}
-                    Ok(Err(Lost)) | Err(_) => return,
+                    Ok(Err(JournalWriteError)) | Err(_) => return,
                 },
-                Some(()) = hangup.recv() => drop(house.reload_and_tell().await),
-                Some(reply) = reloads.recv() => drop(reply.send(house.reload_and_tell().await)),
+                Some(()) = hangup.recv() => drop(supervisor.reload_and_report().await),
+                Some(reply) = reloads.recv() => drop(reply.send(supervisor.reload_and_report().await)),
                 Some(AccountCommand { name, change, reply }) = account_commands.recv() => {
-                    drop(reply.send(house.change_account(&name, change).await));
+                    drop(reply.send(supervisor.change_account(&name, change).await));
                 }
             }
         }
@@ -108,8 +111,8 @@ pub(crate) async fn serve(
     let name = listen.to_string();
     tokio::select! {
         () = manage => {}
-        () = journal.failed() => {}
-        Lost = minor.run(&name) => {}
+        () = journal.wait_for_failure() => {}
+        JournalWriteError = background.run(&name) => {}
         never = accept => match never {},
     }
     Err(ServeError::Disk)
@@ -120,58 +123,59 @@ fn raise_file_limit() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     let current = maximum;
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, maximum }) {
-        log::say(format_args!(
+        log::write(format_args!(
             "the limit of open files cannot be raised: {error}"
         ));
     }
 }
 
 /// What is done now and then, for all accounts.
-struct Minor {
-    api: Live<Api>,
+struct BackgroundTasks {
+    api: Reloadable<Api>,
     notifier: Arc<Notifier>,
     journal: Journal,
 }
 
-impl Minor {
+impl BackgroundTasks {
     /// Works until the disk fails; `name` is where the API is.
-    async fn run(&self, name: &str) -> Lost {
-        let discord = self.api.now().discord.clone();
+    async fn run(&self, name: &str) -> JournalWriteError {
+        let discord = self.api.load().discord.clone();
         tokio::select! {
-            lost = self.tidy() => lost,
+            error = self.compact_journal() => error,
             never = login_reminder::run(&self.api) => match never {},
-            () = discord.run() => Lost,
-            never = Api::report(&self.api, &self.notifier, name) => match never {},
+            () = discord.run() => JournalWriteError,
+            never = Api::report_to_gateway(&self.api, &self.notifier, name) => match never {},
         }
     }
 
     /// Moves old orders to the archive.
-    async fn tidy(&self) -> Lost {
+    async fn compact_journal(&self) -> JournalWriteError {
         loop {
-            let desks = self.api.now().desks.clone();
-            let before = now_ms().saturating_sub(KEPT.as_millis() as u64);
-            let old = desks.iter().map(|desk| desk.book().ended_before(before));
+            let workers = self.api.load().workers.clone();
+            let before = now_ms().saturating_sub(ARCHIVE_AFTER.as_millis() as u64);
+            let old = workers
+                .iter()
+                .map(|worker| worker.book().archivable_before(before));
             let old: Vec<_> = old.collect();
-            let (count, all) = (old.iter().map(BTreeSet::len).sum::<usize>(), desks.iter());
-            let all: usize = all.map(|desk| desk.book().orders().count()).sum();
+            let (count, all) = (old.iter().map(BTreeSet::len).sum::<usize>(), workers.iter());
+            let all: usize = all.map(|worker| worker.book().orders().count()).sum();
             // Each time the whole journal is written anew.
-            if count >= TIDY.1.max(all / 4) {
-                let orders = desks
-                    .iter()
-                    .zip(&old)
-                    .flat_map(|(desk, old)| old.iter().map(|id| (desk.name.clone(), id.clone())));
+            if count >= COMPACTION_INTERVAL_AND_MIN_ORDERS.1.max(all / 4) {
+                let orders = workers.iter().zip(&old).flat_map(|(worker, old)| {
+                    old.iter().map(|id| (worker.name.clone(), id.clone()))
+                });
                 let orders = orders.collect();
                 match self.journal.archive(orders).await {
-                    Err(lost) => return lost,
+                    Err(error) => return error,
                     Ok(false) => {}
                     Ok(true) => {
-                        for (desk, old) in desks.iter().zip(&old) {
-                            desk.book().forget(old);
+                        for (worker, old) in workers.iter().zip(&old) {
+                            worker.book().forget(old);
                         }
                     }
                 }
             }
-            tokio::time::sleep(TIDY.0).await;
+            tokio::time::sleep(COMPACTION_INTERVAL_AND_MIN_ORDERS.0).await;
         }
     }
 }

@@ -17,17 +17,17 @@ mod secret;
 mod tests;
 
 use account::AccountFile;
-pub(crate) use account::{Account, AccountRequest, Environment, Name};
-pub(crate) use keys::{Admission, Keys, Scope};
-use keys::{KeyFile, SHORTEST};
+pub(crate) use account::{Account, AccountRequest, BrokerName, Environment};
+pub(crate) use keys::{ApiKeys, Authorization, Scope};
+use keys::{KeyFile, MIN_KEY_LEN};
 pub(crate) use secret::Secret;
-use secret::{SecretSource, check_shell_syntax, one, perhaps};
+use secret::{SecretSource, check_shell_syntax, optional_secret, required_secret};
 
 /// Where a node listens for backends.
-const GATEWAY: &str = "http://127.0.0.1:8081";
+const DEFAULT_GATEWAY_URL: &str = "http://127.0.0.1:8081";
 
 /// The shortest secret that a node takes for a hook.
-const MIN_HOOK_SECRET: usize = 16;
+const MIN_HOOK_SECRET_LEN: usize = 16;
 
 /// Why the settings cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -41,43 +41,45 @@ pub(crate) enum SettingsError {
         message: String,
     },
     #[error("{name}: the environment has no {variable}")]
-    Variable { name: String, variable: String },
+    UnsetVariable { name: String, variable: String },
     #[error("{name} is missing: set it, or {name}_file")]
     Missing { name: String },
     #[error("{name}: {why}")]
     Invalid { name: String, why: String },
     #[error("both {name} and {name}_file are set")]
-    Both { name: String },
+    ConflictingSources { name: String },
     #[error(
         "listen = {0}: programs on this machine alone may place orders, so it must be a loopback address"
     )]
-    Open(SocketAddr),
+    NotLoopback(SocketAddr),
     #[error("{0} has fewer than 32 characters")]
-    Short(String),
+    KeyTooShort(String),
     #[error("{0} is empty")]
     Empty(String),
-    #[error("hook_secret has fewer than {MIN_HOOK_SECRET} characters, which the node refuses too")]
+    #[error(
+        "hook_secret has fewer than {MIN_HOOK_SECRET_LEN} characters, which the node refuses too"
+    )]
     ShortHookSecret,
     #[error("{0}")]
     Request(String),
     #[error("{0} is for Alpaca; users of Interactive Brokers log in at its gateway")]
-    NoOAuth(String),
+    OAuthUnsupported(String),
     #[error("accounts.{0} was also added through the API: remove one of the two")]
-    AlsoStored(String),
+    DuplicateAccount(String),
     #[error("{0} cannot be decrypted: set the token_key that it was written with, or delete it")]
     Undecryptable(PathBuf),
     #[error("{0}.url must begin with http:// or https://")]
-    Url(String),
+    InvalidUrl(String),
     #[error("accounts.{0:?}: a name has letters, digits, - and _")]
-    Name(String),
+    InvalidAccountName(String),
     #[error("accounts.{name}.limits.{why}")]
-    Limit { name: String, why: String },
+    InvalidLimit { name: String, why: String },
 }
 
 /// What can be written as it is, or stand in a file of its own.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct File {
+struct SettingsFile {
     #[serde(default = "listen")]
     listen: SocketAddr,
     #[serde(default = "data_dir")]
@@ -111,7 +113,7 @@ pub(crate) struct Settings {
     pub(crate) listen: SocketAddr,
     pub(crate) data_dir: PathBuf,
     /// Of those that ask this program.
-    pub(crate) keys: Keys,
+    pub(crate) keys: ApiKeys,
     /// With it, users' own clients may place orders.
     pub(crate) hook_secret: Option<Secret>,
     /// Encrypts users' logins, and the accounts that are added through the API.
@@ -143,35 +145,38 @@ impl Settings {
 
     /// Where the executor listens and its key: all that whoever asks it has to know.
     pub(crate) fn address_and_key(path: &Path) -> Result<(SocketAddr, Secret), SettingsError> {
-        let file = File::parse(path, &read(path)?)?;
-        let key = one("api_key", file.api_key, file.api_key_file)?;
+        let file = SettingsFile::parse(path, &read(path)?)?;
+        let key = required_secret("api_key", file.api_key, file.api_key_file)?;
         Ok((file.listen, key))
     }
 
     fn parse(path: &Path, text: &str) -> Result<Self, SettingsError> {
-        let file = File::parse(path, text)?;
+        let file = SettingsFile::parse(path, text)?;
         check_shell_syntax(
             "data_dir",
-            shell_syntax::in_path(&file.data_dir.to_string_lossy()),
+            shell_syntax::check_path(&file.data_dir.to_string_lossy()),
         )?;
-        let api_key = one("api_key", file.api_key, file.api_key_file)?;
-        let hook_secret = perhaps("hook_secret", file.hook_secret, file.hook_secret_file)?;
-        let discord_url = perhaps("discord_url", file.discord_url, file.discord_url_file)?;
+        let api_key = required_secret("api_key", file.api_key, file.api_key_file)?;
+        let hook_secret = optional_secret("hook_secret", file.hook_secret, file.hook_secret_file)?;
+        let discord_url = optional_secret("discord_url", file.discord_url, file.discord_url_file)?;
         let is_url = |url: &Secret| {
             let uri = url.expose().parse::<hyper::Uri>();
             uri.is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")))
         };
         if !discord_url.as_ref().is_none_or(is_url) {
-            let (name, why) = (
+            let (name, reason) = (
                 "discord_url".into(),
                 "it is no URL that begins with https://".into(),
             );
-            return Err(SettingsError::Invalid { name, why });
+            return Err(SettingsError::Invalid { name, why: reason });
         }
-        let token_key = perhaps("token_key", file.token_key, file.token_key_file)?;
-        let url = file.gateway.url.unwrap_or_else(|| GATEWAY.to_owned());
-        has_scheme(&url, || "gateway".to_owned())?;
-        let key = one(
+        let token_key = optional_secret("token_key", file.token_key, file.token_key_file)?;
+        let url = file
+            .gateway
+            .url
+            .unwrap_or_else(|| DEFAULT_GATEWAY_URL.to_owned());
+        validate_url(&url, || "gateway".to_owned())?;
+        let key = required_secret(
             "gateway.api_key",
             file.gateway.api_key,
             file.gateway.api_key_file,
@@ -181,10 +186,12 @@ impl Settings {
             Ok((name, account))
         });
         let accounts = accounts.collect::<Result<BTreeMap<_, _>, SettingsError>>()?;
-        let wrong = match () {
-            () if !file.listen.ip().is_loopback() => SettingsError::Open(file.listen),
-            () if api_key.expose().len() < SHORTEST => SettingsError::Short("api_key".into()),
-            () if token_key.is_none() && accounts.values().any(Account::has_login) => {
+        let error = match () {
+            () if !file.listen.ip().is_loopback() => SettingsError::NotLoopback(file.listen),
+            () if api_key.expose().len() < MIN_KEY_LEN => {
+                SettingsError::KeyTooShort("api_key".into())
+            }
+            () if token_key.is_none() && accounts.values().any(Account::uses_oauth) => {
                 // It encrypts their logins.
                 SettingsError::Missing {
                     name: "token_key".into(),
@@ -192,18 +199,20 @@ impl Settings {
             }
             () if token_key
                 .as_ref()
-                .is_some_and(|key| key.expose().len() < SHORTEST) =>
+                .is_some_and(|key| key.expose().len() < MIN_KEY_LEN) =>
             {
-                SettingsError::Short("token_key".into())
+                SettingsError::KeyTooShort("token_key".into())
             }
-            () if (hook_secret.as_ref()).is_some_and(|it| it.expose().len() < MIN_HOOK_SECRET) => {
+            () if (hook_secret.as_ref())
+                .is_some_and(|it| it.expose().len() < MIN_HOOK_SECRET_LEN) =>
+            {
                 SettingsError::ShortHookSecret
             }
             () => {
                 return Ok(Self {
                     listen: file.listen,
                     data_dir: file.data_dir,
-                    keys: Keys::new(api_key, file.api_keys)?,
+                    keys: ApiKeys::new(api_key, file.api_keys)?,
                     hook_secret,
                     token_key,
                     discord_url,
@@ -215,17 +224,17 @@ impl Settings {
                 });
             }
         };
-        Err(wrong)
+        Err(error)
     }
 }
 
-fn has_scheme(url: &str, of: impl Fn() -> String) -> Result<(), SettingsError> {
-    let unexpanded = shell_syntax::in_text(url, "write the value itself");
-    check_shell_syntax(&format!("{}.url", of()), unexpanded)?;
+fn validate_url(url: &str, setting_name: impl Fn() -> String) -> Result<(), SettingsError> {
+    let unexpanded = shell_syntax::check_text(url, "write the value itself");
+    check_shell_syntax(&format!("{}.url", setting_name()), unexpanded)?;
     let starts = ["http://", "https://"];
     match starts.iter().any(|start| url.starts_with(start)) {
         true => Ok(()),
-        false => Err(SettingsError::Url(of())),
+        false => Err(SettingsError::InvalidUrl(setting_name())),
     }
 }
 
@@ -236,7 +245,7 @@ fn read(path: &Path) -> Result<String, SettingsError> {
     })
 }
 
-impl File {
+impl SettingsFile {
     fn parse(path: &Path, text: &str) -> Result<Self, SettingsError> {
         toml::from_str(text).map_err(|error| SettingsError::Toml {
             path: path.to_owned(),

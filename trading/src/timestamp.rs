@@ -4,21 +4,21 @@ pub(crate) use tidings_base::clock::now_ms;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 /// A time in ms since 1970.
-pub(crate) fn at(ms: u64) -> OffsetDateTime {
-    let at = OffsetDateTime::from_unix_timestamp_nanos(i128::from(ms) * 1_000_000);
-    at.unwrap_or(OffsetDateTime::UNIX_EPOCH)
+pub(crate) fn from_ms(ms: u64) -> OffsetDateTime {
+    let datetime = OffsetDateTime::from_unix_timestamp_nanos(i128::from(ms) * 1_000_000);
+    datetime.unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }
 
 /// The same the other way round.
-pub(crate) fn ms(at: impl Into<OffsetDateTime>) -> u64 {
-    let ms = at.into().unix_timestamp_nanos() / 1_000_000;
-    u64::try_from(ms).unwrap_or_default()
+pub(crate) fn to_ms(at: impl Into<OffsetDateTime>) -> u64 {
+    let unix_ms = at.into().unix_timestamp_nanos() / 1_000_000;
+    u64::try_from(unix_ms).unwrap_or_default()
 }
 
-pub(crate) fn read(text: &str) -> Option<OffsetDateTime> {
+pub(crate) fn parse_rfc3339(text: &str) -> Option<OffsetDateTime> {
     OffsetDateTime::parse(text, &Rfc3339).ok()
 }
 
-pub(crate) fn written(at: impl Into<OffsetDateTime>) -> String {
+pub(crate) fn format_rfc3339(at: impl Into<OffsetDateTime>) -> String {
     at.into().format(&Rfc3339).unwrap_or_default()
 }

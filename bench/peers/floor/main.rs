@@ -22,10 +22,10 @@ use mio::{
 use socket2::{Domain, Socket, Type};
 
 const LISTENER: Token = Token(usize::MAX);
-const BUFFER: usize = 64 * 1024;
+const READ_BUFFER_BYTES: usize = 64 * 1024;
 const BACKLOG: i32 = 4096;
 /// Joined frames wait this long for the next emit.
-const LINGER: Duration = Duration::from_millis(2);
+const COALESCE_LINGER: Duration = Duration::from_millis(2);
 
 /// What is known of a connection.
 enum Peer {
@@ -34,16 +34,16 @@ enum Peer {
     /// It upgraded and has sent so many frames.
     WebSocket { frames: usize },
     /// It left.
-    Gone,
+    Closed,
 }
 
-struct Floor {
+struct BaselineServer {
     poll: Poll,
     listener: TcpListener,
     peers: Vec<(TcpStream, Peer)>,
     buffer: Vec<u8>,
     /// Frames that are yet to be written, of so many emits.
-    joined: (Vec<u8>, usize),
+    pending: (Vec<u8>, usize),
     /// How many emits make a write.
     join: usize,
 }
@@ -67,24 +67,24 @@ fn main() -> io::Result<()> {
         io::stdout(),
         "{{\"port\": {port}, \"version\": \"{version}\"}}"
     )?;
-    let floor = Floor {
+    let floor = BaselineServer {
         poll,
         listener,
         peers: Vec::new(),
-        buffer: vec![0; BUFFER],
-        joined: (Vec::new(), 0),
+        buffer: vec![0; READ_BUFFER_BYTES],
+        pending: (Vec::new(), 0),
         join,
     };
     floor.serve()
 }
 
-impl Floor {
+impl BaselineServer {
     fn serve(mut self) -> io::Result<()> {
         let mut events = Events::with_capacity(1024);
         loop {
-            let (_, waiting) = self.joined;
+            let (_, waiting) = self.pending;
             self.poll
-                .poll(&mut events, (waiting > 0).then_some(LINGER))?;
+                .poll(&mut events, (waiting > 0).then_some(COALESCE_LINGER))?;
             if events.is_empty() {
                 self.flush()?;
             }
@@ -118,7 +118,7 @@ impl Floor {
         let (stream, peer) = &mut self.peers[number];
         let count = match stream.read(&mut self.buffer) {
             Ok(0) | Err(_) => {
-                *peer = Peer::Gone;
+                *peer = Peer::Closed;
                 return self.poll.registry().deregister(stream);
             }
             Ok(count) => count,
@@ -146,12 +146,12 @@ impl Floor {
                     .skip(1)
                     .try_for_each(|request| self.emit(number, &frame(&event(request))))
             }
-            Peer::Gone => Ok(()),
+            Peer::Closed => Ok(()),
         }
     }
 
     fn emit(&mut self, emitter: usize, frame: &[u8]) -> io::Result<()> {
-        let (frames, emits) = &mut self.joined;
+        let (frames, emits) = &mut self.pending;
         frames.extend_from_slice(frame);
         *emits += 1;
         if *emits >= self.join {
@@ -164,7 +164,7 @@ impl Floor {
 
     /// One write to each socket.
     fn flush(&mut self) -> io::Result<()> {
-        let (frames, emits) = &mut self.joined;
+        let (frames, emits) = &mut self.pending;
         for (stream, peer) in &mut self.peers {
             if matches!(peer, Peer::WebSocket { .. }) {
                 stream.write_all(frames)?;

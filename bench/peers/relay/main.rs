@@ -12,7 +12,7 @@ use std::{
     thread,
 };
 
-const BUFFER: usize = 64 * 1024;
+const COPY_BUFFER_BYTES: usize = 64 * 1024;
 
 fn main() -> io::Result<()> {
     let server = env::args().nth(1).ok_or(io::ErrorKind::InvalidInput)?;
@@ -26,16 +26,16 @@ fn main() -> io::Result<()> {
     for client in listener.incoming() {
         let (client, server) = (client?, TcpStream::connect(&server)?);
         let back = (server.try_clone()?, client.try_clone()?);
-        thread::spawn(move || hand_on(client, server));
-        thread::spawn(move || hand_on(back.0, back.1));
+        thread::spawn(move || copy_stream(client, server));
+        thread::spawn(move || copy_stream(back.0, back.1));
     }
     Ok(())
 }
 
 /// One way, until one of them ends.
-fn hand_on(mut from: TcpStream, mut to: TcpStream) -> io::Result<()> {
+fn copy_stream(mut from: TcpStream, mut to: TcpStream) -> io::Result<()> {
     to.set_nodelay(true)?;
-    let mut buffer = vec![0; BUFFER];
+    let mut buffer = vec![0; COPY_BUFFER_BYTES];
     loop {
         match from.read(&mut buffer)? {
             0 => return to.shutdown(std::net::Shutdown::Write),

@@ -7,64 +7,64 @@ use anyhow::Result;
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::connected;
+use super::connect_fleet;
 use crate::{
     emitter::{Burst, Emitter},
     process::memory_kib,
-    source::Emits,
-    stats::Faults,
-    target::{Subject, seconds},
+    source::EmitOptions,
+    stats::DeliveryFaults,
+    target::{TargetOptions, parse_seconds},
 };
 
 /// Arguments of `idle`.
 #[derive(Debug, Args)]
-pub(crate) struct Idle {
+pub(crate) struct IdleScenario {
     #[command(flatten)]
-    subject: Subject,
+    target: TargetOptions,
     #[command(flatten)]
-    emits: Emits,
+    emits: EmitOptions,
     /// Seconds of silence before memory is read.
-    #[arg(long, default_value = "5", value_parser = seconds)]
+    #[arg(long, default_value = "5", value_parser = parse_seconds)]
     settle: Duration,
     /// Emits to all clients in the flood; 0 skips it.
     #[arg(long, default_value_t = 100)]
     flood: u64,
     /// Seconds of silence after the flood before memory is read again.
-    #[arg(long, default_value = "10", value_parser = seconds)]
+    #[arg(long, default_value = "10", value_parser = parse_seconds)]
     flood_settle: Duration,
 }
 
-impl Idle {
+impl IdleScenario {
     /// Connects, waits, reads; then floods, waits, reads.
     pub(crate) fn measure(&self) -> Result<Value> {
-        let Self { subject, flood, .. } = self;
-        let empty = memory_kib(subject.pid, "VmRSS")?;
-        let each = |field| {
-            Ok::<_, anyhow::Error>(
-                (memory_kib(subject.pid, field)? - empty) / subject.clients as f64,
-            )
+        let Self { target, flood, .. } = self;
+        let empty = memory_kib(target.pid, "VmRSS")?;
+        let kib_per_client = |field| {
+            Ok::<_, anyhow::Error>((memory_kib(target.pid, field)? - empty) / target.clients as f64)
         };
-        let (mut fleet, connect) = connected(subject)?;
+        let (mut fleet, connect) = connect_fleet(target)?;
         fleet.serve_for(self.settle)?;
-        let before = each("VmRSS")?;
+        let before = kib_per_client("VmRSS")?;
         let mut after = Value::Null;
         if *flood > 0 {
-            let mut emitter = Emitter::new(&self.emits, subject, &fleet)?;
+            let mut emitter = Emitter::new(&self.emits, target, &fleet)?;
             let burst = Burst {
-                every: None,
+                interval: None,
                 batches: *flood,
-                time: Duration::MAX,
+                duration: Duration::MAX,
             };
-            emitter.run(&mut fleet, burst, false, subject.grace)?;
+            emitter.run(&mut fleet, burst, false, target.grace)?;
             fleet.serve_for(self.flood_settle)?;
-            after = json!({"kib_per_connection": each("VmRSS")?, "peak_kib_per_connection": each("VmHWM")?});
+            after = json!({"kib_per_connection": kib_per_client("VmRSS")?, "peak_kib_per_connection": kib_per_client("VmHWM")?});
         }
-        let (lost, faults) = (fleet.losses(), fleet.tally.faults);
-        let is_exact = fleet.clients().all(|client| client.got.count == *flood);
+        let (lost, faults) = (fleet.losses(), fleet.stats.faults);
+        let is_exact = fleet
+            .clients()
+            .all(|client| client.received.count == *flood);
         Ok(json!({
             "scenario": "idle",
-            "valid": lost.is_none() && is_exact && faults == Faults::default(),
-            "clients": subject.clients,
+            "valid": lost.is_none() && is_exact && faults == DeliveryFaults::default(),
+            "clients": target.clients,
             "lost": lost,
             "empty_kib": empty,
             "kib_per_connection": before,

@@ -12,56 +12,56 @@ use std::{
 
 use serde_json::Value;
 
-use super::wire::{Wire, send};
+use super::wire::{BufferedStream, send};
 
 /// With which event to the client, from 0, a fault shows.
-const AT: u64 = 6;
+const FAULT_EVENT_INDEX: u64 = 6;
 
 /// What the server does wrong, to its first client unless said otherwise.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Fault {
     None,
     /// An event is sent twice.
-    Repeats,
+    DuplicateEvent,
     /// Two events change places.
-    Swaps,
+    SwapEvents,
     /// The connection is closed.
-    Closes,
+    CloseConnection,
     /// An event does not come.
-    Drops,
+    DropEvent,
     /// No more events come.
-    Stops,
+    StopDelivering,
     /// An event goes to the second client instead.
-    Misdirects,
+    MisdirectEvent,
     /// Only the newest event of a room in a request is delivered.
-    Conflates,
+    Conflate,
     /// So many clients, the first ones, are refused by CONNECT_ERROR.
-    Refuses(u64),
+    RejectConnects(u64),
     /// An emit is answered with 500, or with an error in its line.
-    Fails,
+    FailEmit,
     /// Acknowledgements of all that is not subscribing are refusals.
-    Denies,
+    RejectProbes,
     /// They do not come.
-    Ignores,
+    IgnoreProbes,
     /// The subscribing of the first client is not acknowledged.
-    Mute,
+    IgnoreSubscribe,
 }
 
 /// A client that subscribed.
-struct Member {
+struct Subscriber {
     stream: TcpStream,
     /// Names of its rooms.
     rooms: Value,
     /// Events for it so far.
     events: u64,
     /// A packet that is sent after the next one.
-    held: Option<String>,
+    delayed_packet: Option<String>,
 }
 
 pub(crate) struct FakeServer {
     fault: Fault,
-    members: Mutex<Vec<Member>>,
-    joins: AtomicU64,
+    subscribers: Mutex<Vec<Subscriber>>,
+    connection_count: AtomicU64,
 }
 
 impl FakeServer {
@@ -70,8 +70,8 @@ impl FakeServer {
         let address = listener.local_addr().unwrap();
         let server = Arc::new(Self {
             fault,
-            members: Mutex::default(),
-            joins: AtomicU64::new(0),
+            subscribers: Mutex::default(),
+            connection_count: AtomicU64::new(0),
         });
         thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
@@ -84,8 +84,8 @@ impl FakeServer {
 
     fn serve(&self, stream: TcpStream) -> Option<()> {
         stream.set_nodelay(true).unwrap();
-        let mut wire = Wire::new(stream);
-        let head = wire.head()?;
+        let mut wire = BufferedStream::new(stream);
+        let head = wire.read_head()?;
         if head.starts_with("POST ") {
             return self.serve_emits(head, wire);
         }
@@ -93,21 +93,23 @@ impl FakeServer {
         assert!(head.starts_with(upgrade), "{head}");
         wire.write("HTTP/1.1 101 Switching Protocols\r\n\r\n")?;
         send(&wire.stream, r#"0{"sid":"e"}"#);
-        let join = self.joins.fetch_add(1, Ordering::Relaxed);
+        let connection_index = self.connection_count.fetch_add(1, Ordering::Relaxed);
         loop {
-            let packet = wire.packet()?;
-            if let Some(answer) = self.answer(&wire.stream, join, &packet) {
-                send(&wire.stream, &answer);
+            let packet = wire.read_packet()?;
+            if let Some(reply) = self.reply_to(&wire.stream, connection_index, &packet) {
+                send(&wire.stream, &reply);
             }
         }
     }
 
-    fn answer(&self, stream: &TcpStream, join: u64, packet: &str) -> Option<String> {
+    fn reply_to(&self, stream: &TcpStream, connection_index: u64, packet: &str) -> Option<String> {
         if let Some(auth) = packet.strip_prefix("40") {
             let auth: Value = serde_json::from_str(auth).unwrap();
             assert!(auth["userId"].as_str().unwrap().starts_with('u'), "{auth}");
             return Some(match self.fault {
-                Fault::Refuses(count) if join < count => r#"44{"message":"no room"}"#.to_owned(),
+                Fault::RejectConnects(count) if connection_index < count => {
+                    r#"44{"message":"no room"}"#.to_owned()
+                }
                 _ => r#"40{"sid":"s"}"#.to_owned(),
             });
         }
@@ -115,26 +117,26 @@ impl FakeServer {
         let event: Value = serde_json::from_str(&format!("[{event}")).unwrap();
         let is_subscribing = event[0] == "subscribe:bench";
         if is_subscribing {
-            self.members
+            self.subscribers
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
-                .push(Member {
+                .push(Subscriber {
                     stream: stream.try_clone().unwrap(),
                     rooms: event[1].clone(),
                     events: 0,
-                    held: None,
+                    delayed_packet: None,
                 });
         }
         match self.fault {
-            Fault::Denies if !is_subscribing => Some(format!(r#"43{id}[{{"ok":false}}]"#)),
-            Fault::Ignores if !is_subscribing => None,
-            Fault::Mute if join == 0 => None,
+            Fault::RejectProbes if !is_subscribing => Some(format!(r#"43{id}[{{"ok":false}}]"#)),
+            Fault::IgnoreProbes if !is_subscribing => None,
+            Fault::IgnoreSubscribe if connection_index == 0 => None,
             _ => Some(format!(r#"43{id}[{{"ok":true}}]"#)),
         }
     }
 
     /// Serves requests, or the lines of one that does not end.
-    fn serve_emits(&self, mut head: String, mut wire: Wire) -> Option<()> {
+    fn serve_emits(&self, mut head: String, mut wire: BufferedStream) -> Option<()> {
         assert!(head.contains("\r\nX-Key: k\r\n"), "{head}");
         if head.starts_with("POST /stream ") {
             assert!(
@@ -143,7 +145,7 @@ impl FakeServer {
             );
             wire.write("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")?;
             loop {
-                for item in wire.chunk()?.lines() {
+                for item in wire.read_chunk()?.lines() {
                     let line = match self.emit(&[serde_json::from_str(item).unwrap()]) {
                         true => "{\"id\":\"x\"}\n",
                         false => "{\"error\":{}}\n",
@@ -154,7 +156,7 @@ impl FakeServer {
         }
         loop {
             let length = head.rsplit_once("Content-Length: ").unwrap().1;
-            let body = wire.take(length.trim().parse().unwrap())?;
+            let body = wire.read_exact(length.trim().parse().unwrap())?;
             let items = match serde_json::from_str(&body).unwrap() {
                 Value::Array(items) => items,
                 one => vec![one],
@@ -166,56 +168,61 @@ impl FakeServer {
             wire.write(&format!(
                 "HTTP/1.1 {status}\r\nContent-Length: 2\r\n\r\n{{}}"
             ))?;
-            head = wire.head()?;
+            head = wire.read_head()?;
         }
     }
 
     /// Delivers; whether that is what the caller is told.
     fn emit(&self, items: &[Value]) -> bool {
-        let mut members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut is_taken = true;
-        for (place, item) in items.iter().enumerate() {
+        let mut subscribers = self
+            .subscribers
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let mut is_accepted = true;
+        for (position, item) in items.iter().enumerate() {
             let room = &item["symbol"];
-            let is_newest = items[place + 1..]
+            let is_newest = items[position + 1..]
                 .iter()
                 .all(|later| later["symbol"] != *room);
-            if self.fault == Fault::Conflates && !is_newest {
+            if self.fault == Fault::Conflate && !is_newest {
                 continue;
             }
             let packet = format!("42[\"quote\",{item}]");
-            for index in 0..members.len() {
-                if members[index].rooms.as_array().unwrap().contains(room) {
-                    is_taken &= self.deliver(&mut members, index, &packet);
+            for index in 0..subscribers.len() {
+                if subscribers[index].rooms.as_array().unwrap().contains(room) {
+                    is_accepted &= self.deliver(&mut subscribers, index, &packet);
                 }
             }
         }
-        is_taken
+        is_accepted
     }
 
-    fn deliver(&self, members: &mut [Member], index: usize, packet: &str) -> bool {
-        let member = &mut members[index];
-        let number = member.events;
-        member.events += 1;
-        let is_faulty = index == 0 && number == AT;
+    fn deliver(&self, subscribers: &mut [Subscriber], index: usize, packet: &str) -> bool {
+        let subscriber = &mut subscribers[index];
+        let number = subscriber.events;
+        subscriber.events += 1;
+        let is_faulty = index == 0 && number == FAULT_EVENT_INDEX;
         match self.fault {
-            Fault::Closes if is_faulty => member.stream.shutdown(Shutdown::Both).unwrap(),
-            Fault::Swaps if is_faulty => {
-                member.held = Some(packet.to_owned());
+            Fault::CloseConnection if is_faulty => {
+                subscriber.stream.shutdown(Shutdown::Both).unwrap()
+            }
+            Fault::SwapEvents if is_faulty => {
+                subscriber.delayed_packet = Some(packet.to_owned());
                 return true;
             }
-            Fault::Repeats if is_faulty => send(&member.stream, packet),
-            Fault::Drops if is_faulty => return true,
-            Fault::Stops if index == 0 && number >= AT => return true,
-            Fault::Misdirects if is_faulty => {
-                send(&members[1].stream, packet);
+            Fault::DuplicateEvent if is_faulty => send(&subscriber.stream, packet),
+            Fault::DropEvent if is_faulty => return true,
+            Fault::StopDelivering if index == 0 && number >= FAULT_EVENT_INDEX => return true,
+            Fault::MisdirectEvent if is_faulty => {
+                send(&subscribers[1].stream, packet);
                 return true;
             }
-            Fault::Fails if is_faulty => return false,
+            Fault::FailEmit if is_faulty => return false,
             _ => {}
         }
-        send(&member.stream, packet);
-        if let Some(packet) = member.held.take() {
-            send(&member.stream, &packet);
+        send(&subscriber.stream, packet);
+        if let Some(packet) = subscriber.delayed_packet.take() {
+            send(&subscriber.stream, &packet);
         }
         true
     }

@@ -33,17 +33,22 @@ const SOME_ROOMS: &[&str] = &[
 ];
 
 /// What the generator says of a server, and in which words it fails.
-fn load(target: SocketAddr, command: &str, more: &[&str]) -> Result<Value, (Value, String)> {
-    let mut load = Command::new(env!("CARGO_BIN_EXE_tidings-load"));
+fn load_generator(
+    target: SocketAddr,
+    command: &str,
+    more: &[&str],
+) -> Result<Value, (Value, String)> {
+    let mut load_generator = Command::new(env!("CARGO_BIN_EXE_tidings-load"));
     // One client after the other, so that the fault's client is the first one.
     let concurrency = if more.contains(&"--retry") { 20 } else { 1 };
-    load.args([command, "--path=/live/", "--clients=20", "--grace=0.5"]);
-    load.arg(format!("--concurrency={concurrency}"));
-    load.args([
+    load_generator.args([command, "--path=/live/", "--clients=20", "--grace=0.5"]);
+    load_generator.arg(format!("--concurrency={concurrency}"));
+    load_generator.args([
         r#"--auth={"userId":"u{n}"}"#,
         r#"--subscribe=["subscribe:bench",{rooms}]"#,
     ]);
-    load.arg(format!("--target={target}"))
+    load_generator
+        .arg(format!("--target={target}"))
         .arg(format!("--pid={}", std::process::id()));
     if command != "connect" {
         let path = if more.contains(&"--stream") {
@@ -51,25 +56,26 @@ fn load(target: SocketAddr, command: &str, more: &[&str]) -> Result<Value, (Valu
         } else {
             "emit"
         };
-        load.arg(format!("--emit-url=http://{target}/{path}"))
+        load_generator
+            .arg(format!("--emit-url=http://{target}/{path}"))
             .arg("--emit-header=X-Key: k");
-        load.arg(r#"--emit-body={"ts":{now},"symbol":"S{room}","seq":{seq}}"#);
+        load_generator.arg(r#"--emit-body={"ts":{now},"symbol":"S{room}","seq":{seq}}"#);
     }
-    let done = load.args(more).output().unwrap();
-    let report = serde_json::from_slice(&done.stdout).unwrap_or(Value::Null);
-    match done.status.success() {
+    let output = load_generator.args(more).output().unwrap();
+    let report = serde_json::from_slice(&output.stdout).unwrap_or(Value::Null);
+    match output.status.success() {
         true => Ok(report),
-        false => Err((report, String::from_utf8(done.stderr).unwrap())),
+        false => Err((report, String::from_utf8(output.stderr).unwrap())),
     }
 }
 
-fn emitted(fault: Fault, more: &[&[&str]]) -> Result<Value, (Value, String)> {
-    load(FakeServer::start(fault), "emit", &more.concat())
+fn run_emit_scenario(fault: Fault, more: &[&[&str]]) -> Result<Value, (Value, String)> {
+    load_generator(FakeServer::start(fault), "emit", &more.concat())
 }
 
 #[test]
-fn a_sound_server_is_valid_by_any_rooms_way_and_pace() {
-    let (batch, stream, flat) = (
+fn correct_server_is_valid_for_all_layouts_modes_and_rates() {
+    let (batch, stream, unpaced) = (
         &["--batch=4"][..],
         &["--stream", "--batch=4"][..],
         &["--rate=0", "--undelivered=60"][..],
@@ -79,7 +85,7 @@ fn a_sound_server_is_valid_by_any_rooms_way_and_pace() {
         (OWN_ROOMS, 200, 200),
         (SOME_ROOMS, 80, 0),
     ] {
-        let report = emitted(Fault::None, &[rooms]).unwrap();
+        let report = run_emit_scenario(Fault::None, &[rooms]).unwrap();
         assert_eq!(report["emits"], emits, "{report}");
         assert_eq!(
             report["deliveries"], report["deliveries_unconflated"],
@@ -89,15 +95,15 @@ fn a_sound_server_is_valid_by_any_rooms_way_and_pace() {
             deliveries == 0 || report["deliveries"] == deliveries,
             "{report}"
         );
-        for figure in ["/latency_us/p50", "/answer_us/p50", "/seconds"] {
+        for pointer in ["/latency_us/p50", "/answer_us/p50", "/seconds"] {
             assert!(
-                report.pointer(figure).unwrap().as_f64() > Some(0.0),
-                "{figure} {report}"
+                report.pointer(pointer).unwrap().as_f64() > Some(0.0),
+                "{pointer} {report}"
             );
         }
     }
-    for way in [batch, stream] {
-        emitted(Fault::None, &[OWN_ROOMS, way]).unwrap();
+    for mode in [batch, stream] {
+        run_emit_scenario(Fault::None, &[OWN_ROOMS, mode]).unwrap();
     }
     for rooms in [ONE_ROOM, OWN_ROOMS] {
         let rooms: Vec<&str> = rooms
@@ -105,83 +111,84 @@ fn a_sound_server_is_valid_by_any_rooms_way_and_pace() {
             .filter(|option| !option.starts_with("--rate"))
             .copied()
             .collect();
-        emitted(Fault::None, &[&rooms[..], flat]).unwrap();
+        run_emit_scenario(Fault::None, &[&rooms[..], unpaced]).unwrap();
     }
 }
 
 #[test]
-fn what_goes_wrong_is_seen_by_any_rooms_and_way() {
+fn detects_delivery_faults_for_all_layouts_and_modes() {
     let stream = [OWN_ROOMS, &["--stream", "--batch=4"]].concat();
     for rooms in [ONE_ROOM, OWN_ROOMS, SOME_ROOMS, &stream] {
-        for (fault, sign) in [
-            (Fault::Repeats, "repeated"),
-            (Fault::Swaps, "out_of_order"),
-            (Fault::Drops, "inexact_clients"),
-            (Fault::Stops, "newest_missing"),
-            (Fault::Misdirects, "inexact_clients"),
-            (Fault::Closes, "lost"),
+        for (fault, report_key) in [
+            (Fault::DuplicateEvent, "repeated"),
+            (Fault::SwapEvents, "out_of_order"),
+            (Fault::DropEvent, "inexact_clients"),
+            (Fault::StopDelivering, "newest_missing"),
+            (Fault::MisdirectEvent, "inexact_clients"),
+            (Fault::CloseConnection, "lost"),
         ] {
-            if rooms == SOME_ROOMS && fault == Fault::Swaps {
+            if rooms == SOME_ROOMS && fault == Fault::SwapEvents {
                 // Of different rooms: that is no fault.
                 continue;
             }
-            let (report, _) = emitted(fault, &[rooms]).unwrap_err();
+            let (report, _) = run_emit_scenario(fault, &[rooms]).unwrap_err();
             assert!(
-                report[sign] != 0 && !report[sign].is_null(),
+                report[report_key] != 0 && !report[report_key].is_null(),
                 "{fault:?} {report}"
             );
         }
-        let (_, error) = emitted(Fault::Fails, &[rooms]).unwrap_err();
+        let (_, error) = run_emit_scenario(Fault::FailEmit, &[rooms]).unwrap_err();
         assert!(error.starts_with("tidings-load: emit refused: "), "{error}");
     }
 }
 
 #[test]
-fn conflation_is_no_fault_unless_every_event_is_wanted() {
+fn conflation_is_valid_only_with_conflated_flag() {
     let conflated = &["--conflated"][..];
-    for fault in [Fault::Conflates, Fault::Drops, Fault::Repeats] {
-        emitted(fault, &[SOME_ROOMS, conflated]).unwrap();
+    for fault in [Fault::Conflate, Fault::DropEvent, Fault::DuplicateEvent] {
+        run_emit_scenario(fault, &[SOME_ROOMS, conflated]).unwrap();
     }
-    assert!(emitted(Fault::Conflates, &[SOME_ROOMS]).is_err());
-    let (report, _) = emitted(Fault::Stops, &[SOME_ROOMS, conflated]).unwrap_err();
+    assert!(run_emit_scenario(Fault::Conflate, &[SOME_ROOMS]).is_err());
+    let (report, _) =
+        run_emit_scenario(Fault::StopDelivering, &[SOME_ROOMS, conflated]).unwrap_err();
     assert!(
         matches!(report["newest_missing"].as_u64(), Some(1..=3)),
         "{report}"
     );
-    let (report, _) = emitted(Fault::Swaps, &[ONE_ROOM, conflated]).unwrap_err();
+    let (report, _) = run_emit_scenario(Fault::SwapEvents, &[ONE_ROOM, conflated]).unwrap_err();
     assert_eq!(report["out_of_order"], 1, "{report}");
 }
 
 #[test]
-fn probes_must_be_answered() {
+fn run_fails_unless_probes_are_acked() {
     let probes = &["--probes=4", "--probe-interval-ms=3"][..];
-    let report = emitted(Fault::None, &[ONE_ROOM, probes]).unwrap();
+    let report = run_emit_scenario(Fault::None, &[ONE_ROOM, probes]).unwrap();
     assert!(
         matches!(report["probes"]["acks"].as_u64(), Some(4..=64)),
         "{report}"
     );
     assert!(report["ack_us"]["p50"].as_f64() > Some(0.0), "{report}");
-    let (report, _) = emitted(Fault::Denies, &[ONE_ROOM, probes]).unwrap_err();
+    let (report, _) = run_emit_scenario(Fault::RejectProbes, &[ONE_ROOM, probes]).unwrap_err();
     assert_eq!(report["probes"]["refused"], report["probes"]["acks"]);
-    let (report, _) = emitted(Fault::Ignores, &[ONE_ROOM, probes]).unwrap_err();
+    let (report, _) = run_emit_scenario(Fault::IgnoreProbes, &[ONE_ROOM, probes]).unwrap_err();
     assert_eq!(report["probes"]["missing"], 4);
 }
 
 #[test]
-fn a_refused_client_ends_the_run_or_tries_again() {
-    let (_, error) = emitted(Fault::Refuses(1), &[ONE_ROOM]).unwrap_err();
+fn rejected_client_fails_run_unless_retry_is_set() {
+    let (_, error) = run_emit_scenario(Fault::RejectConnects(1), &[ONE_ROOM]).unwrap_err();
     assert!(
         error.contains("after 0 were ready") && error.contains("no room"),
         "{error}"
     );
-    let connect = |fault, more: &[&str]| load(FakeServer::start(fault), "connect", more);
+    let connect = |fault, more: &[&str]| load_generator(FakeServer::start(fault), "connect", more);
     let report = connect(Fault::None, &["--retry"]).unwrap();
     assert_eq!(
         (&report["ready"], &report["refused"]),
         (&20.into(), &0.into())
     );
-    assert!(connect(Fault::Refuses(3), &[]).is_err());
-    let report = connect(Fault::Refuses(3), &["--retry"]).unwrap();
+    assert!(connect(Fault::RejectConnects(3), &[]).is_err());
+    let report = connect(Fault::RejectConnects(3), &["--retry"]).unwrap();
     assert_eq!(
         (&report["ready"], &report["refused"]),
         (&20.into(), &3.into())
@@ -191,26 +198,26 @@ fn a_refused_client_ends_the_run_or_tries_again() {
         "the waits are in it: {report}"
     );
     let in_time = ["--retry", "--connect-timeout=1.5"];
-    let (report, _) = connect(Fault::Refuses(u64::MAX), &in_time).unwrap_err();
+    let (report, _) = connect(Fault::RejectConnects(u64::MAX), &in_time).unwrap_err();
     assert_eq!(report["ready"], 0);
-    let (report, _) = connect(Fault::Mute, &in_time).unwrap_err();
+    let (report, _) = connect(Fault::IgnoreSubscribe, &in_time).unwrap_err();
     assert_eq!(report["refused"], 0, "{report}");
 }
 
 #[test]
-fn memory_is_read_before_and_after_a_flood_that_arrives_whole() {
+fn idle_scenario_measures_memory_and_verifies_flood() {
     let options = [
         "--settle=0.01",
         "--flood=30",
         "--flood-settle=0.02",
         "--undelivered=20",
     ];
-    let idle = |fault| load(FakeServer::start(fault), "idle", &options);
+    let idle = |fault| load_generator(FakeServer::start(fault), "idle", &options);
     let report = idle(Fault::None).unwrap();
     assert!(report["empty_kib"].as_f64() > Some(100.0), "{report}");
     assert!(
         report["after_flood"]["peak_kib_per_connection"].is_number(),
         "{report}"
     );
-    assert!(idle(Fault::Repeats).is_err());
+    assert!(idle(Fault::DuplicateEvent).is_err());
 }

@@ -16,18 +16,18 @@ use rustls::{
 
 use super::{
     fake::{FakeServer, Fault},
-    load,
+    load_generator,
 };
 
 /// Carries bytes of TLS clients to `target` and back; also returns its certificate.
-fn behind_tls(target: SocketAddr) -> (SocketAddr, String) {
-    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-    let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
+fn start_tls_proxy(target: SocketAddr) -> (SocketAddr, String) {
+    let certified = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let key = PrivatePkcs8KeyDer::from(certified.signing_key.serialize_der());
     let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()
-        .with_single_cert(vec![made.cert.der().clone()], key.into())
+        .with_single_cert(vec![certified.cert.der().clone()], key.into())
         .unwrap();
     let config = Arc::new(config);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -38,21 +38,21 @@ fn behind_tls(target: SocketAddr) -> (SocketAddr, String) {
             let server = TcpStream::connect(target).unwrap();
             client.set_nonblocking(true).unwrap();
             server.set_nonblocking(true).unwrap();
-            thread::spawn(move || carry(StreamOwned::new(tls, client), server));
+            thread::spawn(move || proxy_connection(StreamOwned::new(tls, client), server));
         }
     });
-    (address, made.cert.pem())
+    (address, certified.cert.pem())
 }
 
-fn carry(mut client: StreamOwned<ServerConnection, TcpStream>, mut server: TcpStream) {
-    while pass(&mut client, &mut server) && pass(&mut server, &mut client) {
+fn proxy_connection(mut client: StreamOwned<ServerConnection, TcpStream>, mut server: TcpStream) {
+    while copy_available(&mut client, &mut server) && copy_available(&mut server, &mut client) {
         let _ = client.flush();
         thread::sleep(Duration::from_millis(1));
     }
 }
 
 /// Passes on what there is; whether the sender is still there.
-fn pass(from: &mut impl Read, to: &mut impl Write) -> bool {
+fn copy_available(from: &mut impl Read, to: &mut impl Write) -> bool {
     let mut bytes = [0; 4096];
     match from.read(&mut bytes) {
         Ok(0) => false,
@@ -62,13 +62,13 @@ fn pass(from: &mut impl Read, to: &mut impl Write) -> bool {
 }
 
 #[test]
-fn clients_trust_only_whom_their_authorities_vouch_for() {
-    let (target, certificate) = behind_tls(FakeServer::start(Fault::None));
-    let (_, other) = behind_tls(target);
-    let connect = |name: &str, authorities: &str| {
+fn clients_verify_server_against_ca_file() {
+    let (target, certificate) = start_tls_proxy(FakeServer::start(Fault::None));
+    let (_, other) = start_tls_proxy(target);
+    let connect = |name: &str, ca_pem: &str| {
         let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-        fs::write(&path, authorities).unwrap();
-        load(target, "connect", &[&format!("--ca={}", path.display())])
+        fs::write(&path, ca_pem).unwrap();
+        load_generator(target, "connect", &[&format!("--ca={}", path.display())])
     };
     assert_eq!(connect("own.pem", &certificate).unwrap()["ready"], 20);
     let (_, error) = connect("other.pem", &other).unwrap_err();

@@ -6,16 +6,16 @@ use std::{
 };
 
 /// A connection and what was read of it.
-pub(crate) struct Wire {
+pub(crate) struct BufferedStream {
     pub(crate) stream: TcpStream,
-    read: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
-impl Wire {
+impl BufferedStream {
     pub(crate) fn new(stream: TcpStream) -> Self {
         Self {
             stream,
-            read: Vec::new(),
+            buffer: Vec::new(),
         }
     }
 
@@ -24,56 +24,56 @@ impl Wire {
     }
 
     /// The head of a request, its last empty line included.
-    pub(crate) fn head(&mut self) -> Option<String> {
-        self.until("\r\n\r\n")
+    pub(crate) fn read_head(&mut self) -> Option<String> {
+        self.read_until("\r\n\r\n")
     }
 
     /// The data of the next chunk.
-    pub(crate) fn chunk(&mut self) -> Option<String> {
-        let size = self.until("\r\n")?;
-        let data = self.take(usize::from_str_radix(size.trim(), 16).unwrap())?;
-        self.take(2)?;
+    pub(crate) fn read_chunk(&mut self) -> Option<String> {
+        let size = self.read_until("\r\n")?;
+        let data = self.read_exact(usize::from_str_radix(size.trim(), 16).unwrap())?;
+        self.read_exact(2)?;
         Some(data)
     }
 
     /// The text of the next frame of a client, which is a short one.
-    pub(crate) fn packet(&mut self) -> Option<String> {
+    pub(crate) fn read_packet(&mut self) -> Option<String> {
         self.fill(2)?;
-        assert!(self.read[0] == 0x81 && (0x80..0xfe).contains(&self.read[1]));
-        let end = 6 + usize::from(self.read[1] & 0x7f);
+        assert!(self.buffer[0] == 0x81 && (0x80..0xfe).contains(&self.buffer[1]));
+        let end = 6 + usize::from(self.buffer[1] & 0x7f);
         self.fill(end)?;
-        let frame: Vec<u8> = self.read.drain(..end).collect();
+        let frame: Vec<u8> = self.buffer.drain(..end).collect();
         let bytes = frame[6..].iter().zip(frame[2..6].iter().cycle());
         Some(String::from_utf8(bytes.map(|(byte, mask)| byte ^ mask).collect()).unwrap())
     }
 
-    pub(crate) fn take(&mut self, length: usize) -> Option<String> {
+    pub(crate) fn read_exact(&mut self, length: usize) -> Option<String> {
         self.fill(length)?;
-        Some(String::from_utf8(self.read.drain(..length).collect()).unwrap())
+        Some(String::from_utf8(self.buffer.drain(..length).collect()).unwrap())
     }
 
-    fn until(&mut self, end: &str) -> Option<String> {
+    fn read_until(&mut self, end: &str) -> Option<String> {
         loop {
             if let Some(at) = self
-                .read
+                .buffer
                 .windows(end.len())
                 .position(|part| part == end.as_bytes())
             {
-                return self.take(at + end.len());
+                return self.read_exact(at + end.len());
             }
-            self.fill(self.read.len() + 1)?;
+            self.fill(self.buffer.len() + 1)?;
         }
     }
 
     fn fill(&mut self, length: usize) -> Option<()> {
         let mut bytes = [0; 4096];
-        while self.read.len() < length {
+        while self.buffer.len() < length {
             let count = self
                 .stream
                 .read(&mut bytes)
                 .ok()
                 .filter(|count| *count > 0)?;
-            self.read.extend_from_slice(&bytes[..count]);
+            self.buffer.extend_from_slice(&bytes[..count]);
         }
         Some(())
     }

@@ -6,153 +6,179 @@ use std::sync::Arc;
 
 use super::driver::Driver;
 use super::events::HistoryEvent;
-use super::input::Reply;
+use super::input::Responder;
 use super::metrics::SlotStatus;
 use super::order;
-use super::{Done, Refused};
-use crate::slots::{Action, Body, Claim, Entry, Room, SlotAnswer, SlotNo};
+use super::{AppendReceipt, HistoryError};
+use crate::slots::{Action, Entry, EntryBody, OwnershipClaim, Room, SlotNo, SlotResponse};
 
 impl Driver {
     /// Does all that is to be done, in order.
-    pub(super) fn act(&mut self) {
+    pub(super) fn run_actions(&mut self) {
         loop {
-            let actions = self.core.actions();
+            let actions = self.core.take_actions();
             if actions.is_empty() {
                 break;
             }
-            let slot_of = |rid| self.pending.get(&rid).map(|pending| pending.slot);
-            let actions = order::as_submitted(actions, slot_of);
-            actions.into_iter().for_each(|action| self.act_one(action));
+            let slot_of = |request_id| self.pending.get(&request_id).map(|pending| pending.slot);
+            let actions = order::sort_by_submission(actions, slot_of);
+            actions
+                .into_iter()
+                .for_each(|action| self.run_action(action));
         }
         self.peers.publish();
     }
 
-    fn act_one(&mut self, action: Action) {
-        let now_ms = self.now().ms;
+    fn run_action(&mut self, action: Action) {
+        let now_ms = self.now().monotonic_ms;
         match action {
             Action::Send { to, slot, message } => self.peers.send(to, slot, &message),
-            Action::Store {
+            Action::StoreLog {
                 slot,
                 writes,
                 token,
-            } => self.disk.store(slot, &writes, token),
-            Action::Sync {
+            } => self.disk.queue_writes(slot, &writes, token),
+            Action::SyncPromise {
                 slot,
                 promise,
-                record,
+                assignment,
                 token,
-            } => self.disk.sync(slot, promise, record, token),
-            Action::Membership { membership, token } => {
-                self.disk.membership(&membership, token);
-                self.membership_changed(*membership);
+            } => self.disk.queue_promise(slot, promise, assignment, token),
+            Action::SyncMembership { membership, token } => {
+                self.disk.queue_membership(&membership, token);
+                self.on_membership_changed(*membership);
             }
-            Action::Reset { cause } => self.reset = Some(cause),
-            Action::Gap { .. } => self.shared.figures.lock().gaps += 1,
-            Action::Opening { slot, .. } => self.reigns.opening(slot, now_ms),
-            Action::Aborted { slot } => self.reigns.aborted(slot, &self.shared.figures),
+            Action::ResetIdentity { cause } => self.pending_reset = Some(cause),
+            Action::GapAppended { .. } => self.shared.metrics.lock().gaps += 1,
+            Action::OpenStarted { slot, .. } => self.ownership.record_opening(slot, now_ms),
+            Action::OpenAborted { slot } => {
+                self.ownership.record_aborted(slot, &self.shared.metrics)
+            }
             Action::Opened {
                 slot,
-                eid,
-                copies,
-                kept,
-                cut,
+                epoch,
+                replica_set,
+                quorum_committed,
+                history_reset,
             } => {
-                self.shared.figures.lock().cuts += u64::from(cut);
-                let (owned, figures) = ((copies.len(), kept), &self.shared.figures);
-                self.reigns.opened(slot, owned, now_ms, figures);
-                self.peers.opened(slot, Claim { kept, eid });
+                self.shared.metrics.lock().history_resets += u64::from(history_reset);
+                let (owned, metrics) =
+                    ((replica_set.len(), quorum_committed), &self.shared.metrics);
+                self.ownership.record_opened(slot, owned, now_ms, metrics);
+                self.peers.claim_slot(
+                    slot,
+                    OwnershipClaim {
+                        quorum_committed,
+                        epoch,
+                    },
+                );
             }
-            Action::Demoted { slot } => self.reigns.demoted(slot),
+            Action::Demoted { slot } => self.ownership.record_demoted(slot),
             Action::Closed { slot } => {
-                self.reigns.closed(slot);
-                self.peers.closed(slot);
+                self.ownership.record_closed(slot);
+                self.peers.release_slot(slot);
             }
-            Action::Epoch { slot, eid } => {
-                self.reigns.given_up(slot);
-                self.notifier.tell(HistoryEvent::Epoch { slot, eid });
+            Action::EpochChanged { slot, epoch } => {
+                self.ownership.cancel_opening(slot);
+                self.notifier
+                    .notify(HistoryEvent::EpochChanged { slot, epoch });
             }
-            Action::Renew { slot } => self.notifier.tell(HistoryEvent::Renew { slot }),
+            Action::RenewRecords { slot } => {
+                self.notifier.notify(HistoryEvent::RenewRecords { slot })
+            }
             Action::Committed { .. } => {}
-            Action::Answer { rid, answer } => self.answered(rid, answer),
-            Action::Joined { rid, at, .. } => self.rooms.joined(rid, at),
+            Action::Respond {
+                request_id,
+                response,
+            } => self.complete_request(request_id, response),
+            Action::Joined {
+                request_id, start, ..
+            } => self.rooms.on_joined(request_id, start),
             Action::Deliver { slot, entries } => {
                 if let Err(entries) = self.notifier.deliver(slot, entries) {
-                    self.cut_off(slot, &entries);
+                    self.interrupt_lagging_rooms(slot, &entries);
                 }
             }
-            Action::Cut { slot, room } => self.cut(slot, room),
-            Action::Evicted { pid, home } => {
-                self.notifier.tell(HistoryEvent::Evicted { pid, home })
-            }
+            Action::InterruptFeed { slot, room } => self.interrupt_room(slot, room),
+            Action::RecordEvicted { pid, record_owner } => self
+                .notifier
+                .notify(HistoryEvent::RecordEvicted { pid, record_owner }),
         }
     }
 
     /// The program does not keep up: it is to pull what these are.
-    fn cut_off(&mut self, slot: SlotNo, entries: &[Arc<Entry>]) {
+    fn interrupt_lagging_rooms(&mut self, slot: SlotNo, entries: &[Arc<Entry>]) {
         let now = self.now();
         let rooms = entries.iter().filter_map(|entry| match &entry.body {
-            Body::Event { room, .. } => Some(room.clone()),
-            Body::Record { .. } => None,
+            EntryBody::Event { room, .. } => Some(room.clone()),
+            EntryBody::Record { .. } => None,
         });
         for room in rooms.collect::<BTreeSet<Room>>() {
             self.core.leave(slot, &room, now);
-            self.cut(slot, room);
+            self.interrupt_room(slot, room);
         }
     }
 
-    fn cut(&mut self, slot: SlotNo, room: Room) {
-        if self.rooms.cut(slot, &room) {
-            self.shared.figures.lock().rooms_cut += 1;
-            self.notifier.tell(HistoryEvent::Cut { slot, room });
+    fn interrupt_room(&mut self, slot: SlotNo, room: Room) {
+        if self.rooms.interrupt(slot, &room) {
+            self.shared.metrics.lock().rooms_interrupted += 1;
+            self.notifier
+                .notify(HistoryEvent::FeedInterrupted { slot, room });
         }
     }
 
     /// What is known of each slot.
     pub(super) fn status(&self) -> Vec<SlotStatus> {
         let status = (0..=SlotNo::MAX).map(|slot| {
-            let look = self.core.look(slot);
+            let view = self.core.slot_view(slot);
             SlotStatus {
                 slot,
-                owner: look.owner.map(|(_, id)| (id, self.peers.name(id).cloned())),
-                eid: look.owner.map(|(eid, _)| eid),
-                owned: look.owned,
-                bytes: look.bytes,
+                owner: view.owner.map(|(_, id)| (id, self.peers.name(id).cloned())),
+                epoch: view.owner.map(|(epoch, _)| epoch),
+                owned: view.owned,
+                memory_bytes: view.memory_bytes,
             }
         });
         status.collect()
     }
 
-    fn answered(&mut self, rid: u64, answer: SlotAnswer) {
-        let Some(pending) = self.pending.remove(&rid) else {
+    fn complete_request(&mut self, request_id: u64, response: SlotResponse) {
+        let Some(pending) = self.pending.remove(&request_id) else {
             return;
         };
         let slot = pending.slot;
         {
-            let mut figures = self.shared.figures.lock();
-            figures.refused += u64::from(answer == SlotAnswer::Unavailable);
-            if let (Reply::Done(_), SlotAnswer::Done { kept, .. }) = (&pending.answer, &answer) {
-                figures.kept += u64::from(*kept);
-                figures.not_kept += u64::from(!kept);
+            let mut metrics = self.shared.metrics.lock();
+            metrics.requests_rejected += u64::from(response == SlotResponse::Unavailable);
+            if let (
+                Responder::Append(_),
+                SlotResponse::Committed {
+                    quorum_committed, ..
+                },
+            ) = (&pending.responder, &response)
+            {
+                metrics.emits_with_quorum += u64::from(*quorum_committed);
+                metrics.emits_without_quorum += u64::from(!quorum_committed);
             }
         }
-        match (pending.answer, answer) {
+        match (pending.responder, response) {
             (
-                Reply::Done(to),
-                SlotAnswer::Done {
+                Responder::Append(tx),
+                SlotResponse::Committed {
                     position,
-                    copies,
-                    kept,
+                    replica_count,
+                    quorum_committed,
                 },
             ) => {
-                let _ = to.send(Ok(Done {
+                let _ = tx.send(Ok(AppendReceipt {
                     slot,
                     position,
-                    copies,
-                    kept,
+                    replica_count,
+                    quorum_committed,
                 }));
             }
-            (Reply::Done(to), _) => drop(to.send(Err(Refused::Unavailable))),
-            (Reply::Answer(to), answer) => drop(to.send(answer)),
+            (Responder::Append(tx), _) => drop(tx.send(Err(HistoryError::Unavailable))),
+            (Responder::Raw(tx), response) => drop(tx.send(response)),
         }
     }
 }

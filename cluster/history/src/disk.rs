@@ -11,180 +11,198 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use super::store::{HistoryStore, HistoryStoreError};
-use crate::slots::rows::{Changes, Table, encode_membership};
-use crate::slots::{Eid, Membership, NodeId, Reign, SlotNo, Token, Write};
+use crate::slots::rows::{PromiseTable, RowChanges, encode_membership};
+use crate::slots::{EpochAssignment, EpochId, LogWrite, Membership, NodeId, SlotNo, WriteToken};
 use tidings_cluster::BoxFuture;
 
 /// How soon a failed write is tried again, at first and at most.
-const RETRY: Duration = Duration::from_millis(100);
-const RETRY_MOST: Duration = Duration::from_secs(5);
+const RETRY_BACKOFF_MIN: Duration = Duration::from_millis(100);
+const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 /// Changes without anybody who waits go to the disk at the next tick, or when there are so many.
-const MANY: usize = 4096;
+const FLUSH_THRESHOLD_ENTRIES: usize = 4096;
 
 /// Bytes of changes that may wait. Beyond them nothing that leads to more is taken.
-const FULL: usize = 64 << 20;
+const MAX_QUEUED_BYTES: usize = 64 << 20;
 
 /// What a change costs in memory besides its bytes.
-const ROW: usize = 128;
+const ROW_OVERHEAD_BYTES: usize = 128;
 
 /// A disk that does not take what it is given.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failing {
+pub struct StorageFailure {
     /// Since when.
     pub since: Instant,
     /// What it says.
-    pub why: String,
+    pub error: String,
 }
 
 /// Whether the disk takes what it is given: rows, and what is written through.
 #[derive(Debug, Default)]
-pub(super) struct Health(Mutex<[Option<Failing>; 2]>);
+pub(super) struct DiskHealth(Mutex<[Option<StorageFailure>; 2]>);
 
-impl Health {
+impl DiskHealth {
     /// The older of what fails.
-    pub(super) fn failing(&self) -> Option<Failing> {
-        let failing = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let all = failing.iter().flatten();
-        all.min_by_key(|it| it.since).cloned()
+    pub(super) fn failure(&self) -> Option<StorageFailure> {
+        let failure = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let force = failure.iter().flatten();
+        force.min_by_key(|it| it.since).cloned()
     }
 
-    fn set(&self, what: usize, error: Option<&HistoryStoreError>) {
-        let mut failing = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let old = failing[what].take();
-        failing[what] = error.map(|error| Failing {
+    fn set(&self, index: usize, error: Option<&HistoryStoreError>) {
+        let mut failures = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let old = failures[index].take();
+        failures[index] = error.map(|error| StorageFailure {
             since: old.map_or_else(Instant::now, |old| old.since),
-            why: error.to_string(),
+            error: error.to_string(),
         });
     }
 }
 
 /// The disk as the driver sees it.
-pub(super) struct Disk {
-    keep: Arc<dyn HistoryStore>,
-    health: Arc<Health>,
-    changes: Changes,
-    bytes: usize,
-    stored: Vec<Token>,
-    storing: Option<BoxFuture<'static, Vec<Token>>>,
-    table: Table,
-    roster: Option<Vec<u8>>,
-    is_table_new: bool,
-    synced: Vec<Token>,
-    syncing: Option<BoxFuture<'static, Vec<Token>>>,
+pub(super) struct DiskQueue {
+    backend: Arc<dyn HistoryStore>,
+    health: Arc<DiskHealth>,
+    changes: RowChanges,
+    queued_bytes: usize,
+    store_tokens: Vec<WriteToken>,
+    store_in_flight: Option<BoxFuture<'static, Vec<WriteToken>>>,
+    table: PromiseTable,
+    pending_membership: Option<Vec<u8>>,
+    is_table_dirty: bool,
+    sync_tokens: Vec<WriteToken>,
+    sync_in_flight: Option<BoxFuture<'static, Vec<WriteToken>>>,
 }
 
-impl Disk {
-    pub(super) fn new(keep: Arc<dyn HistoryStore>, health: Arc<Health>, table: Table) -> Self {
+impl DiskQueue {
+    pub(super) fn new(
+        backend: Arc<dyn HistoryStore>,
+        health: Arc<DiskHealth>,
+        table: PromiseTable,
+    ) -> Self {
         Self {
-            keep,
+            backend,
             health,
-            changes: Changes::default(),
-            bytes: 0,
-            stored: Vec::new(),
-            storing: None,
+            changes: RowChanges::default(),
+            queued_bytes: 0,
+            store_tokens: Vec::new(),
+            store_in_flight: None,
             table,
-            roster: None,
-            is_table_new: false,
-            synced: Vec::new(),
-            syncing: None,
+            pending_membership: None,
+            is_table_dirty: false,
+            sync_tokens: Vec::new(),
+            sync_in_flight: None,
         }
     }
 
     /// Takes changes of a slot's log.
-    pub(super) fn store(&mut self, slot: SlotNo, writes: &[Write], token: Option<Token>) {
-        self.bytes += writes
+    pub(super) fn queue_writes(
+        &mut self,
+        slot: SlotNo,
+        writes: &[LogWrite],
+        token: Option<WriteToken>,
+    ) {
+        self.queued_bytes += writes
             .iter()
-            .map(|write| ROW + weight(write))
+            .map(|write| ROW_OVERHEAD_BYTES + write_size(write))
             .sum::<usize>();
         self.changes.add(slot, writes);
-        self.stored.extend(token);
+        self.store_tokens.extend(token);
     }
 
     /// Takes a slot's promise and record.
-    pub(super) fn sync(&mut self, slot: SlotNo, promise: Eid, record: Option<Reign>, token: Token) {
-        self.table.set(slot, promise, record);
-        self.is_table_new = true;
-        self.synced.push(token);
+    pub(super) fn queue_promise(
+        &mut self,
+        slot: SlotNo,
+        promise: EpochId,
+        assignment: Option<EpochAssignment>,
+        token: WriteToken,
+    ) {
+        self.table.set(slot, promise, assignment);
+        self.is_table_dirty = true;
+        self.sync_tokens.push(token);
     }
 
     /// Takes the membership.
-    pub(super) fn membership(&mut self, membership: &Membership, token: Option<Token>) {
-        self.roster = Some(encode_membership(membership));
-        self.synced.extend(token);
+    pub(super) fn queue_membership(&mut self, membership: &Membership, token: Option<WriteToken>) {
+        self.pending_membership = Some(encode_membership(membership));
+        self.sync_tokens.extend(token);
     }
 
     /// Waits until all that was taken is on the disk. The tokens are dropped.
     pub(super) async fn flush(&mut self) {
-        self.start(true);
+        self.start_writes(true);
         while !self.is_idle() {
-            self.done().await;
-            self.start(true);
+            self.next_completion().await;
+            self.start_writes(true);
         }
     }
 
     /// Stores all that a reset has changed, in the order that `Slots::reset` requires.
     pub(super) async fn flush_reset(&mut self, id: NodeId) {
-        let roster = self.roster.take();
-        let is_table_new = std::mem::take(&mut self.is_table_new);
+        let roster = self.pending_membership.take();
+        let is_table_dirty = std::mem::take(&mut self.is_table_dirty);
         self.flush().await;
-        let (keep, health) = (self.keep.clone(), self.health.clone());
-        until_done(&health, 1, || keep.node_id(id)).await;
-        self.is_table_new = is_table_new;
+        let (backend, health) = (self.backend.clone(), self.health.clone());
+        retry_with_backoff(&health, 1, || backend.store_node_id(id)).await;
+        self.is_table_dirty = is_table_dirty;
         self.flush().await;
-        self.roster = roster;
+        self.pending_membership = roster;
         self.flush().await;
     }
 
     /// Whether more waits than may.
     pub(super) fn is_full(&self) -> bool {
-        self.bytes > FULL
+        self.queued_bytes > MAX_QUEUED_BYTES
     }
 
     /// Whether all that was taken is on the disk.
     pub(super) fn is_idle(&self) -> bool {
-        let has_rows = !self.changes.is_empty() || !self.stored.is_empty();
-        let has_table = self.is_table_new || self.roster.is_some();
-        self.storing.is_none() && self.syncing.is_none() && !has_rows && !has_table
+        let has_rows = !self.changes.is_empty() || !self.store_tokens.is_empty();
+        let has_table = self.is_table_dirty || self.pending_membership.is_some();
+        self.store_in_flight.is_none() && self.sync_in_flight.is_none() && !has_rows && !has_table
     }
 
     /// Begins what can be begun. With `all`, also what nobody waits for.
-    pub(super) fn start(&mut self, all: bool) {
-        let waited_for = !self.stored.is_empty() || self.changes.entries.len() >= MANY;
-        if self.storing.is_none() && (waited_for || (all && !self.changes.is_empty())) {
-            self.storing = Some(self.store_all());
+    pub(super) fn start_writes(&mut self, force: bool) {
+        let has_waiters =
+            !self.store_tokens.is_empty() || self.changes.entries.len() >= FLUSH_THRESHOLD_ENTRIES;
+        if self.store_in_flight.is_none() && (has_waiters || (force && !self.changes.is_empty())) {
+            self.store_in_flight = Some(self.begin_store());
         }
-        if self.syncing.is_none() && (self.is_table_new || self.roster.is_some()) {
-            self.syncing = Some(self.sync_all());
+        if self.sync_in_flight.is_none()
+            && (self.is_table_dirty || self.pending_membership.is_some())
+        {
+            self.sync_in_flight = Some(self.begin_sync());
         }
     }
 
-    fn store_all(&mut self) -> BoxFuture<'static, Vec<Token>> {
+    fn begin_store(&mut self) -> BoxFuture<'static, Vec<WriteToken>> {
         let changes = Arc::new(std::mem::take(&mut self.changes));
-        let tokens = std::mem::take(&mut self.stored);
-        self.bytes = 0;
-        let (keep, health) = (self.keep.clone(), self.health.clone());
+        let tokens = std::mem::take(&mut self.store_tokens);
+        self.queued_bytes = 0;
+        let (backend, health) = (self.backend.clone(), self.health.clone());
         Box::pin(async move {
             // Without changes only a flush is waited for, and every store before has had its own.
             if !changes.is_empty() {
-                until_done(&health, 0, || keep.store(changes.clone())).await;
+                retry_with_backoff(&health, 0, || backend.store(changes.clone())).await;
             }
             tokens
         })
     }
 
-    fn sync_all(&mut self) -> BoxFuture<'static, Vec<Token>> {
-        let roster: Option<Arc<[u8]>> = self.roster.take().map(Into::into);
-        let table = std::mem::take(&mut self.is_table_new).then(|| self.table.encode().into());
+    fn begin_sync(&mut self) -> BoxFuture<'static, Vec<WriteToken>> {
+        let roster: Option<Arc<[u8]>> = self.pending_membership.take().map(Into::into);
+        let table = std::mem::take(&mut self.is_table_dirty).then(|| self.table.encode().into());
         let table: Option<Arc<[u8]>> = table;
-        let tokens = std::mem::take(&mut self.synced);
-        let (keep, health) = (self.keep.clone(), self.health.clone());
+        let tokens = std::mem::take(&mut self.sync_tokens);
+        let (backend, health) = (self.backend.clone(), self.health.clone());
         Box::pin(async move {
             if let Some(roster) = roster {
-                until_done(&health, 1, || keep.roster(roster.clone())).await;
+                retry_with_backoff(&health, 1, || backend.sync_membership(roster.clone())).await;
             }
             if let Some(table) = table {
-                until_done(&health, 1, || keep.sync(table.clone())).await;
+                retry_with_backoff(&health, 1, || backend.sync_promises(table.clone())).await;
             }
             tokens
         })
@@ -192,9 +210,9 @@ impl Disk {
 
     /// Waits until something that was begun is done; returns what waited for it. Cancel-safe: what
     /// was begun is kept here.
-    pub(super) async fn done(&mut self) -> Vec<Token> {
+    pub(super) async fn next_completion(&mut self) -> Vec<WriteToken> {
         poll_fn(|context| {
-            for task in [&mut self.storing, &mut self.syncing] {
+            for task in [&mut self.store_in_flight, &mut self.sync_in_flight] {
                 if let Some(future) = task
                     && let Poll::Ready(tokens) = future.as_mut().poll(context)
                 {
@@ -209,43 +227,45 @@ impl Disk {
 }
 
 /// Tries for ever: nothing that depends on it has been sent, and rows are safe to repeat.
-async fn until_done<'a>(
-    health: &Health,
-    what: usize,
+async fn retry_with_backoff<'a>(
+    health: &DiskHealth,
+    index: usize,
     attempt: impl Fn() -> BoxFuture<'a, Result<(), HistoryStoreError>>,
 ) {
-    let mut wait = RETRY;
+    let mut backoff = RETRY_BACKOFF_MIN;
     loop {
         match attempt().await {
             Ok(()) => {
-                if wait > RETRY {
+                if backoff > RETRY_BACKOFF_MIN {
                     tracing::info!("the log of recoverable rooms is stored again");
-                    health.set(what, None);
+                    health.set(index, None);
                 }
                 return;
             }
             Err(error) => {
-                if wait == RETRY {
+                if backoff == RETRY_BACKOFF_MIN {
                     tracing::error!(%error, "the log of recoverable rooms cannot be stored; trying on");
                 }
-                health.set(what, Some(&error));
-                tokio::time::sleep(wait).await;
-                wait = (wait * 2).min(RETRY_MOST);
+                health.set(index, Some(&error));
+                tokio::time::sleep(backoff).await;
+                backoff = (backoff * 2).min(RETRY_BACKOFF_MAX);
             }
         }
     }
 }
 
-fn weight(write: &Write) -> usize {
-    use crate::slots::Body;
+fn write_size(write: &LogWrite) -> usize {
+    use crate::slots::EntryBody;
     match write {
-        Write::Put(entry) => match &entry.body {
-            Body::Event { room, id, payload } => {
+        LogWrite::PutEntry(entry) => match &entry.body {
+            EntryBody::Event { room, id, payload } => {
                 room.len() + id.len() + payload.as_ref().map_or(0, bytes::Bytes::len)
             }
-            Body::Record { record, .. } => record.as_ref().map_or(0, |record| record.data.len()),
+            EntryBody::Record { record, .. } => {
+                record.as_ref().map_or(0, |record| record.data.len())
+            }
         },
-        Write::Record(_, Some(kept)) => kept.record.data.len(),
+        LogWrite::Record(_, Some(stored)) => stored.record.data.len(),
         _ => 0,
     }
 }

@@ -8,50 +8,50 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use tidings_cluster::aligned_timer::{self, BEAT};
+use tidings_cluster::aligned_timer::{self, ALIGNED_TICK};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use super::{
-    HistoryConfig, Refused, Shared,
-    claims::Changed,
-    disk::Disk,
+    HistoryConfig, HistoryError, Shared,
+    claims::ClaimChange,
+    disk::DiskQueue,
     events::Notifier,
-    input::{Input, Reply},
-    metrics::Reigns,
+    input::{DriverInput, Responder},
+    metrics::OwnershipTracker,
     peers::Peers,
-    rooms::Rooms,
+    rooms::Subscriptions,
 };
 use crate::{
-    gossip::Holds,
-    links::{Heard, PeerMessage},
+    gossip::Availability,
+    links::{InboundMessage, PeerMessage},
     slots::{
-        HandoverProgress, Membership, Message, Now, REST_MS, Request, ResetCause, Rules, Settings,
-        SlotNo, Slots,
+        ClockReading, HandoverProgress, IDLE_TICK_INTERVAL_MS, Membership, ResetCause, Rules,
+        SlotMessage, SlotNo, SlotRequest, SlotSettings, Slots,
     },
 };
 
 /// How often time is passed to the core. While nothing is under way, the next beat is soon enough.
-const TICK: Duration = Duration::from_millis(100);
+const BUSY_TICK_INTERVAL: Duration = Duration::from_millis(100);
 const _: () = assert!(
-    BEAT.as_millis() <= REST_MS as u128,
+    ALIGNED_TICK.as_millis() <= IDLE_TICK_INTERVAL_MS as u128,
     "the core is to be told sooner"
 );
 /// What is taken in one turn at most; bounds how long the first waits for the last.
-const TURN: usize = 1024;
+const MAX_INPUTS_PER_TURN: usize = 1024;
 /// As many as a slot's number can name.
-const SLOTS: u16 = 256;
+const SLOT_COUNT: u16 = 256;
 /// Entries in one message at most, and their bytes.
-const FETCH: usize = 1024;
-const FETCH_BYTES: usize = 1 << 20;
+const MAX_CHUNK_ENTRIES: usize = 1024;
+const MAX_CHUNK_BYTES: usize = 1 << 20;
 /// How often others are looked at though gossip says nothing new.
-const LOOK_MS: u64 = 1000;
+const PEER_POLL_INTERVAL_MS: u64 = 1000;
 /// How long a disk may fail before others are to own this node's slots.
-const FAILING: Duration = Duration::from_secs(1);
+const DISK_FAILOVER_DELAY: Duration = Duration::from_secs(1);
 
 /// Something that was asked of a slot's owner.
-pub(super) struct Pending {
+pub(super) struct InFlightRequest {
     pub(super) slot: SlotNo,
-    pub(super) answer: Reply,
+    pub(super) responder: Responder,
     /// Bounds what is under way.
     _permit: OwnedSemaphorePermit,
 }
@@ -59,27 +59,27 @@ pub(super) struct Pending {
 /// What the task owns.
 pub(super) struct Driver {
     pub(super) core: Slots,
-    pub(super) disk: Disk,
+    pub(super) disk: DiskQueue,
     pub(super) notifier: Notifier,
-    pub(super) rooms: Rooms,
+    pub(super) rooms: Subscriptions,
     pub(super) peers: Peers,
-    pub(super) reigns: Reigns,
+    pub(super) ownership: OwnershipTracker,
     pub(super) shared: Arc<Shared>,
-    pub(super) pending: HashMap<u64, Pending>,
+    pub(super) pending: HashMap<u64, InFlightRequest>,
     /// The membership as it was last stored, to log what changes.
     pub(super) membership: Membership,
     /// Set when this node is to take a new identity before it does anything else.
-    pub(super) reset: Option<ResetCause>,
-    inputs: mpsc::UnboundedReceiver<Input>,
+    pub(super) pending_reset: Option<ResetCause>,
+    inputs: mpsc::UnboundedReceiver<DriverInput>,
     /// The configured size of the cluster.
-    pub(super) size: u64,
-    last_rid: u64,
-    started: Instant,
-    ticked: Instant,
-    looked_ms: u64,
+    pub(super) configured_size: u64,
+    last_request_id: u64,
+    started_at: Instant,
+    last_tick_at: Instant,
+    peers_polled_at_ms: u64,
     /// The deadline of a hand-over, and the caller that waits for it.
     pub(super) handover: Option<(u64, oneshot::Sender<HandoverProgress>)>,
-    closing: Option<oneshot::Sender<()>>,
+    close_tx: Option<oneshot::Sender<()>>,
 }
 
 impl Driver {
@@ -87,29 +87,29 @@ impl Driver {
         config: HistoryConfig,
         shared: Arc<Shared>,
         peers: Peers,
-        disk: Disk,
+        disk: DiskQueue,
         notifier: Notifier,
-        rooms: Rooms,
-        inputs: mpsc::UnboundedReceiver<Input>,
+        rooms: Subscriptions,
+        inputs: mpsc::UnboundedReceiver<DriverInput>,
     ) -> Self {
-        let size = config.size.max(1);
-        let settings = Settings {
-            slots: SLOTS,
-            size,
+        let size = config.cluster_size.max(1);
+        let settings = SlotSettings {
+            slot_count: SLOT_COUNT,
+            cluster_size: size,
             remove_after_ms: config.remove_after.as_millis() as u64,
             requires_quorum: config.requires_quorum,
-            window_ms: config.window.as_millis() as u64,
+            recovery_window_ms: config.recovery_window.as_millis() as u64,
             limits: config.limits,
-            limits_of: config.limits_of,
-            fetch_entries: FETCH,
-            fetch_bytes: FETCH_BYTES,
+            room_limits: config.room_limits,
+            max_chunk_entries: MAX_CHUNK_ENTRIES,
+            max_chunk_bytes: MAX_CHUNK_BYTES,
         };
         let mut core = Slots::new(
             config.node,
             config.boot,
             settings,
-            config.stored,
-            config.unclean,
+            config.stored_slots,
+            config.unclean_shutdown,
             config.seed,
             Rules::default(),
         );
@@ -120,59 +120,59 @@ impl Driver {
             notifier,
             rooms,
             peers,
-            reigns: Reigns::default(),
+            ownership: OwnershipTracker::default(),
             shared,
             pending: HashMap::new(),
             membership: config.membership,
-            reset: None,
+            pending_reset: None,
             inputs,
-            size,
-            last_rid: 0,
-            started: Instant::now(),
-            ticked: Instant::now(),
-            looked_ms: 0,
+            configured_size: size,
+            last_request_id: 0,
+            started_at: Instant::now(),
+            last_tick_at: Instant::now(),
+            peers_polled_at_ms: 0,
             handover: None,
-            closing: None,
+            close_tx: None,
         }
     }
 
     /// Runs until it is closed.
     pub(super) async fn run(mut self) {
-        self.mark().await;
+        self.flush_at_startup().await;
         let tick = tokio::time::sleep(Duration::ZERO);
         tokio::pin!(tick);
-        let mut turn = Vec::new();
+        let mut batch = Vec::new();
         loop {
             // All are cancel-safe.
             tokio::select! {
-                count = self.inputs.recv_many(&mut turn, TURN) => {
+                count = self.inputs.recv_many(&mut batch, MAX_INPUTS_PER_TURN) => {
                     if count == 0 {
                         return self.peers.leave();
                     }
-                    turn.drain(..).for_each(|input| self.handle(input));
+                    batch.drain(..).for_each(|input| self.handle_input(input));
                 }
-                tokens = self.disk.done() => {
+                tokens = self.disk.next_completion() => {
                     let now = self.now();
-                    tokens.into_iter().for_each(|token| self.core.persisted(token, now));
+                    tokens.into_iter().for_each(|token| self.core.on_persisted(token, now));
                 }
-                () = self.peers.changed() => self.look(),
+                () = self.peers.changed() => self.poll_peers(),
                 () = &mut tick => self.tick(),
             }
-            self.act();
-            if let Some(cause) = self.reset.take() {
+            self.run_actions();
+            if let Some(cause) = self.pending_reset.take() {
                 self.take_new_identity(cause).await;
             }
-            self.disk.start(self.closing.is_some());
+            self.disk.start_writes(self.close_tx.is_some());
             if self.disk.is_idle()
-                && let Some(done) = self.closing.take()
+                && let Some(done) = self.close_tx.take()
             {
                 self.peers.leave();
                 let _ = done.send(());
                 return;
             }
-            let due = match self.rests() {
-                true => aligned_timer::after(self.ticked.into()),
-                false => (self.ticked + TICK).into(),
+            let due = match self.is_idle() {
+                true => aligned_timer::next_tick_after(self.last_tick_at.into()),
+                false => (self.last_tick_at + BUSY_TICK_INTERVAL).into(),
             };
             if tick.deadline() != due {
                 tick.as_mut().reset(due);
@@ -181,202 +181,226 @@ impl Driver {
     }
 
     /// That the newest part may be missing is stored before anything else happens.
-    async fn mark(&mut self) {
-        self.act();
+    async fn flush_at_startup(&mut self) {
+        self.run_actions();
         self.disk.flush().await;
-        self.shared.marked.send_replace(true);
+        self.shared.startup_flushed.send_replace(true);
     }
 
     /// The present.
-    pub(super) fn now(&self) -> Now {
+    pub(super) fn now(&self) -> ClockReading {
         let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-        Now {
-            ms: self.started.elapsed().as_millis() as u64,
+        ClockReading {
+            monotonic_ms: self.started_at.elapsed().as_millis() as u64,
             wall_ms: wall.unwrap_or_default().as_millis() as u64,
         }
     }
 
-    pub(super) fn fresh(&mut self) -> u64 {
-        self.last_rid += 1;
-        self.last_rid
+    pub(super) fn next_request_id(&mut self) -> u64 {
+        self.last_request_id += 1;
+        self.last_request_id
     }
 
     fn tick(&mut self) {
-        self.ticked = Instant::now();
-        self.notifier.catch_up();
-        if self.closing.is_some() {
+        self.last_tick_at = Instant::now();
+        self.notifier.drain_overflow();
+        if self.close_tx.is_some() {
             return;
         }
         let now = self.now();
-        for (slot, room) in self.rooms.tick(now.ms) {
+        for (slot, room) in self.rooms.tick(now.monotonic_ms) {
             self.core.leave(slot, &room, now);
         }
-        let failing = self.shared.health.failing();
-        let fails = failing.is_some_and(|it| it.since.elapsed() >= FAILING);
-        self.peers.hold(match fails {
-            true => Holds::Fails,
-            false if self.core.handover_progress().is_some() => Holds::No,
-            false => Holds::Yes,
+        let failure = self.shared.health.failure();
+        let is_failing = failure.is_some_and(|it| it.since.elapsed() >= DISK_FAILOVER_DELAY);
+        self.peers.set_availability(match is_failing {
+            true => Availability::DiskFailing,
+            false if self.core.handover_progress().is_some() => Availability::Unavailable,
+            false => Availability::Available,
         });
-        self.look();
+        self.poll_peers();
         // The core has been told a later time.
         self.core.tick(self.now());
-        self.act();
-        self.disk.start(true);
-        let mut figures = self.shared.figures.lock();
-        self.reigns.show(self.size(), &mut figures);
-        figures.dropped = self.peers.dropped();
-        figures.unconfirmed_rooms = self.core.unconfirmed_rooms() as u64;
-        drop(figures);
+        self.run_actions();
+        self.disk.start_writes(true);
+        let mut metrics = self.shared.metrics.lock();
+        self.ownership
+            .update_gauges(self.cluster_size(), &mut metrics);
+        metrics.dropped_messages = self.peers.dropped_messages();
+        metrics.unconfirmed_rooms = self.core.unconfirmed_rooms() as u64;
+        drop(metrics);
         self.report_joined();
         self.report_handover();
     }
 
     /// Whether nothing is under way that needs the next tick soon.
-    fn rests(&self) -> bool {
-        self.core.rests()
-            && self.notifier.is_up_to_date()
-            && self.rooms.are_settled()
+    fn is_idle(&self) -> bool {
+        self.core.is_idle()
+            && self.notifier.is_overflow_empty()
+            && self.rooms.is_idle()
             && self.disk.is_idle()
             && self.peers.is_ready()
-            && self.shared.health.failing().is_none()
+            && self.shared.health.failure().is_none()
     }
 
     /// Looks who is there, if that may have changed.
-    fn look(&mut self) {
+    fn poll_peers(&mut self) {
         let now = self.now();
-        let is_due = now.ms >= self.looked_ms + LOOK_MS;
-        let Some(seen) = self.peers.look(now.ms, is_due) else {
+        let is_due = now.monotonic_ms >= self.peers_polled_at_ms + PEER_POLL_INTERVAL_MS;
+        let Some(update) = self.peers.poll(now.monotonic_ms, is_due) else {
             return;
         };
-        self.looked_ms = now.ms;
-        self.core.view(seen.view, now);
-        self.claimed(seen.claims);
-        for node in seen.forgotten {
+        self.peers_polled_at_ms = now.monotonic_ms;
+        self.core.update_view(update.view, now);
+        self.apply_claims(update.claims);
+        for node in update.forgotten {
             self.core.forget(node);
         }
-        if let Some(cause) = seen.reset {
-            self.reset = Some(cause);
+        if let Some(cause) = update.reset {
+            self.pending_reset = Some(cause);
         }
     }
 
-    fn claimed(&mut self, claims: Vec<Changed>) {
+    fn apply_claims(&mut self, claims: Vec<ClaimChange>) {
         for (node, slot, claim) in claims {
-            self.core.claimed(node, slot, claim);
+            self.core.on_claim(node, slot, claim);
         }
     }
 
-    fn handle(&mut self, input: Input) {
+    fn handle_input(&mut self, input: DriverInput) {
         let now = self.now();
         match input {
-            Input::Ask {
+            DriverInput::Request {
                 slot,
                 request,
-                answer,
+                responder: response,
                 permit,
-            } => self.ask(slot, *request, answer, permit),
-            Input::Join { slot, room, answer } => {
-                let rid = self.fresh();
-                if self.rooms.join(rid, slot, room.clone(), answer, now.ms) {
-                    self.core.join(rid, slot, &room, now);
+            } => self.on_request(slot, *request, response, permit),
+            DriverInput::Subscribe {
+                slot,
+                room,
+                tx: response,
+            } => {
+                let request_id = self.next_request_id();
+                if self
+                    .rooms
+                    .join(request_id, slot, room.clone(), response, now.monotonic_ms)
+                {
+                    self.core.join(request_id, slot, &room, now);
                 }
             }
-            Input::Left { slot, room, feed } => self.rooms.left(slot, room, &feed, now.ms),
-            Input::Fed {
+            DriverInput::Unsubscribe { slot, room, feed } => {
+                self.rooms
+                    .on_unsubscribed(slot, room, &feed, now.monotonic_ms)
+            }
+            DriverInput::FeedPosition {
                 slot,
                 room,
                 feed,
-                answer,
+                tx: response,
             } => {
-                let is_fed = self.rooms.has(slot, &room, &feed);
-                let upto = self.core.fed_upto(slot, &room).filter(|_| is_fed);
-                let _ = answer.send(upto);
+                let is_fed = self.rooms.is_current_feed(slot, &room, &feed);
+                let up_to = self.core.feed_position(slot, &room).filter(|_| is_fed);
+                let _ = response.send(up_to);
             }
-            Input::Heard(heard) => self.hear(heard, now),
-            Input::Forget { node, done } => {
+            DriverInput::PeerMessage(inbound) => self.on_peer_message(inbound, now),
+            DriverInput::ForgetNode { node, done } => {
                 let is_other = !self.peers.is_own(node);
                 if is_other {
                     self.core.forget(node);
                 }
                 let _ = done.send(is_other);
             }
-            Input::HandOver { timeout, done } => {
-                let deadline_ms = now.ms + timeout.as_millis() as u64;
+            DriverInput::HandOver { timeout, done } => {
+                let deadline_ms = now.monotonic_ms + timeout.as_millis() as u64;
                 self.core.start_handover(deadline_ms);
                 self.handover = Some((deadline_ms, done));
             }
-            Input::Status(answer) => drop(answer.send(self.status())),
-            Input::Roster(answer) => {
-                let roster = self.peers.roster(&self.membership, self.size());
-                let _ = answer.send(roster);
+            DriverInput::Status(response) => drop(response.send(self.status())),
+            DriverInput::Roster(response) => {
+                let roster = self.peers.roster(&self.membership, self.cluster_size());
+                let _ = response.send(roster);
             }
-            Input::Close(done) => self.closing = Some(done),
+            DriverInput::Close(done) => self.close_tx = Some(done),
         }
     }
 
-    fn hear(&mut self, heard: Heard, now: Now) {
-        if !self.peers.accepts(heard.from) {
+    fn on_peer_message(&mut self, inbound: InboundMessage, now: ClockReading) {
+        if !self.peers.accepts(inbound.from) {
             return;
         }
-        match heard.said {
+        match inbound.payload {
             PeerMessage::Claims(claims) => {
-                let (node, boot) = heard.from;
-                let changed = self.peers.claims.told(node, boot, &claims, now.ms);
-                self.claimed(changed);
+                let (node, boot) = inbound.from;
+                let changed =
+                    self.peers
+                        .claims
+                        .on_link_claims(node, boot, &claims, now.monotonic_ms);
+                self.apply_claims(changed);
             }
-            PeerMessage::Message(slot, message) => {
+            PeerMessage::Slot(slot, message) => {
                 // It is said again: then the disk may have caught up.
-                let appends = match &*message {
-                    Message::Ask { request, .. } => appends(request),
-                    Message::Seal { .. }
-                    | Message::Install { .. }
-                    | Message::Follow { .. }
-                    | Message::Fetched { .. }
-                    | Message::Filled { .. }
-                    | Message::Copy { .. }
-                    | Message::Ahead { .. }
-                    | Message::Confirm { .. }
-                    | Message::Prepare { .. }
-                    | Message::Accept { .. } => true,
+                let is_write = match &*message {
+                    SlotMessage::Request { request, .. } => needs_write(request),
+                    SlotMessage::Seal { .. }
+                    | SlotMessage::Install { .. }
+                    | SlotMessage::Follow { .. }
+                    | SlotMessage::Fetched { .. }
+                    | SlotMessage::BackfillResponse { .. }
+                    | SlotMessage::Replicate { .. }
+                    | SlotMessage::EarlyNotify { .. }
+                    | SlotMessage::Confirm { .. }
+                    | SlotMessage::Prepare { .. }
+                    | SlotMessage::Accept { .. } => true,
                     _ => false,
                 };
-                let fails = || self.disk.is_full() || self.shared.health.failing().is_some();
-                if self.closing.is_some() || (appends && fails()) {
+                let is_failing = || self.disk.is_full() || self.shared.health.failure().is_some();
+                if self.close_tx.is_some() || (is_write && is_failing()) {
                     return;
                 }
-                self.core.message(heard.from.0, slot, *message, now);
+                self.core.on_message(inbound.from.0, slot, *message, now);
             }
         }
     }
 
-    fn ask(&mut self, slot: SlotNo, request: Request, answer: Reply, permit: OwnedSemaphorePermit) {
-        let appends = appends(&request);
-        let refused = appends && (self.disk.is_full() || self.shared.health.failing().is_some());
-        if refused || self.closing.is_some() {
-            return self.refuse(answer);
+    fn on_request(
+        &mut self,
+        slot: SlotNo,
+        request: SlotRequest,
+        responder: Responder,
+        permit: OwnedSemaphorePermit,
+    ) {
+        let is_write = needs_write(&request);
+        let is_rejected =
+            is_write && (self.disk.is_full() || self.shared.health.failure().is_some());
+        if is_rejected || self.close_tx.is_some() {
+            return self.reject(responder);
         }
-        let rid = self.fresh();
-        let pending = Pending {
+        let request_id = self.next_request_id();
+        let pending = InFlightRequest {
             slot,
-            answer,
+            responder,
             _permit: permit,
         };
-        self.pending.insert(rid, pending);
+        self.pending.insert(request_id, pending);
         let now = self.now();
-        self.core.ask(rid, slot, request, now);
+        self.core.request(request_id, slot, request, now);
     }
 
-    fn refuse(&mut self, answer: Reply) {
-        use crate::slots::SlotAnswer;
-        self.shared.figures.lock().refused += 1;
-        match answer {
-            Reply::Done(answer) => drop(answer.send(Err(Refused::Unavailable))),
-            Reply::Answer(answer) => drop(answer.send(SlotAnswer::Unavailable)),
+    fn reject(&mut self, responder: Responder) {
+        use crate::slots::SlotResponse;
+        self.shared.metrics.lock().requests_rejected += 1;
+        match responder {
+            Responder::Append(responder) => drop(responder.send(Err(HistoryError::Unavailable))),
+            Responder::Raw(responder) => drop(responder.send(SlotResponse::Unavailable)),
         }
     }
 }
 
 /// Whether a request leads to something that must be stored, whatever is found.
-pub(super) fn appends(request: &Request) -> bool {
-    !matches!(request, Request::Read { .. } | Request::History { .. })
+pub(super) fn needs_write(request: &SlotRequest) -> bool {
+    !matches!(
+        request,
+        SlotRequest::ReadMissed { .. } | SlotRequest::ReadRoom { .. }
+    )
 }

@@ -11,16 +11,16 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use tokio::sync::{Notify, mpsc};
 
-use crate::slots::{Body, Eid, Entry, Home, Pid, Room, SlotNo};
+use crate::slots::{Entry, EntryBody, EpochId, Pid, RecordOwner, Room, SlotNo};
 
 /// Messages that may be on their way.
-const MESSAGES: usize = 64 << 10;
+const CHANNEL_CAPACITY: usize = 64 << 10;
 /// Bytes of entries that may be on their way.
-const BYTES: usize = 64 << 20;
+const MAX_UNDELIVERED_BYTES: usize = 64 << 20;
 /// Beyond this, whoever emits at this node waits.
-const MUCH: usize = BYTES / 2;
+const BACKPRESSURE_BYTES: usize = MAX_UNDELIVERED_BYTES / 2;
 /// What an entry costs besides its payload.
-const ENTRY: usize = 128;
+const ENTRY_OVERHEAD_BYTES: usize = 128;
 
 /// Something for the sockets of this node. Told in order.
 #[derive(Debug)]
@@ -33,33 +33,33 @@ pub enum HistoryEvent {
         /// Rising.
         entries: Vec<Arc<Entry>>,
         /// Counts them as not delivered until it is dropped.
-        weight: Weight,
+        guard: DeliveryGuard,
     },
     /// What follows in a room cannot be proved to be all: the transports of its sockets are to be
     /// closed. Those who still listen must [listen](super::History::listen) again.
-    Cut {
+    FeedInterrupted {
         /// Of which slot.
         slot: SlotNo,
         /// The room.
         room: Room,
     },
     /// A connection's record has another home: its socket is to be closed.
-    Evicted {
+    RecordEvicted {
         /// The record.
         pid: Pid,
         /// The home that lost it.
-        home: Home,
+        record_owner: RecordOwner,
     },
     /// Another epoch is open: homes put their records of this slot again.
-    Epoch {
+    EpochChanged {
         /// Of which slot.
         slot: SlotNo,
         /// Which.
-        eid: Eid,
+        epoch: EpochId,
     },
     /// Places in a slot will soon be too old to be proved: homes put the records again that have
     /// rooms of this slot, wherever the records are. In time; no client waits for it.
-    Renew {
+    RenewRecords {
         /// Which.
         slot: SlotNo,
     },
@@ -67,21 +67,25 @@ pub enum HistoryEvent {
 
 /// What is told at most once at a time.
 #[derive(Clone, PartialEq, Eq, Hash)]
-enum Once {
-    Cut(SlotNo, Room),
-    Evicted(Pid, Home),
-    Epoch(SlotNo),
-    Renew(SlotNo),
+enum DedupKey {
+    FeedInterrupted(SlotNo, Room),
+    RecordEvicted(Pid, RecordOwner),
+    EpochChanged(SlotNo),
+    RenewRecords(SlotNo),
 }
 
 impl HistoryEvent {
     /// A later one makes an earlier one needless; none for entries.
-    fn once(&self) -> Option<Once> {
+    fn dedup_key(&self) -> Option<DedupKey> {
         match self {
-            Self::Cut { slot, room } => Some(Once::Cut(*slot, room.clone())),
-            Self::Evicted { pid, home } => Some(Once::Evicted(pid.clone(), *home)),
-            Self::Epoch { slot, .. } => Some(Once::Epoch(*slot)),
-            Self::Renew { slot } => Some(Once::Renew(*slot)),
+            Self::FeedInterrupted { slot, room } => {
+                Some(DedupKey::FeedInterrupted(*slot, room.clone()))
+            }
+            Self::RecordEvicted { pid, record_owner } => {
+                Some(DedupKey::RecordEvicted(pid.clone(), *record_owner))
+            }
+            Self::EpochChanged { slot, .. } => Some(DedupKey::EpochChanged(*slot)),
+            Self::RenewRecords { slot } => Some(DedupKey::RenewRecords(*slot)),
             Self::Deliver { .. } => None,
         }
     }
@@ -89,93 +93,99 @@ impl HistoryEvent {
 
 /// Bytes that are not delivered yet.
 #[derive(Debug, Default)]
-pub(super) struct Undelivered {
+pub(super) struct DeliveryTracker {
     bytes: AtomicUsize,
-    fell: Notify,
+    below_limit: Notify,
     /// How many messages with entries were told, and up to which they are delivered.
-    told: AtomicU64,
-    delivered: AtomicU64,
-    went_on: Notify,
+    sent_batches: AtomicU64,
+    delivered_batches: AtomicU64,
+    progress: Notify,
 }
 
-impl Undelivered {
+impl DeliveryTracker {
     pub(super) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
 
     /// Waits while there is much. Cancel-safe.
-    pub(super) async fn wait(&self) {
-        while self.bytes() > MUCH {
-            let fell = self.fell.notified();
-            if self.bytes() > MUCH {
-                fell.await;
+    pub(super) async fn wait_for_capacity(&self) {
+        while self.bytes() > BACKPRESSURE_BYTES {
+            let below_limit = self.below_limit.notified();
+            if self.bytes() > BACKPRESSURE_BYTES {
+                below_limit.await;
             }
         }
     }
 
     /// Waits until all that is told by now is delivered. Cancel-safe.
-    pub(super) async fn caught_up(&self) {
-        let told = self.told.load(Ordering::Acquire);
+    pub(super) async fn wait_delivered(&self) {
+        let target = self.sent_batches.load(Ordering::Acquire);
         loop {
-            let went_on = self.went_on.notified();
-            if self.delivered.load(Ordering::Acquire) >= told {
+            let progress = self.progress.notified();
+            if self.delivered_batches.load(Ordering::Acquire) >= target {
                 return;
             }
-            went_on.await;
+            progress.await;
         }
     }
 }
 
 /// The share of some entries in what is not delivered.
 #[derive(Debug)]
-pub struct Weight {
+pub struct DeliveryGuard {
     bytes: usize,
     /// Which message it is.
-    nth: u64,
-    of: Arc<Undelivered>,
+    batch_no: u64,
+    tracker: Arc<DeliveryTracker>,
 }
 
-impl Weight {
-    fn new(bytes: usize, of: &Arc<Undelivered>) -> Self {
-        of.bytes.fetch_add(bytes, Ordering::Relaxed);
-        let nth = of.told.fetch_add(1, Ordering::AcqRel) + 1;
-        let of = of.clone();
-        Self { bytes, nth, of }
+impl DeliveryGuard {
+    fn new(bytes: usize, tracker: &Arc<DeliveryTracker>) -> Self {
+        tracker.bytes.fetch_add(bytes, Ordering::Relaxed);
+        let nth = tracker.sent_batches.fetch_add(1, Ordering::AcqRel) + 1;
+        let tracker = tracker.clone();
+        Self {
+            bytes,
+            batch_no: nth,
+            tracker,
+        }
     }
 }
 
-impl Drop for Weight {
+impl Drop for DeliveryGuard {
     fn drop(&mut self) {
-        let before = self.of.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
-        if before > MUCH && before - self.bytes <= MUCH {
-            self.of.fell.notify_waiters();
+        let before = self.tracker.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        if before > BACKPRESSURE_BYTES && before - self.bytes <= BACKPRESSURE_BYTES {
+            self.tracker.below_limit.notify_waiters();
         }
-        self.of.delivered.fetch_max(self.nth, Ordering::AcqRel);
-        self.of.went_on.notify_waiters();
+        self.tracker
+            .delivered_batches
+            .fetch_max(self.batch_no, Ordering::AcqRel);
+        self.tracker.progress.notify_waiters();
     }
 }
 
 /// The driver's end.
 pub(super) struct Notifier {
-    to: mpsc::Sender<HistoryEvent>,
-    undelivered: Arc<Undelivered>,
+    tx: mpsc::Sender<HistoryEvent>,
+    undelivered: Arc<DeliveryTracker>,
     /// What did not fit, by when it came. Nothing else is told before it.
-    late: BTreeMap<u64, HistoryEvent>,
-    nth: u64,
-    nth_of: HashMap<Once, u64>,
+    overflow: BTreeMap<u64, HistoryEvent>,
+    last_overflow_no: u64,
+    overflow_index: HashMap<DedupKey, u64>,
 }
 
 impl Notifier {
-    pub(super) fn new(undelivered: Arc<Undelivered>) -> (Self, mpsc::Receiver<HistoryEvent>) {
-        let (to, told) = mpsc::channel(MESSAGES);
+    pub(super) fn new(undelivered: Arc<DeliveryTracker>) -> (Self, mpsc::Receiver<HistoryEvent>) {
+        let (tx, rx) = mpsc::channel(CHANNEL_CAPACITY);
         let notifier = Self {
-            to,
+            tx,
             undelivered,
-            late: BTreeMap::new(),
-            nth: 0,
-            nth_of: HashMap::new(),
+            overflow: BTreeMap::new(),
+            last_overflow_no: 0,
+            overflow_index: HashMap::new(),
         };
-        (notifier, told)
+        (notifier, rx)
     }
 
     /// Hands on entries, or gives back those that do not fit.
@@ -184,70 +194,73 @@ impl Notifier {
         slot: SlotNo,
         entries: Vec<Arc<Entry>>,
     ) -> Result<(), Vec<Arc<Entry>>> {
-        let bytes: usize = entries.iter().map(|entry| ENTRY + size(entry)).sum();
-        self.catch_up();
+        let bytes: usize = entries
+            .iter()
+            .map(|entry| ENTRY_OVERHEAD_BYTES + payload_size(entry))
+            .sum();
+        self.drain_overflow();
         // One that is too long by itself still goes, alone.
         let waiting = self.undelivered.bytes();
-        if !self.late.is_empty() || (waiting > 0 && waiting + bytes > BYTES) {
+        if !self.overflow.is_empty() || (waiting > 0 && waiting + bytes > MAX_UNDELIVERED_BYTES) {
             return Err(entries);
         }
-        let Ok(place) = self.to.try_reserve() else {
+        let Ok(permit) = self.tx.try_reserve() else {
             return Err(entries);
         };
-        let weight = Weight::new(bytes, &self.undelivered);
-        place.send(HistoryEvent::Deliver {
+        let guard = DeliveryGuard::new(bytes, &self.undelivered);
+        permit.send(HistoryEvent::Deliver {
             slot,
             entries,
-            weight,
+            guard,
         });
         Ok(())
     }
 
     /// Tells anything else, now or later.
-    pub(super) fn tell(&mut self, told: HistoryEvent) {
-        self.catch_up();
-        if !self.late.is_empty() {
-            self.tell_later(told);
-        } else if let Err(mpsc::error::TrySendError::Full(told)) = self.to.try_send(told) {
-            self.tell_later(told);
+    pub(super) fn notify(&mut self, event: HistoryEvent) {
+        self.drain_overflow();
+        if !self.overflow.is_empty() {
+            self.push_overflow(event);
+        } else if let Err(mpsc::error::TrySendError::Full(event)) = self.tx.try_send(event) {
+            self.push_overflow(event);
         }
     }
 
-    fn tell_later(&mut self, told: HistoryEvent) {
-        self.nth += 1;
-        if let Some(once) = told.once()
-            && let Some(earlier) = self.nth_of.insert(once, self.nth)
+    fn push_overflow(&mut self, event: HistoryEvent) {
+        self.last_overflow_no += 1;
+        if let Some(key) = event.dedup_key()
+            && let Some(earlier) = self.overflow_index.insert(key, self.last_overflow_no)
         {
-            self.late.remove(&earlier);
+            self.overflow.remove(&earlier);
         }
-        self.late.insert(self.nth, told);
+        self.overflow.insert(self.last_overflow_no, event);
     }
 
     /// Whether the program has taken all.
-    pub(super) fn is_up_to_date(&self) -> bool {
-        self.late.is_empty()
+    pub(super) fn is_overflow_empty(&self) -> bool {
+        self.overflow.is_empty()
     }
 
     /// Tells what can be told of what did not fit.
-    pub(super) fn catch_up(&mut self) {
-        while !self.late.is_empty() {
-            let Ok(place) = self.to.try_reserve() else {
+    pub(super) fn drain_overflow(&mut self) {
+        while !self.overflow.is_empty() {
+            let Ok(permit) = self.tx.try_reserve() else {
                 return;
             };
-            if let Some((_, told)) = self.late.pop_first() {
-                if let Some(once) = told.once() {
-                    self.nth_of.remove(&once);
+            if let Some((_, event)) = self.overflow.pop_first() {
+                if let Some(key) = event.dedup_key() {
+                    self.overflow_index.remove(&key);
                 }
-                place.send(told);
+                permit.send(event);
             }
         }
     }
 }
 
-fn size(entry: &Entry) -> usize {
+fn payload_size(entry: &Entry) -> usize {
     match &entry.body {
-        Body::Event { payload, .. } => payload.as_ref().map_or(0, bytes::Bytes::len),
-        Body::Record { .. } => 0,
+        EntryBody::Event { payload, .. } => payload.as_ref().map_or(0, bytes::Bytes::len),
+        EntryBody::Record { .. } => 0,
     }
 }
 
@@ -259,45 +272,49 @@ mod tests {
     use crate::slots::Position;
 
     fn entry(bytes: usize) -> Arc<Entry> {
-        let body = Body::Event {
+        let body = EntryBody::Event {
             room: Bytes::from_static(b"r"),
             id: Bytes::new(),
             payload: Some(Bytes::from(vec![0; bytes])),
         };
         Arc::new(Entry {
             position: Position::default(),
-            at_ms: 0,
+            appended_at_ms: 0,
             body,
         })
     }
 
     #[tokio::test]
-    async fn entries_are_bounded_in_bytes_until_they_are_delivered() {
-        let undelivered = Arc::new(Undelivered::default());
-        let (mut notifier, mut told) = Notifier::new(undelivered.clone());
-        assert!(notifier.deliver(0, vec![entry(BYTES - ENTRY)]).is_ok());
+    async fn undelivered_bytes_are_bounded() {
+        let undelivered = Arc::new(DeliveryTracker::default());
+        let (mut notifier, mut rx) = Notifier::new(undelivered.clone());
+        assert!(
+            notifier
+                .deliver(0, vec![entry(MAX_UNDELIVERED_BYTES - ENTRY_OVERHEAD_BYTES)])
+                .is_ok()
+        );
         assert!(notifier.deliver(0, vec![entry(1)]).is_err());
         let waiting = tokio::spawn({
             let undelivered = undelivered.clone();
-            async move { undelivered.wait().await }
+            async move { undelivered.wait_for_capacity().await }
         });
         tokio::task::yield_now().await;
         assert!(!waiting.is_finished());
-        drop(told.recv().await.unwrap());
+        drop(rx.recv().await.unwrap());
         waiting.await.unwrap();
         assert_eq!(undelivered.bytes(), 0);
         assert!(notifier.deliver(0, vec![entry(1)]).is_ok());
     }
 
     #[tokio::test]
-    async fn it_is_known_when_what_was_told_is_delivered() {
-        let undelivered = Arc::new(Undelivered::default());
-        let (mut notifier, mut told) = Notifier::new(undelivered.clone());
-        undelivered.caught_up().await;
+    async fn wait_delivered_waits_only_for_earlier_batches() {
+        let undelivered = Arc::new(DeliveryTracker::default());
+        let (mut notifier, mut rx) = Notifier::new(undelivered.clone());
+        undelivered.wait_delivered().await;
         assert!(notifier.deliver(0, vec![entry(1)]).is_ok());
         let waiting = tokio::spawn({
             let undelivered = undelivered.clone();
-            async move { undelivered.caught_up().await }
+            async move { undelivered.wait_delivered().await }
         });
         tokio::task::yield_now().await;
         assert!(!waiting.is_finished());
@@ -305,27 +322,27 @@ mod tests {
             notifier.deliver(0, vec![entry(1)]).is_ok(),
             "it does not wait for this"
         );
-        drop(told.recv().await.unwrap());
+        drop(rx.recv().await.unwrap());
         waiting.await.unwrap();
     }
 
     #[tokio::test]
-    async fn what_does_not_fit_is_told_in_order_and_once() {
-        let (mut notifier, mut told) = Notifier::new(Arc::default());
-        let cut = |room: &'static str| HistoryEvent::Cut {
+    async fn overflow_is_sent_in_order_without_duplicates() {
+        let (mut notifier, mut rx) = Notifier::new(Arc::default());
+        let cut = |room: &'static str| HistoryEvent::FeedInterrupted {
             slot: 1,
             room: Bytes::from_static(room.as_bytes()),
         };
-        (0..MESSAGES).for_each(|_| notifier.tell(cut("a")));
+        (0..CHANNEL_CAPACITY).for_each(|_| notifier.notify(cut("a")));
         for room in ["b", "c", "b"] {
-            notifier.tell(cut(room));
+            notifier.notify(cut(room));
         }
         assert!(notifier.deliver(0, vec![entry(1)]).is_err());
-        (0..MESSAGES).for_each(|_| drop(told.try_recv().unwrap()));
-        notifier.catch_up();
-        let rest: Vec<HistoryEvent> = std::iter::from_fn(|| told.try_recv().ok()).collect();
-        let rooms = rest.iter().map(|told| match told {
-            HistoryEvent::Cut { room, .. } => room.clone(),
+        (0..CHANNEL_CAPACITY).for_each(|_| drop(rx.try_recv().unwrap()));
+        notifier.drain_overflow();
+        let rest: Vec<HistoryEvent> = std::iter::from_fn(|| rx.try_recv().ok()).collect();
+        let rooms = rest.iter().map(|rx| match rx {
+            HistoryEvent::FeedInterrupted { room, .. } => room.clone(),
             _ => Bytes::new(),
         });
         assert_eq!(rooms.collect::<Vec<_>>(), ["c", "b"]);

@@ -13,7 +13,7 @@ use crate::slots::NodeId;
 /// gossip takes to notice a death, so that a quick restart under another name is not mistaken.
 const CLONE_AFTER_MS: u64 = 4000;
 /// Time for which the latest boot of an absent node is remembered.
-const REMEMBER_MS: u64 = 24 * 3_600_000;
+const BOOT_RETENTION_MS: u64 = 24 * 3_600_000;
 
 /// One run of a node's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,7 +69,7 @@ impl CloneDetector {
             }
         }
         self.latest
-            .retain(|_, (_, seen_ms)| now_ms < *seen_ms + REMEMBER_MS);
+            .retain(|_, (_, seen_ms)| now_ms < *seen_ms + BOOT_RETENTION_MS);
         let accepted = found.accepted.iter();
         self.latest
             .extend(accepted.map(|(id, number)| (*id, (*number, now_ms))));
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn the_earliest_live_boot_keeps_the_id() {
+    fn earliest_live_boot_keeps_id() {
         let live = [boot(2, 5, 9), boot(2, 3, 5)];
         let found = CloneDetector::default().check(boot(1, 0, 1), &live, 0);
         assert_eq!(found.accepted, BTreeMap::from([(OTHER, 5)]));
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn an_original_that_is_seen_after_its_clone_is_accepted() {
+    fn original_seen_after_its_clone_is_accepted() {
         let mut detector = CloneDetector::default();
         detector.check(boot(1, 0, 1), &[boot(2, 5, 9)], 0);
         let found = detector.check(boot(1, 0, 1), &[boot(2, 5, 9), boot(2, 3, 5)], 1);
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_boot_from_an_outdated_disk_is_rejected_and_a_restart_is_not() {
+    fn outdated_disk_is_rejected_but_restart_is_accepted() {
         let mut detector = CloneDetector::default();
         detector.check(boot(1, 0, 1), &[boot(2, 3, 5)], 0);
         let found = detector.check(boot(1, 0, 1), &[boot(2, 3, 9)], 1);
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_boot_is_a_clone_only_if_the_earlier_one_stays_alive() {
+    fn later_boot_is_clone_only_if_earlier_stays_alive() {
         let (own, earlier) = (boot(1, 5, 9), [boot(1, 3, 5)]);
         let mut detector = CloneDetector::default();
         let found = detector.check(own, &earlier, 0);

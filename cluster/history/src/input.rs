@@ -4,44 +4,44 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use super::metrics::{Roster, SlotStatus};
-use super::rooms::{Feed, Joined};
-use super::{Done, Refused};
-use crate::links::Heard;
-use crate::slots::{HandoverProgress, NodeId, Position, Request, Room, SlotAnswer, SlotNo};
+use super::metrics::{RosterStatus, SlotStatus};
+use super::rooms::{FeedHandle, SubscribeSender};
+use super::{AppendReceipt, HistoryError};
+use crate::links::InboundMessage;
+use crate::slots::{HandoverProgress, NodeId, Position, Room, SlotNo, SlotRequest, SlotResponse};
 
 /// Something for the driver. What weighs something comes with a permit, which bounds the queue.
-pub(super) enum Input {
+pub(super) enum DriverInput {
     /// Something for a slot's owner to do.
-    Ask {
+    Request {
         slot: SlotNo,
-        request: Box<Request>,
-        answer: Reply,
+        request: Box<SlotRequest>,
+        responder: Responder,
         permit: OwnedSemaphorePermit,
     },
     /// Somebody wants to listen to a room.
-    Join {
+    Subscribe {
         slot: SlotNo,
         room: Room,
-        answer: Joined,
+        tx: SubscribeSender,
     },
     /// Somebody does not any more. There are as many as were joined.
-    Left {
+    Unsubscribe {
         slot: SlotNo,
         room: Room,
-        feed: Feed,
+        feed: FeedHandle,
     },
     /// Up to where has a room been delivered? None if it is not this feed's any more.
-    Fed {
+    FeedPosition {
         slot: SlotNo,
         room: Room,
-        feed: Feed,
-        answer: oneshot::Sender<Option<Position>>,
+        feed: FeedHandle,
+        tx: oneshot::Sender<Option<Position>>,
     },
     /// A peer said something.
-    Heard(Heard),
+    PeerMessage(InboundMessage),
     /// A node will not come back.
-    Forget {
+    ForgetNode {
         node: NodeId,
         done: oneshot::Sender<bool>,
     },
@@ -53,15 +53,15 @@ pub(super) enum Input {
     /// What is known of each slot.
     Status(oneshot::Sender<Vec<SlotStatus>>),
     /// Which nodes are counted.
-    Roster(oneshot::Sender<Roster>),
+    Roster(oneshot::Sender<RosterStatus>),
     /// Store what is to be stored, and end.
     Close(oneshot::Sender<()>),
 }
 
 /// Who waits for an answer.
-pub(super) enum Reply {
+pub(super) enum Responder {
     /// An emitter.
-    Done(oneshot::Sender<Result<Done, Refused>>),
+    Append(oneshot::Sender<Result<AppendReceipt, HistoryError>>),
     /// Anybody else.
-    Answer(oneshot::Sender<SlotAnswer>),
+    Raw(oneshot::Sender<SlotResponse>),
 }

@@ -63,45 +63,45 @@ use tidings_cluster::Cluster;
 use tokio::sync::{Semaphore, mpsc, watch};
 
 pub use crate::slots::HandoverProgress;
-use crate::slots::rows::Table;
+use crate::slots::rows::PromiseTable;
 use crate::slots::{Position, SlotNo};
-pub use api::{Joining, ReadEntries, RecordTaken, RecordWritten, Submitted};
-pub use config::{HistoryConfig, SlotOf, slot_by_name};
-pub use disk::Failing;
-use disk::{Disk, Health};
+pub use api::{AppendReceiver, HistoryPage, PendingSubscription, RecordCommit, TakenRecord};
+pub use config::{HistoryConfig, SlotMapper, slot_by_name};
+pub use disk::StorageFailure;
+use disk::{DiskHealth, DiskQueue};
 use driver::Driver;
-pub use events::{HistoryEvent, Weight};
-use events::{Notifier, Undelivered};
-use input::Input;
-use links::Hear;
-use metrics::Figures;
-pub use metrics::{CountedNode, Counts, OwnedStatus, Roster, SlotStatus};
+pub use events::{DeliveryGuard, HistoryEvent};
+use events::{DeliveryTracker, Notifier};
+use input::DriverInput;
+use links::InboundHandler;
+use metrics::Metrics;
+pub use metrics::{HistoryStats, OwnedSlotStatus, RosterMember, RosterStatus, SlotStatus};
 use peers::Peers;
-pub use recover::{Recovered, RecoveryOutcome};
-pub use rooms::Listening;
-use rooms::Rooms;
+pub use recover::{RecoveredState, RecoveryOutcome};
+pub use rooms::RoomSubscription;
+use rooms::Subscriptions;
 pub use store::{HistoryStore, HistoryStoreError};
 
 /// Bytes of requests of this node that may be under way. Beyond them, whoever asks waits. Some
 /// thousands of appends: more would not go faster, and the last would wait for too long.
-const ASKED: usize = 8 << 20;
+const MAX_IN_FLIGHT_BYTES: usize = 8 << 20;
 
 /// An event that is on the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Done {
+pub struct AppendReceipt {
     /// The room's slot.
     pub slot: SlotNo,
     /// Where it is.
     pub position: Position,
     /// How many nodes hold it.
-    pub copies: u8,
+    pub replica_count: u8,
     /// Whether it is on the branch that goes on, or clients will be told.
-    pub kept: bool,
+    pub quorum_committed: bool,
 }
 
 /// Why something was not done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum HistoryError {
     /// Nobody did it in time, or this node's disk fails. The outcome is unknown: an emit is to be
     /// repeated with its id.
     #[error("no owner did it in time")]
@@ -109,13 +109,13 @@ pub enum Refused {
     /// The record has another home, or is unknown. Nothing was changed, unless both homes were
     /// found to have it: then it is gone.
     #[error("the record has another home, or is unknown")]
-    Lost,
+    RecordLost,
     /// What followed a position is not known; or a node was to forget itself. Nothing was changed.
     #[error("what followed the position is not known")]
     Invalid,
     /// It is longer than what nodes send each other. Nothing was changed.
     #[error("it is too long")]
-    TooLong,
+    TooLarge,
     /// This node stops. The outcome is unknown.
     #[error("the node stops")]
     Closed,
@@ -124,13 +124,13 @@ pub enum Refused {
 /// What handles and the driver share.
 #[derive(Debug)]
 struct Shared {
-    undelivered: Arc<Undelivered>,
-    health: Arc<Health>,
-    figures: Figures,
-    asked: Arc<Semaphore>,
-    marked: watch::Sender<bool>,
+    undelivered: Arc<DeliveryTracker>,
+    health: Arc<DiskHealth>,
+    metrics: Metrics,
+    in_flight_bytes: Arc<Semaphore>,
+    startup_flushed: watch::Sender<bool>,
     /// This node's id, which a reset changes.
-    node: AtomicU64,
+    node_id: AtomicU64,
     /// Whether the node is a voter, or has no prospect of becoming one soon.
     joined: watch::Sender<bool>,
 }
@@ -139,8 +139,8 @@ struct Shared {
 #[derive(Clone)]
 pub struct History {
     shared: Arc<Shared>,
-    inputs: mpsc::UnboundedSender<Input>,
-    slot_of: SlotOf,
+    inputs: mpsc::UnboundedSender<DriverInput>,
+    slot_of: SlotMapper,
 }
 
 impl History {
@@ -149,39 +149,43 @@ impl History {
     /// called within a tokio runtime.
     pub fn start(
         config: HistoryConfig,
-        keep: Arc<dyn HistoryStore>,
+        store: Arc<dyn HistoryStore>,
         cluster: Option<Cluster>,
     ) -> (Self, mpsc::Receiver<HistoryEvent>) {
         let shared = Arc::new(Shared {
             undelivered: Arc::default(),
             health: Arc::default(),
-            figures: Figures::default(),
-            asked: Arc::new(Semaphore::new(ASKED)),
-            marked: watch::Sender::new(false),
-            node: AtomicU64::new(config.node.0),
+            metrics: Metrics::default(),
+            in_flight_bytes: Arc::new(Semaphore::new(MAX_IN_FLIGHT_BYTES)),
+            startup_flushed: watch::Sender::new(false),
+            node_id: AtomicU64::new(config.node.0),
             joined: watch::Sender::new(false),
         });
-        let (inputs, taken) = mpsc::unbounded_channel();
-        let (notifier, told) = Notifier::new(shared.undelivered.clone());
-        let disk = Disk::new(keep, shared.health.clone(), Table::of(&config.stored));
-        let rooms = Rooms::new(inputs.downgrade());
+        let (inputs, input_rx) = mpsc::unbounded_channel();
+        let (notifier, events) = Notifier::new(shared.undelivered.clone());
+        let disk = DiskQueue::new(
+            store,
+            shared.health.clone(),
+            PromiseTable::from_stored(&config.stored_slots),
+        );
+        let rooms = Subscriptions::new(inputs.downgrade());
         let history = Self {
             shared: shared.clone(),
             inputs,
             slot_of: config.slot_of.clone(),
         };
-        let cluster = cluster.map(|cluster| (cluster, history.hears()));
+        let cluster = cluster.map(|cluster| (cluster, history.inbound_handler()));
         let peers = Peers::new(&config, cluster);
-        let driver = Driver::new(config, shared, peers, disk, notifier, rooms, taken);
+        let driver = Driver::new(config, shared, peers, disk, notifier, rooms, input_rx);
         tokio::spawn(driver.run());
-        (history, told)
+        (history, events)
     }
     /// What hands on what peers say. It does not keep the driver alive.
-    fn hears(&self) -> Hear {
+    fn inbound_handler(&self) -> InboundHandler {
         let inputs = self.inputs.downgrade();
-        Arc::new(move |heard| {
+        Arc::new(move |inbound| {
             if let Some(inputs) = inputs.upgrade() {
-                let _ = inputs.send(Input::Heard(heard));
+                let _ = inputs.send(DriverInput::PeerMessage(inbound));
             }
         })
     }

@@ -11,175 +11,205 @@ use std::{
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tidings_cluster::{
-    extension::{Extension, Listener},
-    framed,
+    extension::{Extension, FrameListener},
+    length_prefixed,
 };
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::{
     gossip::GossipedNode,
-    slots::{Claim, Eid, Message, NodeId, SlotNo},
+    slots::{EpochId, NodeId, OwnershipClaim, SlotMessage, SlotNo},
 };
 
-const SPEAKER: u8 = 0;
-const ABOUT_SLOT: u8 = 1;
-const CLAIMS: u8 = 2;
+const FRAME_SENDER_ID: u8 = 0;
+const FRAME_SLOT_MESSAGE: u8 = 1;
+const FRAME_CLAIMS: u8 = 2;
 
 /// A claim on the wire: slot, epoch, state.
-const CLAIM: usize = 18;
+const CLAIM_BYTES: usize = 18;
 /// States of a claim. Earlier versions read all but `CLOSED` as open.
-const CLOSED: u8 = 0;
-const OPEN: u8 = 1;
-const OPEN_NOT_KEPT: u8 = 2;
+const CLAIM_CLOSED: u8 = 0;
+const CLAIM_OPEN: u8 = 1;
+const CLAIM_OPEN_NO_QUORUM: u8 = 2;
 
 /// Which slots a node has opened, or closed, in which epoch.
-pub(crate) type Claimed = Vec<(SlotNo, Claim, bool)>;
+pub(crate) type ClaimUpdates = Vec<(SlotNo, OwnershipClaim, bool)>;
 
 /// What a peer said.
 pub(crate) enum PeerMessage {
     /// Something about a slot.
-    Message(SlotNo, Box<Message>),
+    Slot(SlotNo, Box<SlotMessage>),
     /// What it owns, or does not own any more.
-    Claims(Claimed),
+    Claims(ClaimUpdates),
 }
 
 /// Something that a start of a node said. The permit is kept until that is taken.
-pub(crate) struct Heard {
+pub(crate) struct InboundMessage {
     pub(crate) from: (NodeId, u64),
-    pub(crate) said: PeerMessage,
+    pub(crate) payload: PeerMessage,
     pub(crate) _permit: OwnedSemaphorePermit,
 }
 
 /// Whom it is told that a peer said something.
-pub(crate) type Hear = Arc<dyn Fn(Heard) + Send + Sync>;
+pub(crate) type InboundHandler = Arc<dyn Fn(InboundMessage) + Send + Sync>;
 
 /// What this node says on links, and whom it tells what it hears there.
-pub(crate) struct Voice {
+pub(crate) struct HistoryExtension {
     /// What was last told of this node.
-    own: Mutex<GossipedNode>,
-    hear: Hear,
+    local_state: Mutex<GossipedNode>,
+    handler: InboundHandler,
 }
 
-impl Voice {
-    pub(crate) fn new(own: GossipedNode, hear: Hear) -> Self {
+impl HistoryExtension {
+    pub(crate) fn new(local_state: GossipedNode, handler: InboundHandler) -> Self {
         Self {
-            own: Mutex::new(own),
-            hear,
+            local_state: Mutex::new(local_state),
+            handler,
         }
     }
 
     /// New links begin with this.
-    pub(crate) fn set_own(&self, own: GossipedNode) {
-        *self.own.lock().unwrap_or_else(PoisonError::into_inner) = own;
+    pub(crate) fn set_local_state(&self, local_state: GossipedNode) {
+        *self
+            .local_state
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = local_state;
     }
 }
 
-impl Extension for Voice {
+impl Extension for HistoryExtension {
     /// What it owned before there was this link; what has changed since comes on the lane.
-    fn greeting(&self) -> Vec<Bytes> {
-        let own = self.own.lock().unwrap_or_else(PoisonError::into_inner);
-        let owned = own.claims.iter().map(|(slot, claim)| (*slot, *claim, true));
-        let owned: Claimed = owned.collect();
-        vec![speaker(own.id, own.boot), claims(&owned)]
+    fn initial_frames(&self) -> Vec<Bytes> {
+        let local_state = self
+            .local_state
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let owned = local_state
+            .claims
+            .iter()
+            .map(|(slot, claim)| (*slot, *claim, true));
+        let owned: ClaimUpdates = owned.collect();
+        vec![
+            encode_sender_id(local_state.id, local_state.boot),
+            encode_claims(&owned),
+        ]
     }
 
-    fn listener(&self, _peer: &str) -> Box<dyn Listener> {
-        Box::new(Peer {
+    fn listener(&self, _peer: &str) -> Box<dyn FrameListener> {
+        Box::new(LinkListener {
             from: None,
-            hear: self.hear.clone(),
+            handler: self.handler.clone(),
         })
     }
 }
 
 /// What is heard on one link.
-struct Peer {
+struct LinkListener {
     /// Which start of which node speaks, once it has said.
     from: Option<(NodeId, u64)>,
-    hear: Hear,
+    handler: InboundHandler,
 }
 
-impl Listener for Peer {
-    fn hear(&mut self, mut frame: Bytes, permit: OwnedSemaphorePermit) -> io::Result<bool> {
-        let kind = frame.try_get_u8().map_err(invalid)?;
-        if kind == SPEAKER {
+impl FrameListener for LinkListener {
+    fn on_frame(&mut self, mut frame: Bytes, permit: OwnedSemaphorePermit) -> io::Result<bool> {
+        let kind = frame.try_get_u8().map_err(invalid_data)?;
+        if kind == FRAME_SENDER_ID {
             let (id, boot) = (frame.try_get_u64(), frame.try_get_u64());
-            let (id, boot) = (NodeId(id.map_err(invalid)?), boot.map_err(invalid)?);
+            let (id, boot) = (
+                NodeId(id.map_err(invalid_data)?),
+                boot.map_err(invalid_data)?,
+            );
             self.from = Some((id, boot));
             return Ok(true);
         }
-        let from = self.from.ok_or_else(|| invalid("nobody speaks"))?;
-        let said = match kind {
-            ABOUT_SLOT => match Message::decode(frame).map_err(invalid)? {
-                Some((slot, message)) => PeerMessage::Message(slot, Box::new(message)),
+        let from = self.from.ok_or_else(|| invalid_data("nobody speaks"))?;
+        let payload = match kind {
+            FRAME_SLOT_MESSAGE => match SlotMessage::decode(frame).map_err(invalid_data)? {
+                Some((slot, message)) => PeerMessage::Slot(slot, Box::new(message)),
                 None => return Ok(true),
             },
-            CLAIMS => PeerMessage::Claims(claimed(frame)?),
+            FRAME_CLAIMS => PeerMessage::Claims(decode_claims(frame)?),
             // Of a later version.
             _ => return Ok(true),
         };
-        (self.hear)(Heard {
+        (self.handler)(InboundMessage {
             from,
-            said,
+            payload,
             _permit: permit,
         });
         Ok(true)
     }
 }
 
-fn invalid(error: impl ToString) -> io::Error {
+fn invalid_data(error: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
 }
 
 /// A message as a frame of the lane.
-pub(crate) fn message(slot: SlotNo, message: &Message) -> Bytes {
+pub(crate) fn encode_message(slot: SlotNo, message: &SlotMessage) -> Bytes {
     let message = message.encode(slot);
     let mut frame = BytesMut::with_capacity(5 + message.len());
     frame.put_u32(1 + message.len() as u32);
-    frame.put_u8(ABOUT_SLOT);
+    frame.put_u8(FRAME_SLOT_MESSAGE);
     frame.put_slice(&message);
     frame.freeze()
 }
 
 /// Claims as a frame of the lane.
-pub(crate) fn claims(claims: &[(SlotNo, Claim, bool)]) -> Bytes {
-    let mut frame = BytesMut::with_capacity(1 + CLAIM * claims.len());
-    frame.put_u8(CLAIMS);
-    for (slot, Claim { kept, eid }, is_open) in claims {
+pub(crate) fn encode_claims(claims: &[(SlotNo, OwnershipClaim, bool)]) -> Bytes {
+    let mut frame = BytesMut::with_capacity(1 + CLAIM_BYTES * claims.len());
+    frame.put_u8(FRAME_CLAIMS);
+    for (
+        slot,
+        OwnershipClaim {
+            quorum_committed,
+            epoch,
+        },
+        is_open,
+    ) in claims
+    {
         frame.put_u8(*slot);
-        frame.put_u64(eid.counter);
-        frame.put_u64(eid.random);
-        frame.put_u8(match (is_open, kept) {
-            (false, _) => CLOSED,
-            (true, true) => OPEN,
-            (true, false) => OPEN_NOT_KEPT,
+        frame.put_u64(epoch.counter);
+        frame.put_u64(epoch.random);
+        frame.put_u8(match (is_open, quorum_committed) {
+            (false, _) => CLAIM_CLOSED,
+            (true, true) => CLAIM_OPEN,
+            (true, false) => CLAIM_OPEN_NO_QUORUM,
         });
     }
-    framed(&frame)
+    length_prefixed(&frame)
 }
 
 /// The frame that says who sends the following ones.
-pub(crate) fn speaker(id: NodeId, boot: u64) -> Bytes {
+pub(crate) fn encode_sender_id(id: NodeId, boot: u64) -> Bytes {
     let mut frame = BytesMut::with_capacity(17);
-    frame.put_u8(SPEAKER);
+    frame.put_u8(FRAME_SENDER_ID);
     frame.put_u64(id.0);
     frame.put_u64(boot);
-    framed(&frame)
+    length_prefixed(&frame)
 }
 
-fn claimed(mut frame: Bytes) -> io::Result<Claimed> {
-    if !frame.len().is_multiple_of(CLAIM) {
-        return Err(invalid("claims are cut short"));
+fn decode_claims(mut frame: Bytes) -> io::Result<ClaimUpdates> {
+    if !frame.len().is_multiple_of(CLAIM_BYTES) {
+        return Err(invalid_data("claims are cut short"));
     }
-    let mut claims = Vec::with_capacity(frame.len() / CLAIM);
+    let mut claims = Vec::with_capacity(frame.len() / CLAIM_BYTES);
     while frame.has_remaining() {
         let slot = frame.get_u8();
-        let eid = Eid {
+        let epoch = EpochId {
             counter: frame.get_u64(),
             random: frame.get_u64(),
         };
         let state = frame.get_u8();
-        let kept = state != OPEN_NOT_KEPT;
-        claims.push((slot, Claim { kept, eid }, state != CLOSED));
+        let quorum_committed = state != CLAIM_OPEN_NO_QUORUM;
+        claims.push((
+            slot,
+            OwnershipClaim {
+                quorum_committed,
+                epoch,
+            },
+            state != CLAIM_CLOSED,
+        ));
     }
     Ok(claims)
 }
@@ -189,19 +219,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn claims_come_back() {
-        let claim = |kept, counter| Claim {
-            kept,
-            eid: Eid { counter, random: 3 },
+    fn claims_round_trip() {
+        let claim = |quorum_committed, counter| OwnershipClaim {
+            quorum_committed,
+            epoch: EpochId { counter, random: 3 },
         };
-        let told = vec![
+        let updates = vec![
             (0, claim(true, 1), true),
             (1, claim(false, 1), true),
             (255, claim(true, u64::MAX), false),
         ];
-        let frame = claims(&told);
-        assert_eq!(frame[4], CLAIMS);
-        assert_eq!(claimed(frame.slice(5..)).unwrap(), told);
-        assert!(claimed(frame.slice(6..)).is_err());
+        let frame = encode_claims(&updates);
+        assert_eq!(frame[4], FRAME_CLAIMS);
+        assert_eq!(decode_claims(frame.slice(5..)).unwrap(), updates);
+        assert!(decode_claims(frame.slice(6..)).is_err());
     }
 }

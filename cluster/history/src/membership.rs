@@ -9,22 +9,20 @@ use crate::slots::{Membership, NodeId, ResetCause};
 
 impl Driver {
     /// How many nodes the cluster has, as far as is known here.
-    pub(super) fn size(&self) -> u64 {
-        self.size.max(self.membership.counted.len() as u64)
+    pub(super) fn cluster_size(&self) -> u64 {
+        self.configured_size
+            .max(self.membership.voters.len() as u64)
     }
 
-    pub(super) fn membership_changed(&mut self, membership: Membership) {
+    pub(super) fn on_membership_changed(&mut self, membership: Membership) {
         let before = std::mem::replace(&mut self.membership, membership);
-        let (counted, version) = (
-            &self.membership.counted,
-            self.membership.roster_id().version,
-        );
+        let (counted, version) = (&self.membership.voters, self.membership.roster_id().version);
         // A provisional roster fills up at every first start; that is no news.
         let added = counted
-            .difference(&before.counted)
+            .difference(&before.voters)
             .filter(|_| version > 0)
             .map(|id| (id, "added to"));
-        let removed = before.counted.difference(counted);
+        let removed = before.voters.difference(counted);
         for (id, change) in added.chain(removed.map(|id| (id, "removed from"))) {
             if let Some(name) = self.peers.last_name(*id) {
                 let (id, voters) = (format!("{:016x}", id.0), counted.len());
@@ -48,10 +46,10 @@ impl Driver {
             reason,
             "this node rejoins under a new identity"
         );
-        self.core.reset(new, cause);
-        self.act();
+        self.core.reset_identity(new, cause);
+        self.run_actions();
         self.disk.flush_reset(new).await;
-        self.shared.node.store(new.0, Relaxed);
+        self.shared.node_id.store(new.0, Relaxed);
         self.peers.set_id(new);
     }
 
@@ -63,7 +61,8 @@ impl Driver {
 
     /// Responds to the caller of a hand-over once that is finished or out of time.
     pub(super) fn report_handover(&mut self) {
-        let (now_ms, Some(progress)) = (self.now().ms, self.core.handover_progress()) else {
+        let (now_ms, Some(progress)) = (self.now().monotonic_ms, self.core.handover_progress())
+        else {
             return;
         };
         let is_over =

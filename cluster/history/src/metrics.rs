@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-pub use crate::slots::OwnedStatus;
-use crate::slots::{Eid, NodeId, SlotNo};
+pub use crate::slots::OwnedSlotStatus;
+use crate::slots::{EpochId, NodeId, SlotNo};
 
 /// A slot, as one node knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,20 +14,20 @@ pub struct SlotStatus {
     /// Whoever is taken for the owner: its id, and its name if it is there.
     pub owner: Option<(NodeId, Option<Arc<str>>)>,
     /// Since which epoch.
-    pub eid: Option<Eid>,
+    pub epoch: Option<EpochId>,
     /// What the owner knows of it, if that is this node.
-    pub owned: Option<OwnedStatus>,
+    pub owned: Option<OwnedSlotStatus>,
     /// Bytes of memory that this node's copy of its log takes, as the limit for all slots counts them.
-    pub bytes: u64,
+    pub memory_bytes: u64,
 }
 
 /// The nodes that the cluster is taken to have.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Roster {
+pub struct RosterStatus {
     /// All that count towards a quorum.
-    pub nodes: Vec<CountedNode>,
+    pub nodes: Vec<RosterMember>,
     /// How many the cluster has: these, or as many as are configured.
-    pub size: u64,
+    pub cluster_size: u64,
     /// How many of them must know who holds a slot.
     pub quorum: u64,
     /// The version of the agreed roster; 0 while the roster is provisional.
@@ -36,7 +36,7 @@ pub struct Roster {
 
 /// A node that is counted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CountedNode {
+pub struct RosterMember {
     /// Its id.
     pub id: NodeId,
     /// Its name, if it was there since this node's start.
@@ -49,117 +49,121 @@ pub struct CountedNode {
 
 /// Figures of a node since its start, and as of now.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct HistoryStats {
     /// Slots that were opened here.
-    pub opens: u64,
+    pub slots_opened: u64,
     /// Attempts that came to nothing.
-    pub aborted: u64,
+    pub opens_aborted: u64,
     /// Epochs that began without anything from before.
-    pub cuts: u64,
+    pub history_resets: u64,
     /// Gaps that were appended here for events that were lost with a branch.
     pub gaps: u64,
     /// Rooms with events that were accepted here without a quorum and are not confirmed yet.
     pub unconfirmed_rooms: u64,
     /// Rooms whose listeners were cut off.
-    pub rooms_cut: u64,
+    pub rooms_interrupted: u64,
     /// Emits and changes of records, made here, that nobody did in time, or that were turned away.
-    pub refused: u64,
+    pub requests_rejected: u64,
     /// Emits of this node that were answered as kept.
-    pub kept: u64,
+    pub emits_with_quorum: u64,
     /// Emits of this node that were answered as not kept.
-    pub not_kept: u64,
+    pub emits_without_quorum: u64,
     /// Slots that this node owns now.
-    pub owned: u64,
+    pub owned_slots: u64,
     /// Those of them with fewer copies than there should be, or of which no quorum knows.
-    pub under_copied: u64,
+    pub under_replicated_slots: u64,
     /// Slots that this node is opening now.
-    pub opening: u64,
+    pub opening_slots: u64,
     /// How long it took to own the latest slot, milliseconds since the first attempt.
-    pub own_ms: u64,
+    pub last_open_duration_ms: u64,
     /// The longest that it ever took.
-    pub own_worst_ms: u64,
+    pub max_open_duration_ms: u64,
     /// Bytes of entries that the program has not delivered yet.
     pub undelivered_bytes: u64,
     /// Messages of peers that were dropped as this node's disk did not keep up.
-    pub dropped: u64,
+    pub dropped_messages: u64,
 }
 
 /// Figures that the driver and handles add to.
 #[derive(Debug, Default)]
-pub(super) struct Figures(Mutex<Counts>);
+pub(super) struct Metrics(Mutex<HistoryStats>);
 
-impl Figures {
-    pub(super) fn lock(&self) -> MutexGuard<'_, Counts> {
+impl Metrics {
+    pub(super) fn lock(&self) -> MutexGuard<'_, HistoryStats> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Which slots this node owns or is opening, as the core's actions say.
 #[derive(Debug, Default)]
-pub(super) struct Reigns {
+pub(super) struct OwnershipTracker {
     /// How many copies there are, and whether a quorum knows of them.
     pub(super) owned: BTreeMap<SlotNo, (usize, bool)>,
     /// Since when, and whether an attempt is under way.
     opening: BTreeMap<SlotNo, (u64, bool)>,
 }
 
-impl Reigns {
-    pub(super) fn opening(&mut self, slot: SlotNo, now_ms: u64) {
+impl OwnershipTracker {
+    pub(super) fn record_opening(&mut self, slot: SlotNo, now_ms: u64) {
         self.opening.entry(slot).or_insert((now_ms, true)).1 = true;
     }
 
     /// The attempt came to nothing.
-    pub(super) fn aborted(&mut self, slot: SlotNo, figures: &Figures) {
-        figures.lock().aborted += 1;
+    pub(super) fn record_aborted(&mut self, slot: SlotNo, metrics: &Metrics) {
+        metrics.lock().opens_aborted += 1;
         if let Some(opening) = self.opening.get_mut(&slot) {
             opening.1 = false;
         }
     }
 
     /// Attempts under way.
-    pub(super) fn attempts(&self) -> usize {
-        self.opening.values().filter(|(_, is_now)| *is_now).count()
+    pub(super) fn active_attempts(&self) -> usize {
+        self.opening
+            .values()
+            .filter(|(_, is_active)| *is_active)
+            .count()
     }
 
     /// Another node has opened it, or will.
-    pub(super) fn given_up(&mut self, slot: SlotNo) {
+    pub(super) fn cancel_opening(&mut self, slot: SlotNo) {
         self.opening.remove(&slot);
     }
 
-    pub(super) fn opened(
+    pub(super) fn record_opened(
         &mut self,
         slot: SlotNo,
         owned: (usize, bool),
         now_ms: u64,
-        figures: &Figures,
+        metrics: &Metrics,
     ) {
-        let mut figures = figures.lock();
-        figures.opens += 1;
+        let mut metrics = metrics.lock();
+        metrics.slots_opened += 1;
         if let Some((since_ms, _)) = self.opening.remove(&slot) {
             let took_ms = now_ms.saturating_sub(since_ms);
-            figures.own_ms = took_ms;
-            figures.own_worst_ms = took_ms.max(figures.own_worst_ms);
+            metrics.last_open_duration_ms = took_ms;
+            metrics.max_open_duration_ms = took_ms.max(metrics.max_open_duration_ms);
         }
         self.owned.insert(slot, owned);
     }
 
-    pub(super) fn demoted(&mut self, slot: SlotNo) {
-        if let Some((_, kept)) = self.owned.get_mut(&slot) {
-            *kept = false;
+    pub(super) fn record_demoted(&mut self, slot: SlotNo) {
+        if let Some((_, quorum_committed)) = self.owned.get_mut(&slot) {
+            *quorum_committed = false;
         }
     }
 
-    pub(super) fn closed(&mut self, slot: SlotNo) {
+    pub(super) fn record_closed(&mut self, slot: SlotNo) {
         self.owned.remove(&slot);
     }
 
     /// Brings the gauges up to date; `size` is how many nodes the cluster has.
-    pub(super) fn show(&self, size: u64, figures: &mut Counts) {
-        let wanted = size.min(2) as usize;
+    pub(super) fn update_gauges(&self, size: u64, metrics: &mut HistoryStats) {
+        let target = size.min(2) as usize;
         let owned = self.owned.values();
-        let under = owned.filter(|(copies, kept)| !kept || *copies < wanted);
-        figures.owned = self.owned.len() as u64;
-        figures.under_copied = under.count() as u64;
-        figures.opening = self.attempts() as u64;
+        let under =
+            owned.filter(|(copies, quorum_committed)| !quorum_committed || *copies < target);
+        metrics.owned_slots = self.owned.len() as u64;
+        metrics.under_replicated_slots = under.count() as u64;
+        metrics.opening_slots = self.active_attempts() as u64;
     }
 }

@@ -5,11 +5,11 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::slots::{Action, Entry, SlotAnswer, SlotNo};
+use crate::slots::{Action, Entry, SlotNo, SlotResponse};
 
 /// Puts deliveries into the order of their appends, and before the answers to them. `slot_of` knows
 /// the slot of what was asked under a number; later asks have higher ones.
-pub(super) fn as_submitted(
+pub(super) fn sort_by_submission(
     actions: Vec<Action>,
     slot_of: impl Fn(u64) -> Option<SlotNo>,
 ) -> Vec<Action> {
@@ -18,16 +18,16 @@ pub(super) fn as_submitted(
         return actions;
     }
     let mut ordered = Vec::with_capacity(actions.len());
-    let mut together = Vec::new();
+    let mut batch = Vec::new();
     for action in actions {
         if is_independent(&action) {
-            together.push(action);
+            batch.push(action);
         } else {
-            put_in_order(&mut together, &slot_of, &mut ordered);
+            sort_batch(&mut batch, &slot_of, &mut ordered);
             ordered.push(action);
         }
     }
-    put_in_order(&mut together, &slot_of, &mut ordered);
+    sort_batch(&mut batch, &slot_of, &mut ordered);
     ordered
 }
 
@@ -36,30 +36,35 @@ fn is_independent(action: &Action) -> bool {
     matches!(
         action,
         Action::Deliver { .. }
-            | Action::Answer { .. }
+            | Action::Respond { .. }
             | Action::Committed { .. }
-            | Action::Store { .. }
+            | Action::StoreLog { .. }
             | Action::Send { .. }
     )
 }
 
-fn put_in_order(
-    together: &mut Vec<Action>,
+fn sort_batch(
+    batch: &mut Vec<Action>,
     slot_of: &impl Fn(u64) -> Option<SlotNo>,
     ordered: &mut Vec<Action>,
 ) {
-    let mut asked = HashMap::new();
+    let mut first_request = HashMap::new();
     let (mut delivered, mut others) = (Vec::new(), Vec::new());
-    for action in together.drain(..) {
+    for action in batch.drain(..) {
         match action {
             Action::Deliver { slot, entries } => delivered.push((slot, entries)),
             other => {
-                if let Action::Answer { rid, answer } = &other
-                    && let SlotAnswer::Done { position, .. } = answer
-                    && let Some(slot) = slot_of(*rid)
+                if let Action::Respond {
+                    request_id,
+                    response,
+                } = &other
+                    && let SlotResponse::Committed { position, .. } = response
+                    && let Some(slot) = slot_of(*request_id)
                 {
-                    let first: &mut u64 = asked.entry((slot, position.seq)).or_insert(*rid);
-                    *first = (*first).min(*rid);
+                    let first: &mut u64 = first_request
+                        .entry((slot, position.seq))
+                        .or_insert(*request_id);
+                    *first = (*first).min(*request_id);
                 }
                 others.push(other);
             }
@@ -71,12 +76,12 @@ fn put_in_order(
         let latest = latest.entry(slot).or_default();
         for entry in of_slot {
             // What other nodes have submitted stays behind what it follows in its slot.
-            let rid = asked.get(&(slot, entry.position.seq));
-            *latest = rid.map_or(*latest, |rid| (*latest).max(*rid));
+            let request_id = first_request.get(&(slot, entry.position.seq));
+            *latest = request_id.map_or(*latest, |request_id| (*latest).max(*request_id));
             entries.push((*latest, slot, entry));
         }
     }
-    entries.sort_by_key(|(rid, ..)| *rid);
+    entries.sort_by_key(|(request_id, ..)| *request_id);
     for run in entries.chunk_by(|(_, one, _), (_, other, _)| one == other) {
         let entries = run.iter().map(|(.., entry)| entry.clone()).collect();
         let slot = run[0].1;
@@ -90,7 +95,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::slots::{Body, Position};
+    use crate::slots::{EntryBody, Position};
 
     fn at(seq: u64) -> Position {
         Position {
@@ -101,14 +106,14 @@ mod tests {
 
     fn deliver(slot: SlotNo, seqs: &[u64]) -> Action {
         let entry = |seq: &u64| {
-            let body = Body::Event {
+            let body = EntryBody::Event {
                 room: Bytes::new(),
                 id: Bytes::new(),
                 payload: None,
             };
             Arc::new(Entry {
                 position: at(*seq),
-                at_ms: 0,
+                appended_at_ms: 0,
                 body,
             })
         };
@@ -116,38 +121,41 @@ mod tests {
         Action::Deliver { slot, entries }
     }
 
-    fn answer(rid: u64, seq: u64) -> Action {
-        let answer = SlotAnswer::Done {
+    fn response(request_id: u64, seq: u64) -> Action {
+        let response = SlotResponse::Committed {
             position: at(seq),
-            copies: 1,
-            kept: true,
+            replica_count: 1,
+            quorum_committed: true,
         };
-        Action::Answer { rid, answer }
+        Action::Respond {
+            request_id,
+            response,
+        }
     }
 
-    fn shown(actions: Vec<Action>) -> Vec<String> {
-        let shown = actions.into_iter().map(|action| match action {
+    fn described(actions: Vec<Action>) -> Vec<String> {
+        let described = actions.into_iter().map(|action| match action {
             Action::Deliver { slot, entries } => {
                 let seqs = entries.iter().map(|entry| entry.position.seq);
                 format!("{slot}: {:?}", seqs.collect::<Vec<_>>())
             }
-            Action::Answer { rid, .. } => format!("answer {rid}"),
+            Action::Respond { request_id, .. } => format!("answer {request_id}"),
             other => format!("{other:?}"),
         });
-        shown.collect()
+        described.collect()
     }
 
     #[test]
-    fn entries_of_several_slots_come_as_they_were_submitted() {
+    fn entries_across_slots_follow_submission_order() {
         // Odd asks are for slot 1, even ones for slot 2; entry 8 of slot 2 is another node's.
-        let slot_of = |rid| Some(if rid % 2 == 1 { 1 } else { 2 });
+        let slot_of = |request_id| Some(if request_id % 2 == 1 { 1 } else { 2 });
         let actions = vec![
             deliver(1, &[5, 6]),
-            answer(11, 5),
-            answer(13, 6),
+            response(11, 5),
+            response(13, 6),
             deliver(2, &[7, 8, 9]),
-            answer(12, 7),
-            answer(14, 9),
+            response(12, 7),
+            response(14, 9),
         ];
         let expected = [
             "1: [5]",
@@ -159,19 +167,19 @@ mod tests {
             "answer 12",
             "answer 14",
         ];
-        assert_eq!(shown(as_submitted(actions, slot_of)), expected);
+        assert_eq!(described(sort_by_submission(actions, slot_of)), expected);
     }
 
     #[test]
-    fn nothing_passes_what_says_how_rooms_are_fed() {
+    fn deliveries_are_not_reordered_across_feed_changes() {
         let room = Bytes::new();
-        let cut = Action::Cut { slot: 1, room };
+        let cut = Action::InterruptFeed { slot: 1, room };
         let actions = vec![
             deliver(2, &[1]),
-            answer(2, 1),
+            response(2, 1),
             cut.clone(),
             deliver(1, &[1]),
-            answer(1, 1),
+            response(1, 1),
         ];
         let expected = [
             "2: [1]",
@@ -181,7 +189,9 @@ mod tests {
             "answer 1",
         ];
         assert_eq!(
-            shown(as_submitted(actions, |rid| Some(rid as SlotNo))),
+            described(sort_by_submission(actions, |request_id| Some(
+                request_id as SlotNo
+            ))),
             expected
         );
     }

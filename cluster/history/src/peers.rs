@@ -4,28 +4,28 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tidings_cluster::{Cluster, extension::Other, proto::Lifecycle};
+use tidings_cluster::{Cluster, extension::PeerGossip, proto::Lifecycle};
 use tokio::sync::watch;
 
 use super::{
     HistoryConfig,
-    claims::{Changed, Claims},
+    claims::{ClaimChange, Claims},
     identity::{Boot, CloneDetector, Identities},
-    metrics::{CountedNode, Roster},
+    metrics::{RosterMember, RosterStatus},
 };
 use crate::{
-    gossip::{self, GossipedNode, Holds},
-    links::{self, Claimed, Hear, Voice},
-    slots::{Claim, Membership, Message, NodeId, ResetCause, SlotNo, View},
+    gossip::{self, Availability, GossipedNode},
+    links::{self, ClaimUpdates, HistoryExtension, InboundHandler},
+    slots::{ClusterView, Membership, NodeId, OwnershipClaim, ResetCause, SlotMessage, SlotNo},
 };
 
 /// What a look at the others has shown.
 #[derive(Debug, Default)]
-pub(super) struct PeersSeen {
+pub(super) struct PeerUpdate {
     /// Who is there.
-    pub(super) view: View,
+    pub(super) view: ClusterView,
     /// Who owns what, where that is new.
-    pub(super) claims: Vec<Changed>,
+    pub(super) claims: Vec<ClaimChange>,
     /// Whom the others will not hear again.
     pub(super) forgotten: BTreeSet<NodeId>,
     /// Why this node needs a new identity, if it does.
@@ -35,131 +35,134 @@ pub(super) struct PeersSeen {
 /// The ways to the cluster's other nodes, if there is a cluster.
 #[derive(Default)]
 pub(super) struct Peers {
-    own: GossipedNode,
+    local_state: GossipedNode,
     /// Whether what is gossiped of this node is behind.
-    is_new: bool,
+    is_dirty: bool,
     /// What was opened and closed since the peers were told.
-    untold: Claimed,
-    cluster: Option<(Cluster, Arc<Voice>)>,
-    others: Option<watch::Receiver<Arc<Vec<Other>>>>,
+    unsent_claims: ClaimUpdates,
+    cluster: Option<(Cluster, Arc<HistoryExtension>)>,
+    gossip_rx: Option<watch::Receiver<Arc<Vec<PeerGossip>>>>,
     pub(super) claims: Claims,
     /// Who is there, by id: name and start.
-    names: BTreeMap<NodeId, (Arc<str>, u64)>,
+    live_peers: BTreeMap<NodeId, (Arc<str>, u64)>,
     /// Names of the live and the counted nodes.
-    known: BTreeMap<NodeId, Arc<str>>,
+    known_names: BTreeMap<NodeId, Arc<str>>,
     /// Who is to hold slots.
     ready: BTreeSet<NodeId>,
     is_ready: bool,
-    clones: CloneDetector,
+    clone_detector: CloneDetector,
     /// Which boots act under their ids, as of the last look.
     identities: Identities,
     /// Whether this node's id has changed since its links were greeted.
     has_new_id: bool,
     /// The nodes that count towards a quorum.
-    counted: BTreeSet<NodeId>,
+    voters: BTreeSet<NodeId>,
 }
 
 impl Peers {
-    pub(super) fn new(config: &HistoryConfig, cluster: Option<(Cluster, Hear)>) -> Self {
-        let own = GossipedNode {
+    pub(super) fn new(config: &HistoryConfig, cluster: Option<(Cluster, InboundHandler)>) -> Self {
+        let local_state = GossipedNode {
             id: config.node,
             boot: config.boot,
             previous_boot: config.previous_boot,
             roster: Some(config.membership.roster_id()),
-            holds: Holds::Yes,
+            availability: Availability::Available,
             forgotten: config.membership.forgotten.clone(),
             ..GossipedNode::default()
         };
-        let cluster = cluster.map(|(cluster, hear)| {
-            let voice = Arc::new(Voice::new(own.clone(), hear));
-            cluster.extend(Some(voice.clone()));
-            (cluster, voice)
+        let cluster = cluster.map(|(cluster, handler)| {
+            let extension = Arc::new(HistoryExtension::new(local_state.clone(), handler));
+            cluster.set_extension(Some(extension.clone()));
+            (cluster, extension)
         });
         Self {
-            own,
-            is_new: true,
-            counted: config.membership.counted.clone(),
-            others: cluster
+            local_state,
+            is_dirty: true,
+            voters: config.membership.voters.clone(),
+            gossip_rx: cluster
                 .as_ref()
-                .map(|(cluster, _)| cluster.texts_of_peers()),
+                .map(|(cluster, _)| cluster.watch_peer_gossip()),
             cluster,
             ..Self::default()
         }
     }
 
     /// Whether this node is to hold slots, and whether it can.
-    pub(super) fn hold(&mut self, holds: Holds) {
-        self.is_new |= self.own.holds != holds;
-        self.own.holds = holds;
+    pub(super) fn set_availability(&mut self, availability: Availability) {
+        self.is_dirty |= self.local_state.availability != availability;
+        self.local_state.availability = availability;
     }
 
     pub(super) fn id(&self) -> NodeId {
-        self.own.id
+        self.local_state.id
     }
 
     /// Speaks under a new id from now on.
     pub(super) fn set_id(&mut self, id: NodeId) {
-        (self.own.id, self.own.previous_boot) = (id, None);
-        (self.is_new, self.has_new_id) = (true, true);
+        (self.local_state.id, self.local_state.previous_boot) = (id, None);
+        (self.is_dirty, self.has_new_id) = (true, true);
         // The core has dropped its view, so the next look must not be skipped.
         self.is_ready = false;
         self.publish();
-        self.send_id();
+        self.announce_id();
     }
 
     /// Tells the links that are already open who speaks on them.
-    fn send_id(&self) {
+    fn announce_id(&self) {
         let (Some((cluster, _)), true) = (&self.cluster, self.has_new_id) else {
             return;
         };
         for name in cluster.peers() {
-            cluster.send_frame(&name, links::speaker(self.own.id, self.own.boot));
+            cluster.send_frame(
+                &name,
+                links::encode_sender_id(self.local_state.id, self.local_state.boot),
+            );
         }
     }
 
     /// Whether messages of this boot of a node are to be handled.
     pub(super) fn accepts(&self, (id, boot): (NodeId, u64)) -> bool {
-        id != self.own.id && self.identities.accepts(id, boot)
+        id != self.local_state.id && self.identities.accepts(id, boot)
     }
 
     /// The name of a node that is there, or that is counted and was there.
     pub(super) fn last_name(&self, id: NodeId) -> Option<&Arc<str>> {
-        self.name(id).or_else(|| self.known.get(&id))
+        self.name(id).or_else(|| self.known_names.get(&id))
     }
 
     /// The name of a node that is there.
     pub(super) fn name(&self, id: NodeId) -> Option<&Arc<str>> {
         match &self.cluster {
-            Some((cluster, _)) if id == self.own.id => Some(cluster.node()),
-            _ => self.names.get(&id).map(|(name, _)| name),
+            Some((cluster, _)) if id == self.local_state.id => Some(cluster.node()),
+            _ => self.live_peers.get(&id).map(|(name, _)| name),
         }
     }
 
     /// What is known of the nodes that are counted.
-    pub(super) fn roster(&self, membership: &Membership, size: u64) -> Roster {
-        let nodes = membership.counted.iter().map(|id| CountedNode {
+    pub(super) fn roster(&self, membership: &Membership, cluster_size: u64) -> RosterStatus {
+        let nodes = membership.voters.iter().map(|id| RosterMember {
             id: *id,
             name: self.last_name(*id).cloned(),
-            alive: self.is_own(*id) || self.names.contains_key(id),
+            alive: self.is_own(*id) || self.live_peers.contains_key(id),
             ready: self.ready.contains(id),
         });
-        Roster {
+        RosterStatus {
             nodes: nodes.collect(),
-            size,
-            quorum: size / 2 + 1,
+            cluster_size,
+            quorum: cluster_size / 2 + 1,
             version: membership.roster_id().version,
         }
     }
 
     /// Messages that gave way as a peer did not keep up.
-    pub(super) fn dropped(&self) -> u64 {
+    pub(super) fn dropped_messages(&self) -> u64 {
         let cluster = self.cluster.as_ref();
-        cluster.map_or(0, |(cluster, _)| cluster.lost_frames())
+        cluster.map_or(0, |(cluster, _)| cluster.dropped_extension_frames())
     }
 
     /// Waits until gossip says something new. Cancel-safe.
     pub(super) async fn changed(&mut self) {
-        if let Some(others) = &mut self.others
+        if let Some(others) = &mut self.gossip_rx
             && others.changed().await.is_ok()
         {
             // Seen when it is looked at.
@@ -170,7 +173,7 @@ impl Peers {
 
     /// Whether an id is this node's.
     pub(super) fn is_own(&self, id: NodeId) -> bool {
-        id == self.own.id
+        id == self.local_state.id
     }
 
     /// Whether this node may hold slots, as far as was seen last.
@@ -179,145 +182,166 @@ impl Peers {
     }
 
     /// Looks who is there, if that has changed or is due.
-    pub(super) fn look(&mut self, now_ms: u64, is_due: bool) -> Option<PeersSeen> {
+    pub(super) fn poll(&mut self, now_ms: u64, is_due: bool) -> Option<PeerUpdate> {
         let lifecycle = self
             .cluster
             .as_ref()
             .map(|(cluster, _)| cluster.lifecycle());
-        let is_ready =
-            self.own.holds == Holds::Yes && lifecycle.is_none_or(|it| it == Lifecycle::Ready);
-        let is_new = |it: &watch::Receiver<_>| it.has_changed().unwrap_or(false);
-        let is_new = self.others.as_ref().is_some_and(is_new);
-        if std::mem::replace(&mut self.is_ready, is_ready) == is_ready && !is_new && !is_due {
+        let is_ready = self.local_state.availability == Availability::Available
+            && lifecycle.is_none_or(|it| it == Lifecycle::Ready);
+        let has_changed = |it: &watch::Receiver<_>| it.has_changed().unwrap_or(false);
+        let has_changed = self.gossip_rx.as_ref().is_some_and(has_changed);
+        if std::mem::replace(&mut self.is_ready, is_ready) == is_ready && !has_changed && !is_due {
             return None;
         }
         // A link that was greeted just as the id changed may have missed it.
-        self.send_id();
-        let others = self.others.as_mut();
+        self.announce_id();
+        let others = self.gossip_rx.as_mut();
         let others = others.map(|it| it.borrow_and_update().clone());
         let others = others.iter().flat_map(|it| &**it);
-        let others = others.filter_map(|other| Some((other, GossipedNode::read(&other.texts)?)));
-        let others: Vec<(&Other, GossipedNode)> = others.collect();
+        let others =
+            others.filter_map(|other| Some((other, GossipedNode::from_entries(&other.entries)?)));
+        let others: Vec<(&PeerGossip, GossipedNode)> = others.collect();
         let boots: Vec<Boot> = others.iter().map(|(_, node)| boot_of(node)).collect();
-        self.identities = self.clones.check(boot_of(&self.own), &boots, now_ms);
-        self.is_new |= self.own.outdated != self.identities.outdated;
-        self.own.outdated.clone_from(&self.identities.outdated);
+        self.identities = self
+            .clone_detector
+            .check(boot_of(&self.local_state), &boots, now_ms);
+        self.is_dirty |= self.local_state.outdated_boots != self.identities.outdated;
+        self.local_state
+            .outdated_boots
+            .clone_from(&self.identities.outdated);
 
-        let (own, mut seen) = ((self.own.id, self.own.boot), PeersSeen::default());
-        seen.view.alive.insert(own.0);
-        seen.view.boots.insert(own.0, own.1);
-        seen.view
+        let (own, mut update) = (
+            (self.local_state.id, self.local_state.boot),
+            PeerUpdate::default(),
+        );
+        update.view.alive.insert(own.0);
+        update.view.boots.insert(own.0, own.1);
+        update
+            .view
             .rosters
-            .extend(self.own.roster.map(|it| (own.0, it)));
+            .extend(self.local_state.roster.map(|it| (own.0, it)));
         if is_ready && !self.identities.is_contested {
-            seen.view.ready.insert(own.0);
+            update.view.ready.insert(own.0);
         }
-        self.names.clear();
+        self.live_peers.clear();
         for (other, node) in &others {
             if self.identities.accepted.get(&node.id) == Some(&node.boot) {
-                self.add_to(&mut seen, other, node, now_ms);
+                self.add_peer(&mut update, other, node, now_ms);
             }
         }
-        let is_outdated = others.iter().any(|(_, it)| it.outdated.contains(&own));
-        if seen.forgotten.contains(&own.0) {
-            seen.reset = Some(ResetCause::Forgotten);
+        let is_outdated = others
+            .iter()
+            .any(|(_, it)| it.outdated_boots.contains(&own));
+        if update.forgotten.contains(&own.0) {
+            update.reset = Some(ResetCause::Forgotten);
         } else if self.identities.is_clone || is_outdated {
-            seen.reset = Some(ResetCause::Cloned);
+            update.reset = Some(ResetCause::Cloned);
         }
-        let is_known = |id: &NodeId| self.names.contains_key(id) || self.counted.contains(id);
-        seen.claims.extend(self.claims.retain(is_known));
-        self.known.retain(|id, _| self.counted.contains(id));
-        let named = self.names.iter().map(|(id, (name, _))| (*id, name.clone()));
-        self.known.extend(named);
-        self.ready.clone_from(&seen.view.ready);
-        Some(seen)
+        let is_known = |id: &NodeId| self.live_peers.contains_key(id) || self.voters.contains(id);
+        update.claims.extend(self.claims.retain(is_known));
+        self.known_names.retain(|id, _| self.voters.contains(id));
+        let named = self
+            .live_peers
+            .iter()
+            .map(|(id, (name, _))| (*id, name.clone()));
+        self.known_names.extend(named);
+        self.ready.clone_from(&update.view.ready);
+        Some(update)
     }
 
     /// Adds a live peer to what was seen.
-    fn add_to(&mut self, seen: &mut PeersSeen, other: &Other, node: &GossipedNode, now_ms: u64) {
+    fn add_peer(
+        &mut self,
+        update: &mut PeerUpdate,
+        other: &PeerGossip,
+        node: &GossipedNode,
+        now_ms: u64,
+    ) {
         let (id, boot) = (node.id, node.boot);
-        self.names.insert(id, (other.name.clone(), boot));
-        if node.holds == Holds::Fails {
+        self.live_peers.insert(id, (other.name.clone(), boot));
+        if node.availability == Availability::DiskFailing {
             // It can promise nothing: an opener need not wait for it.
             return;
         }
-        seen.view.alive.insert(id);
-        seen.view.boots.insert(id, boot);
-        seen.view.rosters.extend(node.roster.map(|it| (id, it)));
-        if gossip::hears_ahead(&other.texts) {
-            seen.view.hears_ahead.insert(id);
+        update.view.alive.insert(id);
+        update.view.boots.insert(id, boot);
+        update.view.rosters.extend(node.roster.map(|it| (id, it)));
+        if gossip::supports_early_notify(&other.entries) {
+            update.view.early_notify_peers.insert(id);
         }
-        if node.holds == Holds::Yes && other.lifecycle == Lifecycle::Ready {
-            seen.view.ready.insert(id);
+        if node.availability == Availability::Available && other.lifecycle == Lifecycle::Ready {
+            update.view.ready.insert(id);
         }
-        let claims = self.claims.gossiped(id, boot, &node.claims, now_ms);
-        seen.claims.extend(claims);
-        seen.forgotten.extend(&node.forgotten);
+        let claims = self.claims.on_gossip_claims(id, boot, &node.claims, now_ms);
+        update.claims.extend(claims);
+        update.forgotten.extend(&node.forgotten);
     }
 
     /// Queues a message for a node, if it is there.
-    pub(super) fn send(&self, to: NodeId, slot: SlotNo, message: &Message) {
-        if let (Some((cluster, _)), Some((name, _))) = (&self.cluster, self.names.get(&to))
+    pub(super) fn send(&self, to: NodeId, slot: SlotNo, message: &SlotMessage) {
+        if let (Some((cluster, _)), Some((name, _))) = (&self.cluster, self.live_peers.get(&to))
             && !self.identities.is_contested
         {
-            cluster.send_frame(name, links::message(slot, message));
+            cluster.send_frame(name, links::encode_message(slot, message));
         }
     }
 
     /// This node owns a slot.
-    pub(super) fn opened(&mut self, slot: SlotNo, claim: Claim) {
-        self.own.claims.insert(slot, claim);
-        self.claim(slot, claim, true);
+    pub(super) fn claim_slot(&mut self, slot: SlotNo, claim: OwnershipClaim) {
+        self.local_state.claims.insert(slot, claim);
+        self.queue_claim_update(slot, claim, true);
     }
 
     /// It does not any more.
-    pub(super) fn closed(&mut self, slot: SlotNo) {
-        if let Some(claim) = self.own.claims.remove(&slot) {
-            self.claim(slot, claim, false);
+    pub(super) fn release_slot(&mut self, slot: SlotNo) {
+        if let Some(claim) = self.local_state.claims.remove(&slot) {
+            self.queue_claim_update(slot, claim, false);
         }
     }
 
-    fn claim(&mut self, slot: SlotNo, claim: Claim, is_open: bool) {
-        self.is_new = true;
+    fn queue_claim_update(&mut self, slot: SlotNo, claim: OwnershipClaim, is_open: bool) {
+        self.is_dirty = true;
         if self.cluster.is_some() {
-            self.untold.push((slot, claim, is_open));
+            self.unsent_claims.push((slot, claim, is_open));
         }
     }
 
     /// Gossips this node's roster and the ids that it will not hear again.
     pub(super) fn set_membership(&mut self, membership: &Membership) {
         let roster = Some(membership.roster_id());
-        self.is_new |= self.own.roster != roster || self.own.forgotten != membership.forgotten;
-        self.own.roster = roster;
-        self.own.forgotten.clone_from(&membership.forgotten);
-        self.counted.clone_from(&membership.counted);
+        self.is_dirty |=
+            self.local_state.roster != roster || self.local_state.forgotten != membership.forgotten;
+        self.local_state.roster = roster;
+        self.local_state.forgotten.clone_from(&membership.forgotten);
+        self.voters.clone_from(&membership.voters);
     }
 
     /// This node has no recoverable rooms any more: others need not wait for it.
     pub(super) fn leave(&self) {
-        if let Some((cluster, voice)) = &self.cluster {
-            cluster.extend(None);
-            voice.set_own(GossipedNode {
+        if let Some((cluster, extension)) = &self.cluster {
+            cluster.set_extension(None);
+            extension.set_local_state(GossipedNode {
                 claims: BTreeMap::new(),
-                ..self.own.clone()
+                ..self.local_state.clone()
             });
-            cluster.set_texts(self.own.last_texts());
+            cluster.set_gossip_entries(self.local_state.to_final_entries());
         }
     }
 
     /// Tells the others what is new of this node, at once and by gossip.
     pub(super) fn publish(&mut self) {
-        if !std::mem::take(&mut self.is_new) {
+        if !std::mem::take(&mut self.is_dirty) {
             return;
         }
-        let Some((cluster, voice)) = &self.cluster else {
+        let Some((cluster, extension)) = &self.cluster else {
             return;
         };
-        voice.set_own(self.own.clone());
-        cluster.set_texts(self.own.texts());
-        if !self.untold.is_empty() {
-            let frame = links::claims(&std::mem::take(&mut self.untold));
-            for (name, _) in self.names.values() {
+        extension.set_local_state(self.local_state.clone());
+        cluster.set_gossip_entries(self.local_state.to_entries());
+        if !self.unsent_claims.is_empty() {
+            let frame = links::encode_claims(&std::mem::take(&mut self.unsent_claims));
+            for (name, _) in self.live_peers.values() {
                 cluster.send_frame(name, frame.clone());
             }
         }

@@ -28,45 +28,45 @@ mod scenarios;
 mod world;
 
 use crate::slots::Rules;
-use tidings_bounds::sim::{Random, run_all, seeds};
-use world::{Kind, Odds, Seen, World};
+use tidings_bounds::sim::{SimRng, run_seeds, seeds};
+use world::{FaultProfile, FaultRates, Seen, World};
 
 /// Runs one world to its end.
 fn run(seed: u64, rules: Rules) -> Result<Seen, String> {
-    run_with(seed, Random::new(seed), Odds::default(), rules)
+    run_with(seed, SimRng::new(seed), FaultRates::default(), rules)
 }
 
 /// Runs one world at odds to its end.
-fn run_at_odds(seed: u64, rules: Rules) -> Result<Seen, String> {
-    let mut random = Random::new(seed);
-    let odds = Odds::draw(&mut random);
-    run_with(seed, random, odds, rules)
+fn run_swarm(seed: u64, rules: Rules) -> Result<Seen, String> {
+    let mut rng = SimRng::new(seed);
+    let rates = FaultRates::random(&mut rng);
+    run_with(seed, rng, rates, rules)
 }
 
-fn run_with(seed: u64, random: Random, odds: Odds, rules: Rules) -> Result<Seen, String> {
-    let kind = Kind::ALL[(seed % Kind::ALL.len() as u64) as usize];
-    let text = format!("{kind:?}, {odds:?}");
-    let mut world = World::new(random, kind, odds, rules);
-    world.run().map_err(|why| format!("{text}: {why}"))?;
-    Ok(world.seen)
+fn run_with(seed: u64, rng: SimRng, rates: FaultRates, rules: Rules) -> Result<Seen, String> {
+    let kind = FaultProfile::ALL[(seed % FaultProfile::ALL.len() as u64) as usize];
+    let label = format!("{kind:?}, {rates:?}");
+    let mut world = World::new(rng, kind, rates, rules);
+    world.run().map_err(|error| format!("{label}: {error}"))?;
+    Ok(world.stats)
 }
 
 #[test]
-fn no_client_is_misled_at_odds() {
-    run_all(
+fn invariants_hold_with_random_fault_rates() {
+    run_seeds(
         seeds(300),
-        |seed| run_at_odds(seed, Rules::default()),
+        |seed| run_swarm(seed, Rules::default()),
         Seen::add,
     );
 }
 
 #[test]
-fn no_client_is_misled() {
+fn invariants_hold_with_default_fault_rates() {
     let seeds = seeds(300);
-    let is_many = seeds.clone().count() >= 300;
-    let seen = run_all(seeds, |seed| run(seed, Rules::default()), Seen::add);
-    println!("{seen:?}");
-    if is_many {
-        seen.assert_all_happened();
+    let is_full_run = seeds.clone().count() >= 300;
+    let stats = run_seeds(seeds, |seed| run(seed, Rules::default()), Seen::add);
+    println!("{stats:?}");
+    if is_full_run {
+        stats.assert_all_happened();
     }
 }

@@ -69,93 +69,98 @@ mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(crate) use action::{Action, Token};
-pub(crate) use chain::{Chain, MAX_EPOCHS};
-pub(crate) use context::View;
-pub use entry::{Body, Entry, Home, MANY, MAX_NAME, Pid, Record, Room, SlotNo};
-pub(crate) use entry::{KeptRecord, MAX_EVENT};
+pub(crate) use action::{Action, WriteToken};
+pub(crate) use chain::{EpochChain, MAX_EPOCHS};
+pub(crate) use context::ClusterView;
+pub use entry::{
+    Entry, EntryBody, MAX_NAME_BYTES, MULTI_ROOM_SUFFIX, Pid, RecordOwner, RecoveryRecord, Room,
+    SlotNo,
+};
+pub(crate) use entry::{MAX_EVENT_BYTES, StoredRecord};
 pub use handover::HandoverProgress;
 pub(crate) use hash::rendezvous;
 pub use hash::{slot_of, slot_of_tag};
-pub(crate) use idle_ticks::REST_MS;
-pub(crate) use ids::{Claim, Now};
-pub use ids::{Eid, NodeId, Position};
-pub(crate) use log::{After, Basis, Rest, Stored, Write};
-pub use log::{Limits, LimitsOf, RoomLimits};
-pub(crate) use message::{Message, QuorumBasis, Reign, Request, Sealed, SlotAnswer};
-pub use recover::{Cursor, Presented};
-pub(crate) use recover::{Recovery, Step};
+pub(crate) use idle_ticks::IDLE_TICK_INTERVAL_MS;
+pub(crate) use ids::{ClockReading, OwnershipClaim};
+pub use ids::{EpochId, NodeId, Position};
+pub use log::{LogLimits, RoomLimits, RoomLimitsFn};
+pub(crate) use log::{LogSnapshot, LogWrite, SnapshotCursor, SnapshotKey, StoredLog};
+pub(crate) use message::{
+    EpochAssignment, QuorumBasis, SealReport, SlotMessage, SlotRequest, SlotResponse,
+};
+pub use recover::{Cursor, PresentedOffset};
+pub(crate) use recover::{Recovery, RecoveryStep};
 pub use roster::Membership;
 pub(crate) use roster::{AgreedRoster, ResetCause, RosterId};
 pub(crate) use rules::{Rule, Rules};
-pub use status::OwnedStatus;
+pub use status::OwnedSlotStatus;
 
-use context::{Context, Then};
+use context::{AfterWrite, Context};
 use handover::Handover;
-use replica::{Machine, Role};
+use replica::{Role, SlotReplica};
 use requests::PendingRequest;
 use roster::{Autopilot, Proposer};
-use subscriber::Listening;
+use subscriber::FeedSubscriber;
 
 /// How a node takes part.
 #[derive(Clone, Debug)]
-pub(crate) struct Settings {
+pub(crate) struct SlotSettings {
     /// How many slots there are: 256, fewer in tests.
-    pub slots: u16,
+    pub slot_count: u16,
     /// The configured size of the cluster.
-    pub size: u64,
+    pub cluster_size: u64,
     /// Time after which a dead voter is removed even without a replacement.
     pub remove_after_ms: u64,
     /// Whether emits are refused in an epoch that is not kept.
     pub requires_quorum: bool,
     /// How long a client can come back, milliseconds.
-    pub window_ms: u64,
+    pub recovery_window_ms: u64,
     /// How much of a slot is kept.
-    pub limits: Limits,
+    pub limits: LogLimits,
     /// How much of each room.
-    pub limits_of: LimitsOf,
+    pub room_limits: RoomLimitsFn,
     /// Entries in one message at most.
-    pub fetch_entries: usize,
+    pub max_chunk_entries: usize,
     /// Bytes of what goes into one message together; a single thing may be larger.
-    pub fetch_bytes: usize,
+    pub max_chunk_bytes: usize,
 }
 
 /// What is stored of one slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredSlot {
     /// See `Action::Sync`.
-    pub promise: Eid,
+    pub promise: EpochId,
     /// See `Action::Sync`.
-    pub record: Option<Reign>,
+    pub assignment: Option<EpochAssignment>,
     /// See `Action::Store`.
-    pub log: Stored,
+    pub log: StoredLog,
 }
 
 /// All slots on one node.
 #[derive(Clone, Debug)]
 pub(crate) struct Slots {
     context: Context,
-    numbers: Numbers,
-    machines: Vec<Machine>,
+    ids: IdGenerator,
+    replicas: Vec<SlotReplica>,
     /// What this node hears of slots.
-    listening: BTreeMap<SlotNo, Listening>,
+    subscribers: BTreeMap<SlotNo, FeedSubscriber>,
     /// What this node has asked and not been told.
-    asked: BTreeMap<u64, PendingRequest>,
+    pending_requests: BTreeMap<u64, PendingRequest>,
     /// When to look at each of them again.
-    due: BTreeSet<(u64, u64)>,
+    retry_schedule: BTreeSet<(u64, u64)>,
     /// The epoch that was told to the edge, by slot.
-    epochs: Vec<Option<Eid>>,
+    announced_epochs: Vec<Option<EpochId>>,
     /// The counter of the epoch when records were last put again for a slot's sake.
-    renewed: Vec<Option<u64>>,
-    beat_ms: u64,
+    last_renewal_epochs: Vec<Option<u64>>,
+    last_heartbeat_at_ms: u64,
     /// Slots that were touched since the last actions.
-    touched: BTreeSet<SlotNo>,
+    dirty_slots: BTreeSet<SlotNo>,
     /// Decides which change of the roster is due.
     autopilot: Autopilot,
     /// Has that change agreed.
     proposer: Proposer,
     /// When peers with another roster were last sent this node's.
-    announced_ms: u64,
+    roster_announced_at_ms: u64,
     /// Present once this node drains.
     handover: Option<Handover>,
     /// Live nodes that have said that they drain, each with its boot.
@@ -169,154 +174,166 @@ impl Slots {
     pub(crate) fn new(
         id: NodeId,
         boot: u64,
-        settings: Settings,
+        settings: SlotSettings,
         stored: Vec<StoredSlot>,
         unclean: bool,
         seed: u64,
         rules: Rules,
     ) -> Self {
-        let slots = settings.slots;
+        let slots = settings.slot_count;
         let mut context = Context::new(id, settings, rules, seed);
         let mut stored = stored.into_iter();
-        let unclean = unclean && rules.keep(Rule::MarkSuspect);
-        let machine = |slot: u16| {
+        let unclean = unclean && rules.is_enabled(Rule::MarkSuspect);
+        let replica = |slot: u16| {
             let stored = stored.next().unwrap_or_default();
-            let machine = Machine::load(slot as SlotNo, stored, unclean, &context.settings);
-            if unclean && machine.suspect {
-                context.store(machine.slot, vec![Write::Suspect(true)], None);
+            let replica = SlotReplica::load(slot as SlotNo, stored, unclean, &context.settings);
+            if unclean && replica.suspect {
+                context.store(replica.slot, vec![LogWrite::Suspect(true)], None);
             }
-            machine
+            replica
         };
-        let machines: Vec<Machine> = (0..slots).map(machine).collect();
+        let replicas: Vec<SlotReplica> = (0..slots).map(replica).collect();
         Self {
             context,
-            numbers: Numbers::new(boot),
-            epochs: vec![None; machines.len()],
-            renewed: vec![None; machines.len()],
-            machines,
-            listening: BTreeMap::new(),
-            asked: BTreeMap::new(),
-            due: BTreeSet::new(),
-            beat_ms: 0,
-            touched: BTreeSet::new(),
+            ids: IdGenerator::new(boot),
+            announced_epochs: vec![None; replicas.len()],
+            last_renewal_epochs: vec![None; replicas.len()],
+            replicas,
+            subscribers: BTreeMap::new(),
+            pending_requests: BTreeMap::new(),
+            retry_schedule: BTreeSet::new(),
+            last_heartbeat_at_ms: 0,
+            dirty_slots: BTreeSet::new(),
             autopilot: Autopilot::default(),
             proposer: Proposer::default(),
-            announced_ms: 0,
+            roster_announced_at_ms: 0,
             handover: None,
             draining: BTreeMap::new(),
         }
     }
 
     /// Updates the view of the live nodes from gossip.
-    pub(crate) fn view(&mut self, view: View, now: Now) {
-        self.context.pass(now);
-        self.context.look(view);
-        self.count_ready_nodes();
+    pub(crate) fn update_view(&mut self, view: ClusterView, now: ClockReading) {
+        self.context.advance_clock(now);
+        self.context.set_view(view);
+        self.add_ready_to_provisional_roster();
     }
 
     /// The configured size changed.
     #[cfg(test)]
     pub(crate) fn resize(&mut self, size: u64) {
-        self.context.settings.size = size;
-        self.context.rests = false;
+        self.context.settings.cluster_size = size;
+        self.context.is_idle = false;
     }
 
     /// A node says by gossip that it owns a slot, or that it does not.
-    pub(crate) fn claimed(&mut self, node: NodeId, slot: SlotNo, claim: Option<Claim>) {
-        let Some(machine) = self.machines.get_mut(usize::from(slot)) else {
+    pub(crate) fn on_claim(&mut self, node: NodeId, slot: SlotNo, claim: Option<OwnershipClaim>) {
+        let Some(replica) = self.replicas.get_mut(usize::from(slot)) else {
             return;
         };
-        self.context.rests = false;
+        self.context.is_idle = false;
         match claim {
             Some(claim) => {
-                machine.see(claim.eid);
-                machine.claims.insert(node, claim);
+                replica.observe_epoch(claim.epoch);
+                replica.claims.insert(node, claim);
             }
-            None => drop(machine.claims.remove(&node)),
+            None => drop(replica.claims.remove(&node)),
         }
-        self.meet(slot);
+        self.reconcile_owner(slot);
     }
 
     /// A message arrived.
-    pub(crate) fn message(&mut self, from: NodeId, slot: SlotNo, message: Message, now: Now) {
-        let is_beat = matches!(message, Message::Holding { .. } | Message::Feeding { .. });
-        let (rested, before) = (self.context.rests, self.context.actions.len());
-        self.context.pass(now);
+    pub(crate) fn on_message(
+        &mut self,
+        from: NodeId,
+        slot: SlotNo,
+        message: SlotMessage,
+        now: ClockReading,
+    ) {
+        let is_heartbeat = matches!(
+            message,
+            SlotMessage::OwnerHeartbeat { .. } | SlotMessage::FeedHeartbeat { .. }
+        );
+        let (was_idle, before) = (self.context.is_idle, self.context.actions.len());
+        self.context.advance_clock(now);
         if !self.context.membership.forgotten.contains(&from) {
-            self.handle(from, slot, message);
+            self.dispatch(from, slot, message);
         }
         // What is said every second ends no rest if nothing comes of it.
-        let came = self.context.actions.len() > before || !self.context.local.is_empty();
-        self.context.rests = rested && is_beat && !came;
+        let had_effect = self.context.actions.len() > before || !self.context.loopback.is_empty();
+        self.context.is_idle = was_idle && is_heartbeat && !had_effect;
     }
 
     /// What a token stands for is on the disk.
-    pub(crate) fn persisted(&mut self, token: Token, now: Now) {
-        self.context.pass(now);
-        match self.context.take(token) {
-            Some(Then::Send(to, slot, message)) => self.context.send(to, slot, *message),
-            Some(Then::Flushed(slot, eid, seq)) => {
-                self.touched.insert(slot);
-                self.machines[usize::from(slot)].on_flushed(eid, seq, &mut self.context);
+    pub(crate) fn on_persisted(&mut self, token: WriteToken, now: ClockReading) {
+        self.context.advance_clock(now);
+        match self.context.complete_write(token) {
+            Some(AfterWrite::Send(to, slot, message)) => self.context.send(to, slot, *message),
+            Some(AfterWrite::OwnerFlushed(slot, epoch, seq)) => {
+                self.dirty_slots.insert(slot);
+                self.replicas[usize::from(slot)].on_flushed(epoch, seq, &mut self.context);
             }
-            Some(Then::Adopted(slot, eid)) => {
-                self.machines[usize::from(slot)].on_adopted(eid, &mut self.context);
+            Some(AfterWrite::BaseAdopted(slot, epoch)) => {
+                self.replicas[usize::from(slot)].on_base_stored(epoch, &mut self.context);
             }
-            Some(Then::Copied(owner, slot, eid, seq)) => self.copy_stored(owner, slot, eid, seq),
-            Some(Then::Nothing) | None => {}
+            Some(AfterWrite::FollowerFlushed(owner, slot, epoch, seq)) => {
+                self.on_replica_stored(owner, slot, epoch, seq)
+            }
+            Some(AfterWrite::Nothing) | None => {}
         }
     }
 
     /// Time passes; called at the latest every 100 ms, or [`REST_MS`] while this node [rests](Slots::rests).
-    pub(crate) fn tick(&mut self, now: Now) {
+    pub(crate) fn tick(&mut self, now: ClockReading) {
         #[cfg(test)]
-        let (rested, before) = (self.context.rests, self.context.actions.len());
-        self.context.pass(now);
+        let (was_idle, before) = (self.context.is_idle, self.context.actions.len());
+        self.context.advance_clock(now);
         // In one pass: what all slots take does not stay in the processor's caches until the next.
-        let (mut cost, mut rests) = (0, !self.maintain_roster());
-        let is_opening = |machine: &&Machine| matches!(machine.role, Role::Opening(_));
-        self.context.openings = self.machines.iter().filter(is_opening).count();
-        for slot in 0..self.machines.len() {
-            let machine = &mut self.machines[slot];
-            machine.tick(&mut self.context);
-            machine.pump(&mut self.context);
-            cost += machine.log.cost();
-            rests &= !machine.request_confirmation(&mut self.context) && machine.rests();
-            self.meet(slot as SlotNo);
+        let (mut memory, mut is_idle) = (0, !self.maintain_roster());
+        let is_opening = |replica: &&SlotReplica| matches!(replica.role, Role::Opening(_));
+        self.context.opening_count = self.replicas.iter().filter(is_opening).count();
+        for slot in 0..self.replicas.len() {
+            let replica = &mut self.replicas[slot];
+            replica.tick(&mut self.context);
+            replica.flush_appends(&mut self.context);
+            memory += replica.log.memory_bytes();
+            is_idle &= !replica.request_confirmation(&mut self.context) && replica.is_idle();
+            self.reconcile_owner(slot as SlotNo);
         }
-        self.shed(cost);
-        self.settle();
-        for (slot, listening) in &mut self.listening {
-            let machine = &self.machines[usize::from(*slot)];
-            listening.tick(machine, &mut self.numbers, &mut self.context);
+        self.enforce_memory_limit(memory);
+        self.process_local_work();
+        for (slot, subscriber) in &mut self.subscribers {
+            let replica = &self.replicas[usize::from(*slot)];
+            subscriber.tick(replica, &mut self.ids, &mut self.context);
         }
-        self.ask_again();
-        self.beat();
+        self.retry_due_requests();
+        self.send_heartbeats();
         self.advance_handover();
         #[cfg(test)]
-        self.check_rest(rested, before);
-        self.context.rests = rests && self.waits_for_nothing();
+        self.assert_idle_tick(was_idle, before);
+        self.context.is_idle = is_idle && self.has_no_pending_work();
     }
 
     /// Drops the oldest entries of all slots, which take so much memory, while that is more than they
     /// may.
-    fn shed(&mut self, mut cost: u64) {
-        let limit = self.context.settings.limits.memory;
-        while cost > limit {
-            let oldest = self.machines.iter_mut();
-            let oldest = oldest.filter_map(|machine| Some((machine.oldest()?, machine)));
-            let Some((_, machine)) = oldest.min_by_key(|(at_ms, _)| *at_ms) else {
+    fn enforce_memory_limit(&mut self, mut memory: u64) {
+        let limit = self.context.settings.limits.max_memory_bytes;
+        while memory > limit {
+            let oldest = self.replicas.iter_mut();
+            let oldest =
+                oldest.filter_map(|replica| Some((replica.oldest_evictable_at_ms()?, replica)));
+            let Some((_, replica)) = oldest.min_by_key(|(at_ms, _)| *at_ms) else {
                 return;
             };
-            let before = machine.log.cost();
-            machine.shed(cost - limit, &mut self.context);
-            cost = cost - before + machine.log.cost();
+            let before = replica.log.memory_bytes();
+            replica.evict_oldest(memory - limit, &mut self.context);
+            memory = memory - before + replica.log.memory_bytes();
         }
     }
 
     /// What is to be done.
-    pub(crate) fn actions(&mut self) -> Vec<Action> {
-        self.settle();
+    pub(crate) fn take_actions(&mut self) -> Vec<Action> {
+        self.process_local_work();
         std::mem::take(&mut self.context.actions)
     }
 }
@@ -324,15 +341,15 @@ impl Slots {
 /// Numbers that no earlier boot of this node has used, nor this one: a late answer may be to what
 /// an earlier boot has asked.
 #[derive(Clone, Debug)]
-struct Numbers(u64);
+struct IdGenerator(u64);
 
-impl Numbers {
+impl IdGenerator {
     /// Room for a million in each millisecond of a boot's life.
     fn new(boot: u64) -> Self {
         Self(boot << 20)
     }
 
-    fn fresh(&mut self) -> u64 {
+    fn next_id(&mut self) -> u64 {
         self.0 += 1;
         self.0
     }

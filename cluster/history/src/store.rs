@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::slots::{NodeId, rows::Changes};
+use crate::slots::{NodeId, rows::RowChanges};
 use tidings_cluster::BoxFuture;
 
 /// Where recoverable rooms are kept. The program fits it with its storage.
@@ -11,16 +11,16 @@ use tidings_cluster::BoxFuture;
 /// failed is asked again until it is done, so each must be safe to repeat.
 pub trait HistoryStore: Send + Sync + 'static {
     /// Stores rows as one piece and flushes: a killed process does not lose them.
-    fn store(&self, changes: Arc<Changes>) -> BoxFuture<'_, Result<(), HistoryStoreError>>;
+    fn store(&self, changes: Arc<RowChanges>) -> BoxFuture<'_, Result<(), HistoryStoreError>>;
 
     /// Writes the table of promises, all of it, through to the disk: a power cut cannot undo it.
-    fn sync(&self, table: Arc<[u8]>) -> BoxFuture<'_, Result<(), HistoryStoreError>>;
+    fn sync_promises(&self, table: Arc<[u8]>) -> BoxFuture<'_, Result<(), HistoryStoreError>>;
 
     /// Writes the roster through to the disk.
-    fn roster(&self, roster: Arc<[u8]>) -> BoxFuture<'_, Result<(), HistoryStoreError>>;
+    fn sync_membership(&self, roster: Arc<[u8]>) -> BoxFuture<'_, Result<(), HistoryStoreError>>;
 
     /// Stores a new id for this node, for its next start.
-    fn node_id(&self, id: NodeId) -> BoxFuture<'_, Result<(), HistoryStoreError>>;
+    fn store_node_id(&self, id: NodeId) -> BoxFuture<'_, Result<(), HistoryStoreError>>;
 }
 
 /// Why something was not stored. It may be on the disk, whole or not at all.

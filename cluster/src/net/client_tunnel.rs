@@ -18,47 +18,47 @@ use tokio::{
 };
 
 use super::{
-    flow::{Flow, PIECE},
-    stream::{CARRIED, framed},
+    flow::{FlowControl, MAX_CHUNK_BYTES},
+    stream::{TUNNEL_STREAM, length_prefixed},
 };
 
 /// Longest head of a carried stream, and longest answer to it.
-const MAX_HEAD: usize = 64 << 10;
+const MAX_HEAD_BYTES: usize = 64 << 10;
 
 /// How long one direction may go on after the other has ended.
-const LINGER: Duration = Duration::from_secs(20);
+const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Rounds of one client before others have their turn.
-const ROUNDS: usize = 4;
+const MAX_ROUNDS_PER_POLL: usize = 4;
 
 /// A client's bytes on their way between the node that it reached and the one that holds its
 /// connection.
-pub struct Carried {
+pub struct ClientTunnel {
     pub(super) send: SendStream,
     pub(super) receive: RecvStream,
     /// Its part of what the link may carry, at the end that opened it.
     pub(super) permit: Option<OwnedSemaphorePermit>,
 }
 
-impl Carried {
+impl ClientTunnel {
     /// Writes the head that says what is carried.
-    pub(super) async fn put_head(&mut self, head: &[u8]) -> io::Result<()> {
-        let bytes = [&[CARRIED], &framed(head)[..]].concat();
+    pub(super) async fn send_head(&mut self, head: &[u8]) -> io::Result<()> {
+        let bytes = [&[TUNNEL_STREAM], &length_prefixed(head)[..]].concat();
         self.send.write_all(&bytes).await.map_err(io::Error::from)
     }
 
     /// Answers the head, before anything is carried.
-    pub async fn answer(&mut self, answer: &[u8]) -> io::Result<()> {
-        let bytes = framed(answer);
+    pub async fn send_response(&mut self, reply: &[u8]) -> io::Result<()> {
+        let bytes = length_prefixed(reply);
         self.send.write_all(&bytes).await.map_err(io::Error::from)
     }
 
     /// What the peer answered to the head; at the peer, the head itself.
-    pub async fn heard(&mut self) -> io::Result<Bytes> {
+    pub async fn recv_head(&mut self) -> io::Result<Bytes> {
         let mut len = [0; 4];
         self.read_exact(&mut len).await?;
         let len = u32::from_be_bytes(len) as usize;
-        if len > MAX_HEAD {
+        if len > MAX_HEAD_BYTES {
             return Err(io::ErrorKind::InvalidData.into());
         }
         let mut head = vec![0; len];
@@ -68,26 +68,26 @@ impl Carried {
 
     /// Joins it with a client's stream until both directions have ended. An error of either ends
     /// both, at both nodes.
-    pub async fn join<S>(self, client: S) -> io::Result<()>
+    pub async fn splice<S>(self, client: S) -> io::Result<()>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let mut joined = Joined {
+        let mut splice = Splice {
             client,
             send: self.send,
             receive: self.receive,
-            flow: Flow::new(),
+            flow: FlowControl::new(),
             flushed: true,
-            shut: false,
+            is_shut_down: false,
             linger: None,
         };
-        let ended = std::future::poll_fn(|cx| joined.poll(cx)).await;
+        let result = std::future::poll_fn(|cx| splice.poll(cx)).await;
         drop(self.permit);
-        match ended {
+        match result {
             // Each ends with the value: the other node sees that it is not a proper end.
             Err(error) => Err(error),
             Ok(()) => {
-                let _ = joined.send.finish();
+                let _ = splice.send.finish();
                 Ok(())
             }
         }
@@ -100,27 +100,27 @@ impl Carried {
 }
 
 /// A client's stream and the stream that carries it.
-struct Joined<S> {
+struct Splice<S> {
     client: S,
     send: SendStream,
     receive: RecvStream,
-    flow: Flow,
+    flow: FlowControl,
     /// Whether the client's stream keeps nothing back of what it took.
     flushed: bool,
     /// Whether the client was told that nothing more comes.
-    shut: bool,
+    is_shut_down: bool,
     /// Runs once one of the two directions has ended.
     linger: Option<Pin<Box<Sleep>>>,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Joined<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> Splice<S> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        for _ in 0..ROUNDS {
+        for _ in 0..MAX_ROUNDS_PER_POLL {
             let mut moved = self.poll_from_client(cx)?.is_ready();
             moved |= self.poll_to_link(cx)?.is_ready();
             moved |= self.poll_from_link(cx)?.is_ready();
             moved |= self.poll_to_client(cx)?.is_ready();
-            if self.shut && self.flow.is_over() {
+            if self.is_shut_down && self.flow.is_finished() {
                 return Poll::Ready(Ok(()));
             }
             if !moved {
@@ -135,20 +135,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Joined<S> {
     // without being woken: only the others can change that, and then all have another turn.
 
     fn poll_from_client(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let room = self.flow.room();
-        if room == 0 {
+        let credit = self.flow.read_capacity();
+        if credit == 0 {
             return Poll::Pending;
         }
-        let mut space = [MaybeUninit::uninit(); PIECE];
-        let mut buffer = ReadBuf::uninit(&mut space[..room]);
+        let mut space = [MaybeUninit::uninit(); MAX_CHUNK_BYTES];
+        let mut buffer = ReadBuf::uninit(&mut space[..credit]);
         ready!(Pin::new(&mut self.client).poll_read(cx, &mut buffer))?;
-        self.flow.client_sent(buffer.filled());
+        self.flow.on_client_data(buffer.filled());
         Poll::Ready(Ok(()))
     }
 
     fn poll_to_link(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let has_ended = self.flow.has_ended();
-        let bytes = self.flow.for_link();
+        let has_ended = self.flow.is_closed();
+        let bytes = self.flow.link_output();
         if bytes.is_empty() {
             return Poll::Pending;
         }
@@ -158,15 +158,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Joined<S> {
             Err(_) if has_ended => bytes.len(),
             Err(error) => return Poll::Ready(Err(error.into())),
         };
-        self.flow.link_took(count);
+        self.flow.advance_link_output(count);
         Poll::Ready(Ok(()))
     }
 
     fn poll_from_link(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.flow.has_ended() {
+        if self.flow.is_closed() {
             return Poll::Pending;
         }
-        let mut space = [MaybeUninit::uninit(); PIECE];
+        let mut space = [MaybeUninit::uninit(); MAX_CHUNK_BYTES];
         let mut buffer = ReadBuf::uninit(&mut space);
         ready!(AsyncRead::poll_read(
             Pin::new(&mut self.receive),
@@ -176,18 +176,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Joined<S> {
         if buffer.filled().is_empty() {
             return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
         }
-        let taken = self.flow.link_sent(buffer.filled());
+        let taken = self.flow.on_link_data(buffer.filled());
         Poll::Ready(taken.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error)))
     }
 
     fn poll_to_client(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let bytes = self.flow.for_client();
+        let bytes = self.flow.client_output();
         if !bytes.is_empty() {
             let count = ready!(Pin::new(&mut self.client).poll_write(cx, bytes))?;
             if count == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            self.flow.client_took(count);
+            self.flow.advance_client_output(count);
             self.flushed = false;
             return Poll::Ready(Ok(()));
         }
@@ -195,21 +195,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Joined<S> {
             ready!(Pin::new(&mut self.client).poll_flush(cx))?;
             self.flushed = true;
         }
-        if self.flow.has_all() && !self.shut {
+        if self.flow.is_client_output_done() && !self.is_shut_down {
             ready!(Pin::new(&mut self.client).poll_shutdown(cx))?;
-            self.shut = true;
+            self.is_shut_down = true;
             return Poll::Ready(Ok(()));
         }
         Poll::Pending
     }
 
     fn poll_linger(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if !self.flow.is_ending() {
+        if !self.flow.is_half_closed() {
             return Poll::Pending;
         }
         let linger = self
             .linger
-            .get_or_insert_with(|| Box::pin(tokio::time::sleep(LINGER)));
+            .get_or_insert_with(|| Box::pin(tokio::time::sleep(HALF_CLOSE_TIMEOUT)));
         ready!(linger.as_mut().poll(cx));
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use tokio::time::{Instant, sleep_until};
 
 use super::{Core, Link, dial};
-use crate::{Change, Peer, aligned_timer, proto::Action};
+use crate::{ClusterEvent, Peer, aligned_timer, proto::Action};
 
 /// How soon time is passed to the core after something happened, and while it waits for it. While it waits for
 /// nothing, the next beat is soon enough.
-const SOON: u64 = 100;
+const ACTIVE_TICK_MS: u64 = 100;
 
 /// Runs until the cluster stops.
 pub(crate) async fn run(core: Arc<Core>) {
@@ -17,37 +17,37 @@ pub(crate) async fn run(core: Arc<Core>) {
     loop {
         if Instant::now() >= due {
             let (now, random) = (core.now_ms(), super::random());
-            let next = core.decide(|node, now| node.tick(now, random));
-            due = match next >= now + SOON && core.node().is_idle() {
-                true => aligned_timer::after(Instant::now()),
-                false => core.at(next),
+            let next = core.update(|node, now| node.tick(now, random));
+            due = match next >= now + ACTIVE_TICK_MS && core.node().is_idle() {
+                true => aligned_timer::next_tick_after(Instant::now()),
+                false => core.instant_at(next),
             };
         }
         let actions = core.node().actions();
         for action in actions {
-            act(&core, action);
+            execute(&core, action);
         }
         // All are cancel-safe: a decision that is not noticed is found at the next turn.
         tokio::select! {
-            () = core.decided.notified() => due = due.min(core.at(core.now_ms() + SOON)),
+            () = core.actions_ready.notified() => due = due.min(core.instant_at(core.now_ms() + ACTIVE_TICK_MS)),
             () = sleep_until(due) => {}
             () = core.stop.cancelled() => return,
         }
     }
 }
 
-fn act(core: &Arc<Core>, action: Action) {
+fn execute(core: &Arc<Core>, action: Action) {
     let application = &core.application;
     match action {
         Action::Dial { address } => {
             core.tasks.spawn(dial::run(core.clone(), address));
         }
-        Action::Hangup(id) => match core.link(id) {
+        Action::CloseLink(id) => match core.link(id) {
             Some(Link::Outbound(link)) => link.connection.close(0_u32.into(), b"hangup"),
             Some(Link::Inbound(connection)) => connection.close(0_u32.into(), b"hangup"),
             None => {}
         },
-        Action::Wake(id) => {
+        Action::WakeWriter(id) => {
             if let Some(Link::Outbound(link)) = core.link(id) {
                 link.wake.notify_one();
             }
@@ -65,7 +65,7 @@ fn act(core: &Arc<Core>, action: Action) {
             ..
         } => {
             tracing::info!(peer = %name, %address, generation, "a peer is up");
-            application.changed(Change::Up(Peer { name, generation }));
+            application.on_event(ClusterEvent::PeerUp(Peer { name, generation }));
         }
         Action::PeerDown { name, slot } => {
             let has_left = core.departed().has_left(&name);
@@ -75,21 +75,28 @@ fn act(core: &Arc<Core>, action: Action) {
             }
             core.peer_lost.notify_one();
             core.set_slot(slot, None);
-            core.forget_received(&name);
-            application.changed(Change::Down(name));
+            core.reset_received(&name);
+            application.on_event(ClusterEvent::PeerDown(name));
         }
         Action::PeerState { slot, lifecycle } => {
-            let names = core.names(1 << slot);
+            let names = core.peer_names(1 << slot);
             let peer = names.first().map(|name| &**name);
             tracing::debug!(peer, state = lifecycle.name(), "a peer's state");
         }
         Action::Lifecycle(lifecycle) => {
             tracing::info!(state = lifecycle.name(), "this node's state in the cluster");
-            core.own.send_modify(|own| own.lifecycle = lifecycle);
+            core.local_state
+                .send_modify(|own| own.lifecycle = lifecycle);
         }
-        Action::Mark(mark) => core.own.send_modify(|own| own.mark = Some(mark)),
-        Action::Floor(floor) => application.changed(Change::Floor(floor)),
-        Action::Others { key, parts } => application.changed(Change::Others { key, parts }),
+        Action::InterestChanged(mark) => core
+            .local_state
+            .send_modify(|own| own.interest = Some(mark)),
+        Action::AckWatermark(watermark) => {
+            application.on_event(ClusterEvent::AckWatermark(watermark))
+        }
+        Action::RemoteCounts { key, parts } => {
+            application.on_event(ClusterEvent::RemoteCounts { key, parts })
+        }
         Action::Conflict { address, refused } => {
             tracing::error!(node = %core.config.node, by = %address, why = %refused,
                 "this node was turned away; if that lasts, a configuration must change");

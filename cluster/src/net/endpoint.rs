@@ -15,33 +15,33 @@ use quinn::{
 };
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::{quic_timer::WithAlarms, udp_socket::Datagrams};
+use super::{quic_timer::TimerFdRuntime, udp_socket::QuicSocket};
 use crate::{StartError, identity::Identity, key::KeyError};
 
 /// A link that says nothing for this long is lost. Gossip notices a dead peer sooner.
-const IDLE: VarInt = VarInt::from_u32(10_000);
+const IDLE_TIMEOUT_MS: VarInt = VarInt::from_u32(10_000);
 /// How often a link with nothing to say shows that it is there.
-const KEEP_ALIVE: Duration = Duration::from_secs(3);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(3);
 /// Streams that a peer may have open: gossip messages, one each, and four lanes.
-const UNI_STREAMS: VarInt = VarInt::from_u32(256);
+const MAX_UNI_STREAMS: VarInt = VarInt::from_u32(256);
 /// Questions and carried clients that a peer may have open at first, and at most: each costs a
 /// little memory from when it is allowed.
-pub(super) const BI_STREAMS: u32 = 1024;
+pub(super) const INITIAL_BI_STREAMS: u32 = 1024;
 pub(super) const MAX_BI_STREAMS: u32 = 64 << 10;
 /// Bytes in flight of one stream.
 const STREAM_WINDOW: VarInt = VarInt::from_u32(4 << 20);
 /// Bytes in flight of one link.
 const LINK_WINDOW: VarInt = VarInt::from_u32(16 << 20);
 /// Bytes of buffer that are asked of the kernel for the socket, which gives as much as it allows.
-pub const SOCKET_BUFFER: usize = 4 << 20;
+pub const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
 /// Opens the endpoint at `address`. Returns it with its socket.
 pub(crate) fn open(
     address: SocketAddr,
     identity: &Arc<Identity>,
-) -> Result<(Endpoint, Arc<Datagrams>), StartError> {
+) -> Result<(Endpoint, Arc<QuicSocket>), StartError> {
     let socket = bind(address).map_err(|source| StartError::Bind { address, source })?;
-    let transport = Arc::new(transport());
+    let transport = Arc::new(transport_config());
     let server = QuicServerConfig::try_from(identity.server_config()?);
     let server = Arc::new(server.map_err(KeyError::certificate)?);
     let mut server = ServerConfig::with_crypto(server);
@@ -50,10 +50,10 @@ pub(crate) fn open(
     let client = Arc::new(client.map_err(KeyError::certificate)?);
     let mut client = ClientConfig::new(client);
     client.transport_config(transport);
-    let runtime = Arc::new(WithAlarms::new());
+    let runtime = Arc::new(TimerFdRuntime::new());
     let config = EndpointConfig::default();
     let failed = |source| StartError::Bind { address, source };
-    let socket = Datagrams::new(socket.into()).map_err(failed)?;
+    let socket = QuicSocket::new(socket.into()).map_err(failed)?;
     let endpoint =
         Endpoint::new_with_abstract_socket(config, Some(server), socket.clone(), runtime);
     let mut endpoint = endpoint.map_err(failed)?;
@@ -63,7 +63,7 @@ pub(crate) fn open(
 
 /// How often a peer shall acknowledge: for one packet in two it would be a third of all that a node
 /// sends while little is forwarded.
-fn acknowledging() -> AckFrequencyConfig {
+fn ack_frequency_config() -> AckFrequencyConfig {
     let mut config = AckFrequencyConfig::default();
     config.ack_eliciting_threshold(VarInt::from_u32(10));
     config
@@ -81,24 +81,24 @@ fn bind(address: SocketAddr) -> io::Result<Socket> {
         socket.set_only_v6(false)?;
     }
     // Smaller ones only cost speed.
-    let _ = socket.set_recv_buffer_size(SOCKET_BUFFER);
-    let _ = socket.set_send_buffer_size(SOCKET_BUFFER);
+    let _ = socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES);
+    let _ = socket.set_send_buffer_size(SOCKET_BUFFER_BYTES);
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
     Ok(socket)
 }
 
-fn transport() -> TransportConfig {
+fn transport_config() -> TransportConfig {
     let mut transport = TransportConfig::default();
     transport
-        .max_idle_timeout(Some(IdleTimeout::from(IDLE)))
-        .keep_alive_interval(Some(KEEP_ALIVE))
-        .max_concurrent_uni_streams(UNI_STREAMS)
-        .max_concurrent_bidi_streams(VarInt::from_u32(BI_STREAMS))
+        .max_idle_timeout(Some(IdleTimeout::from(IDLE_TIMEOUT_MS)))
+        .keep_alive_interval(Some(KEEP_ALIVE_INTERVAL))
+        .max_concurrent_uni_streams(MAX_UNI_STREAMS)
+        .max_concurrent_bidi_streams(VarInt::from_u32(INITIAL_BI_STREAMS))
         .stream_receive_window(STREAM_WINDOW)
         .receive_window(LINK_WINDOW)
         .send_window(u64::from(LINK_WINDOW))
         .datagram_receive_buffer_size(None)
-        .ack_frequency_config(Some(acknowledging()));
+        .ack_frequency_config(Some(ack_frequency_config()));
     transport
 }

@@ -11,163 +11,163 @@ use bytes::{Buf, BytesMut};
 
 /// Bytes that one end may have sent and the other not passed on. Both ends begin with it, so it
 /// must not change without the links' protocol.
-const WINDOW: usize = 64 << 10;
+const WINDOW_BYTES: usize = 64 << 10;
 
 /// Room is granted in parts of at least this size: not every byte is worth a frame.
-const GRANT: usize = WINDOW / 4;
+const MIN_GRANT_BYTES: usize = WINDOW_BYTES / 4;
 
 /// Bytes of one frame at most.
-pub(super) const PIECE: usize = 16 << 10;
+pub(super) const MAX_CHUNK_BYTES: usize = 16 << 10;
 
 /// Marks a number that grants room.
-const GRANTS: u32 = 1 << 31;
+const GRANT_FLAG: u32 = 1 << 31;
 
-const HEAD: usize = size_of::<u32>();
+const HEADER_LEN: usize = size_of::<u32>();
 
 /// The other end does not keep to the rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a carried stream is not as agreed")]
-pub(super) struct Broken;
+pub(super) struct FlowError;
 
 /// One end of a stream that carries a client.
 #[derive(Debug, Default)]
-pub(super) struct Flow {
+pub(super) struct FlowControl {
     /// Bytes that the other end has room for.
-    room_there: usize,
+    send_credit: usize,
     /// Bytes that the other end may still send.
-    room_here: usize,
+    recv_credit: usize,
     /// Bytes that the client took and for which room was not granted again.
-    taken: usize,
+    consumed: usize,
     /// Frames for the other end.
-    for_link: BytesMut,
+    link_output: BytesMut,
     /// Bytes for the client; at most `WINDOW`.
-    for_client: BytesMut,
+    client_output: BytesMut,
     /// The start of a number that has not come whole.
-    head: [u8; HEAD],
+    header: [u8; HEADER_LEN],
     /// Bytes of it.
-    have: usize,
+    header_len: usize,
     /// Bytes of the client's that are still to come of a frame.
-    payload: usize,
+    payload_remaining: usize,
     /// The client has ended.
-    ended_here: bool,
+    local_eof: bool,
     /// The other end has.
-    ended_there: bool,
+    remote_eof: bool,
 }
 
-impl Flow {
+impl FlowControl {
     /// The beginning of a stream.
     pub(super) fn new() -> Self {
         Self {
-            room_there: WINDOW,
-            room_here: WINDOW,
+            send_credit: WINDOW_BYTES,
+            recv_credit: WINDOW_BYTES,
             ..Self::default()
         }
     }
 
     /// Bytes that may be taken from the client now.
-    pub(super) fn room(&self) -> usize {
-        if self.ended_here || !self.for_link.is_empty() {
+    pub(super) fn read_capacity(&self) -> usize {
+        if self.local_eof || !self.link_output.is_empty() {
             return 0;
         }
-        self.room_there.min(PIECE)
+        self.send_credit.min(MAX_CHUNK_BYTES)
     }
 
     /// The client sent these, within the room; nothing is its end.
-    pub(super) fn client_sent(&mut self, bytes: &[u8]) {
-        self.put(bytes.len() as u32);
-        self.for_link.extend_from_slice(bytes);
-        self.room_there -= bytes.len();
-        self.ended_here = bytes.is_empty();
+    pub(super) fn on_client_data(&mut self, bytes: &[u8]) {
+        self.put_header(bytes.len() as u32);
+        self.link_output.extend_from_slice(bytes);
+        self.send_credit -= bytes.len();
+        self.local_eof = bytes.is_empty();
     }
 
     /// These came from the other end.
-    pub(super) fn link_sent(&mut self, mut bytes: &[u8]) -> Result<(), Broken> {
+    pub(super) fn on_link_data(&mut self, mut bytes: &[u8]) -> Result<(), FlowError> {
         while !bytes.is_empty() {
-            if self.payload > 0 {
-                let (these, rest) = bytes.split_at(self.payload.min(bytes.len()));
-                self.for_client.extend_from_slice(these);
-                self.payload -= these.len();
+            if self.payload_remaining > 0 {
+                let (payload, rest) = bytes.split_at(self.payload_remaining.min(bytes.len()));
+                self.client_output.extend_from_slice(payload);
+                self.payload_remaining -= payload.len();
                 bytes = rest;
                 continue;
             }
-            self.head[self.have] = bytes[0];
-            self.have += 1;
+            self.header[self.header_len] = bytes[0];
+            self.header_len += 1;
             bytes = &bytes[1..];
-            if self.have == HEAD {
-                self.have = 0;
-                self.frame(u32::from_be_bytes(self.head))?;
+            if self.header_len == HEADER_LEN {
+                self.header_len = 0;
+                self.on_header(u32::from_be_bytes(self.header))?;
             }
         }
         Ok(())
     }
 
     /// What waits for the other end.
-    pub(super) fn for_link(&mut self) -> &[u8] {
+    pub(super) fn link_output(&mut self) -> &[u8] {
         // Who has ended needs no more room.
-        if self.for_link.is_empty() && self.taken >= GRANT && !self.ended_there {
-            self.put(GRANTS | self.taken as u32);
-            self.room_here += self.taken;
-            self.taken = 0;
+        if self.link_output.is_empty() && self.consumed >= MIN_GRANT_BYTES && !self.remote_eof {
+            self.put_header(GRANT_FLAG | self.consumed as u32);
+            self.recv_credit += self.consumed;
+            self.consumed = 0;
         }
-        &self.for_link
+        &self.link_output
     }
 
     /// So much of it is on its way.
-    pub(super) fn link_took(&mut self, count: usize) {
-        advance(&mut self.for_link, count);
+    pub(super) fn advance_link_output(&mut self, count: usize) {
+        advance(&mut self.link_output, count);
     }
 
     /// What waits for the client.
-    pub(super) fn for_client(&self) -> &[u8] {
-        &self.for_client
+    pub(super) fn client_output(&self) -> &[u8] {
+        &self.client_output
     }
 
     /// So much of it the client has.
-    pub(super) fn client_took(&mut self, count: usize) {
-        advance(&mut self.for_client, count);
-        self.taken += count;
+    pub(super) fn advance_client_output(&mut self, count: usize) {
+        advance(&mut self.client_output, count);
+        self.consumed += count;
     }
 
     /// Whether nothing more comes for the client.
-    pub(super) fn has_all(&self) -> bool {
-        self.ended_there && self.for_client.is_empty()
+    pub(super) fn is_client_output_done(&self) -> bool {
+        self.remote_eof && self.client_output.is_empty()
     }
 
     /// Whether one of the two has ended.
-    pub(super) fn is_ending(&self) -> bool {
-        self.ended_here || self.ended_there
+    pub(super) fn is_half_closed(&self) -> bool {
+        self.local_eof || self.remote_eof
     }
 
     /// Whether both have ended, though not all may be passed on yet.
-    pub(super) fn has_ended(&self) -> bool {
-        self.ended_here && self.ended_there
+    pub(super) fn is_closed(&self) -> bool {
+        self.local_eof && self.remote_eof
     }
 
     /// Whether nothing is left to do.
-    pub(super) fn is_over(&self) -> bool {
-        self.has_ended() && self.for_link.is_empty() && self.for_client.is_empty()
+    pub(super) fn is_finished(&self) -> bool {
+        self.is_closed() && self.link_output.is_empty() && self.client_output.is_empty()
     }
 
-    fn put(&mut self, number: u32) {
-        self.for_link.extend_from_slice(&number.to_be_bytes());
+    fn put_header(&mut self, header: u32) {
+        self.link_output.extend_from_slice(&header.to_be_bytes());
     }
 
-    fn frame(&mut self, number: u32) -> Result<(), Broken> {
-        let count = (number & !GRANTS) as usize;
-        if number & GRANTS != 0 {
-            self.room_there += count;
-            return if self.room_there <= WINDOW {
+    fn on_header(&mut self, header: u32) -> Result<(), FlowError> {
+        let count = (header & !GRANT_FLAG) as usize;
+        if header & GRANT_FLAG != 0 {
+            self.send_credit += count;
+            return if self.send_credit <= WINDOW_BYTES {
                 Ok(())
             } else {
-                Err(Broken)
+                Err(FlowError)
             };
         }
-        if self.ended_there {
-            return Err(Broken);
+        if self.remote_eof {
+            return Err(FlowError);
         }
-        self.room_here = self.room_here.checked_sub(count).ok_or(Broken)?;
-        self.payload = count;
-        self.ended_there = count == 0;
+        self.recv_credit = self.recv_credit.checked_sub(count).ok_or(FlowError)?;
+        self.payload_remaining = count;
+        self.remote_eof = count == 0;
         Ok(())
     }
 }
@@ -187,84 +187,87 @@ mod tests {
     use super::*;
 
     /// Moves up to `count` bytes over the link; returns how many.
-    fn carry(from: &mut Flow, to: &mut Flow, count: usize) -> usize {
-        let bytes = from.for_link().to_vec();
+    fn transfer(from: &mut FlowControl, to: &mut FlowControl, count: usize) -> usize {
+        let bytes = from.link_output().to_vec();
         let moved = bytes.len().min(count);
-        from.link_took(moved);
-        to.link_sent(&bytes[..moved]).unwrap();
+        from.advance_link_output(moved);
+        to.on_link_data(&bytes[..moved]).unwrap();
         moved
     }
 
     #[test]
-    fn no_more_is_sent_than_the_client_takes() {
-        let (mut here, mut there) = (Flow::new(), Flow::new());
+    fn slow_client_applies_backpressure() {
+        let (mut local, mut remote) = (FlowControl::new(), FlowControl::new());
         let mut sent = 0;
-        while here.room() > 0 {
-            sent += here.room();
-            here.client_sent(&vec![1; here.room()]);
-            while carry(&mut here, &mut there, usize::MAX) > 0 {}
+        while local.read_capacity() > 0 {
+            sent += local.read_capacity();
+            local.on_client_data(&vec![1; local.read_capacity()]);
+            while transfer(&mut local, &mut remote, usize::MAX) > 0 {}
         }
-        assert_eq!((sent, there.for_client().len()), (WINDOW, WINDOW));
-        there.client_took(GRANT - 1);
-        assert!(there.for_link().is_empty(), "not worth a frame");
-        there.client_took(1);
-        carry(&mut there, &mut here, usize::MAX);
-        assert_eq!(here.room(), GRANT.min(PIECE));
+        assert_eq!(
+            (sent, remote.client_output().len()),
+            (WINDOW_BYTES, WINDOW_BYTES)
+        );
+        remote.advance_client_output(MIN_GRANT_BYTES - 1);
+        assert!(remote.link_output().is_empty(), "not worth a frame");
+        remote.advance_client_output(1);
+        transfer(&mut remote, &mut local, usize::MAX);
+        assert_eq!(local.read_capacity(), MIN_GRANT_BYTES.min(MAX_CHUNK_BYTES));
     }
 
     #[test]
-    fn an_end_comes_after_all_before_it() {
-        let (mut here, mut there) = (Flow::new(), Flow::new());
-        here.client_sent(b"last words");
-        carry(&mut here, &mut there, usize::MAX);
-        here.client_sent(b"");
-        assert_eq!(here.room(), 0, "nothing is read after an end");
-        carry(&mut here, &mut there, usize::MAX);
-        assert!(there.is_ending() && !there.has_all());
-        there.client_took(10);
-        assert!(there.has_all() && !there.is_over());
-        there.client_sent(b"");
-        carry(&mut there, &mut here, usize::MAX);
-        assert!(there.is_over() && here.is_over());
+    fn eof_follows_buffered_data() {
+        let (mut local, mut remote) = (FlowControl::new(), FlowControl::new());
+        local.on_client_data(b"last words");
+        transfer(&mut local, &mut remote, usize::MAX);
+        local.on_client_data(b"");
+        assert_eq!(local.read_capacity(), 0, "nothing is read after an end");
+        transfer(&mut local, &mut remote, usize::MAX);
+        assert!(remote.is_half_closed() && !remote.is_client_output_done());
+        remote.advance_client_output(10);
+        assert!(remote.is_client_output_done() && !remote.is_finished());
+        remote.on_client_data(b"");
+        transfer(&mut remote, &mut local, usize::MAX);
+        assert!(remote.is_finished() && local.is_finished());
     }
 
     #[test]
-    fn who_sends_beyond_the_room_is_found_out() {
-        let beyond = (WINDOW as u32 + 1).to_be_bytes();
-        assert_eq!(Flow::new().link_sent(&beyond), Err(Broken));
-        let grant = (GRANTS | 1).to_be_bytes();
-        assert_eq!(Flow::new().link_sent(&grant), Err(Broken));
+    fn window_violations_are_rejected() {
+        let beyond = (WINDOW_BYTES as u32 + 1).to_be_bytes();
+        assert_eq!(FlowControl::new().on_link_data(&beyond), Err(FlowError));
+        let grant = (GRANT_FLAG | 1).to_be_bytes();
+        assert_eq!(FlowControl::new().on_link_data(&grant), Err(FlowError));
         let after_end = [0_u32.to_be_bytes(), 1_u32.to_be_bytes()].concat();
-        assert_eq!(Flow::new().link_sent(&after_end), Err(Broken));
+        assert_eq!(FlowControl::new().on_link_data(&after_end), Err(FlowError));
     }
 
     proptest! {
         #[test]
-        fn all_arrives_however_it_is_cut(
-            total in 0_usize..300_000, step in 1_usize..40_000, bite in 1_usize..40_000,
+        fn data_survives_arbitrary_chunking(
+            total in 0_usize..300_000, step in 1_usize..40_000, read_size in 1_usize..40_000,
         ) {
             let bytes: Vec<u8> = (0..total).map(|at| at as u8).collect();
-            let (mut here, mut there) = (Flow::new(), Flow::new());
+            let (mut local, mut remote) = (FlowControl::new(), FlowControl::new());
             let (mut rest, mut arrived) = (&bytes[..], Vec::new());
-            while !there.has_all() {
-                let room = here.room().min(rest.len());
-                if here.room() > 0 {
-                    here.client_sent(&rest[..room]);
-                    rest = &rest[room..];
+            while !remote.is_client_output_done() {
+                let read_capacity = local.read_capacity().min(rest.len());
+                if local.read_capacity() > 0 {
+                    local.on_client_data(&rest[..read_capacity]);
+                    rest = &rest[read_capacity..];
                 }
-                carry(&mut here, &mut there, step);
-                prop_assert!(there.for_client().len() <= WINDOW);
-                let took = there.for_client().len().min(bite);
-                arrived.extend_from_slice(&there.for_client()[..took]);
-                there.client_took(took);
-                carry(&mut there, &mut here, step);
+                transfer(&mut local, &mut remote, step);
+                prop_assert!(remote.client_output().len() <= WINDOW_BYTES);
+                let consumed = remote.client_output().len().min(read_size);
+                arrived.extend_from_slice(&remote.client_output()[..consumed]);
+                remote.advance_client_output(consumed);
+                transfer(&mut remote, &mut local, step);
             }
             prop_assert_eq!(arrived, bytes);
         }
 
         #[test]
-        fn never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-            let _ = Flow::new().link_sent(&bytes);
+        fn arbitrary_input_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+            let _ = FlowControl::new().on_link_data(&bytes);
         }
     }
 }

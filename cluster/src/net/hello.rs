@@ -6,75 +6,75 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quinn::{Connection, RecvStream, SendStream};
 
-use crate::proto::{Hello, Refused};
+use crate::proto::{Hello, Rejection};
 
 /// Longest greeting, in bytes.
-const MAX: usize = 4096;
+const MAX_HELLO_BYTES: usize = 4096;
 
 /// How long the exchange may take.
-pub(super) const TIME: Duration = Duration::from_secs(2);
+pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why there was no greeting.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HelloError {
     #[error(transparent)]
-    Lost(#[from] quinn::ConnectionError),
-    #[error("no answer within {} s", TIME.as_secs())]
-    Late,
+    Connection(#[from] quinn::ConnectionError),
+    #[error("no answer within {} s", HELLO_TIMEOUT.as_secs())]
+    Timeout,
     #[error("its first words are not understood")]
     Malformed,
     #[error("its certificate is not for {0:?}, the name that it gives")]
-    Name(Arc<str>),
+    NameMismatch(Arc<str>),
     #[error("{0}")]
-    Refused(Refused),
+    Refused(Rejection),
 }
 
 /// Greets the node that was dialed.
-pub(super) async fn greet(connection: &Connection, own: &Hello) -> Result<Hello, HelloError> {
+pub(super) async fn initiate(connection: &Connection, own: &Hello) -> Result<Hello, HelloError> {
     let exchange = async {
         let (mut send, receive) = connection.open_bi().await?;
         let malformed = |_| HelloError::Malformed;
         send.write_all(&encode(own)).await.map_err(malformed)?;
         send.finish().map_err(|_| HelloError::Malformed)?;
-        let mut answer = read(receive).await?;
-        if !answer.has_remaining() {
+        let mut response = read(receive).await?;
+        if !response.has_remaining() {
             return Err(HelloError::Malformed);
         }
-        match answer.get_u8() {
-            0 => decode(&mut answer).ok_or(HelloError::Malformed),
+        match response.get_u8() {
+            0 => decode(&mut response).ok_or(HelloError::Malformed),
             code => Err(HelloError::Refused(
-                refusal(code, &mut answer).ok_or(HelloError::Malformed)?,
+                decode_rejection(code, &mut response).ok_or(HelloError::Malformed)?,
             )),
         }
     };
-    let theirs = within(exchange).await?;
+    let theirs = with_timeout(exchange).await?;
     check_name(connection, &theirs)?;
     Ok(theirs)
 }
 
 /// Hears who dialed.
-pub(super) async fn hear(connection: &Connection) -> Result<(Hello, SendStream), HelloError> {
+pub(super) async fn accept(connection: &Connection) -> Result<(Hello, SendStream), HelloError> {
     let exchange = async {
         let (send, receive) = connection.accept_bi().await?;
-        let mut words = read(receive).await?;
-        Ok((decode(&mut words).ok_or(HelloError::Malformed)?, send))
+        let mut buf = read(receive).await?;
+        Ok((decode(&mut buf).ok_or(HelloError::Malformed)?, send))
     };
-    let (theirs, send) = within(exchange).await?;
+    let (theirs, send) = with_timeout(exchange).await?;
     check_name(connection, &theirs)?;
     Ok((theirs, send))
 }
 
 /// Answers who dialed.
-pub(super) async fn answer(
+pub(super) async fn respond(
     mut send: SendStream,
-    answer: Result<&Hello, &Refused>,
+    reply: Result<&Hello, &Rejection>,
 ) -> Result<(), HelloError> {
-    let words = match answer {
+    let buf = match reply {
         Ok(own) => [&[0], &encode(own)[..]].concat(),
-        Err(refused) => encode_refusal(refused),
+        Err(refused) => encode_rejection(refused),
     };
     let written = async {
-        send.write_all(&words)
+        send.write_all(&buf)
             .await
             .map_err(|_| HelloError::Malformed)?;
         send.finish().map_err(|_| HelloError::Malformed)?;
@@ -82,18 +82,20 @@ pub(super) async fn answer(
         let _ = send.stopped().await;
         Ok(())
     };
-    within(written).await
+    with_timeout(written).await
 }
 
-async fn within<T>(exchange: impl Future<Output = Result<T, HelloError>>) -> Result<T, HelloError> {
-    tokio::time::timeout(TIME, exchange)
+async fn with_timeout<T>(
+    exchange: impl Future<Output = Result<T, HelloError>>,
+) -> Result<T, HelloError> {
+    tokio::time::timeout(HELLO_TIMEOUT, exchange)
         .await
-        .unwrap_or(Err(HelloError::Late))
+        .unwrap_or(Err(HelloError::Timeout))
 }
 
 async fn read(mut receive: RecvStream) -> Result<Bytes, HelloError> {
-    let words = receive.read_to_end(MAX).await;
-    words.map(Bytes::from).map_err(|_| HelloError::Malformed)
+    let buf = receive.read_to_end(MAX_HELLO_BYTES).await;
+    buf.map(Bytes::from).map_err(|_| HelloError::Malformed)
 }
 
 /// The name in the greeting must be the one that the certificate is for.
@@ -103,48 +105,49 @@ fn check_name(connection: &Connection, theirs: &Hello) -> Result<(), HelloError>
             .downcast::<Vec<rustls::pki_types::CertificateDer<'static>>>()
             .ok()
     });
-    let known = certificates.is_some_and(|chain| crate::identity::is_for(&chain, &theirs.name));
-    known
+    let is_valid =
+        certificates.is_some_and(|chain| crate::identity::is_valid_for_node(&chain, &theirs.name));
+    is_valid
         .then_some(())
-        .ok_or_else(|| HelloError::Name(theirs.name.clone()))
+        .ok_or_else(|| HelloError::NameMismatch(theirs.name.clone()))
 }
 
 fn encode(hello: &Hello) -> Bytes {
     let mut bytes = BytesMut::new();
-    put_text(&mut bytes, &hello.cluster);
+    put_string(&mut bytes, &hello.cluster);
     bytes.put_u32(hello.protocol);
-    put_text(&mut bytes, &hello.name);
+    put_string(&mut bytes, &hello.name);
     bytes.put_u64(hello.generation);
-    put_text(&mut bytes, &hello.address.to_string());
+    put_string(&mut bytes, &hello.address.to_string());
     bytes.freeze()
 }
 
 /// What is behind the known fields is of a later version, and left alone.
-fn decode(words: &mut Bytes) -> Option<Hello> {
+fn decode(buf: &mut Bytes) -> Option<Hello> {
     Some(Hello {
-        cluster: text(words)?,
-        protocol: words.try_get_u32().ok()?,
-        name: text(words)?.into(),
-        generation: words.try_get_u64().ok()?,
-        address: text(words)?.parse().ok()?,
+        cluster: get_string(buf)?,
+        protocol: buf.try_get_u32().ok()?,
+        name: get_string(buf)?.into(),
+        generation: buf.try_get_u64().ok()?,
+        address: get_string(buf)?.parse().ok()?,
     })
 }
 
-fn encode_refusal(refused: &Refused) -> Vec<u8> {
+fn encode_rejection(refused: &Rejection) -> Vec<u8> {
     let mut bytes = Vec::new();
     match refused {
-        Refused::Cluster => bytes.push(1),
-        Refused::Protocol { ours, theirs } => {
+        Rejection::WrongCluster => bytes.push(1),
+        Rejection::VersionMismatch { ours, theirs } => {
             bytes.push(2);
             bytes.extend(ours.to_be_bytes());
             bytes.extend(theirs.to_be_bytes());
         }
-        Refused::Myself => bytes.push(3),
-        Refused::Stale { known } => {
+        Rejection::SelfDial => bytes.push(3),
+        Rejection::StaleGeneration { known: is_valid } => {
             bytes.push(4);
-            bytes.extend(known.to_be_bytes());
+            bytes.extend(is_valid.to_be_bytes());
         }
-        Refused::NameTaken { address } => {
+        Rejection::NameTaken { address } => {
             bytes.push(5);
             bytes.extend(address.to_string().as_bytes());
         }
@@ -152,48 +155,48 @@ fn encode_refusal(refused: &Refused) -> Vec<u8> {
     bytes
 }
 
-fn refusal(code: u8, rest: &mut Bytes) -> Option<Refused> {
+fn decode_rejection(code: u8, rest: &mut Bytes) -> Option<Rejection> {
     Some(match code {
-        1 => Refused::Cluster,
-        2 => Refused::Protocol {
+        1 => Rejection::WrongCluster,
+        2 => Rejection::VersionMismatch {
             ours: rest.try_get_u32().ok()?,
             theirs: rest.try_get_u32().ok()?,
         },
-        3 => Refused::Myself,
-        4 => Refused::Stale {
+        3 => Rejection::SelfDial,
+        4 => Rejection::StaleGeneration {
             known: rest.try_get_u64().ok()?,
         },
-        5 => Refused::NameTaken {
+        5 => Rejection::NameTaken {
             address: std::str::from_utf8(rest).ok()?.parse::<SocketAddr>().ok()?,
         },
         _ => return None,
     })
 }
 
-fn put_text(bytes: &mut BytesMut, text: &str) {
-    bytes.put_u16(text.len() as u16);
-    bytes.put_slice(text.as_bytes());
+fn put_string(bytes: &mut BytesMut, value: &str) {
+    bytes.put_u16(value.len() as u16);
+    bytes.put_slice(value.as_bytes());
 }
 
-fn text(words: &mut Bytes) -> Option<String> {
-    let len = usize::from(words.try_get_u16().ok()?);
-    if words.len() < len {
+fn get_string(buf: &mut Bytes) -> Option<String> {
+    let len = usize::from(buf.try_get_u16().ok()?);
+    if buf.len() < len {
         return None;
     }
-    String::from_utf8(words.split_to(len).to_vec()).ok()
+    String::from_utf8(buf.split_to(len).to_vec()).ok()
 }
 
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{Strategy, any, proptest};
-    use tidings_bounds::{spoilt, within};
+    use tidings_bounds::{assert_memory_bound, mutated};
 
     use super::*;
 
     proptest! {
         #[test]
-        fn whatever_comes_takes_little_memory(
-            bytes in spoilt(("[a-z]{0,20}", "[a-z]{0,20}").prop_map(|(cluster, name)| encode(&Hello {
+        fn decoding_uses_bounded_memory(
+            bytes in mutated(("[a-z]{0,20}", "[a-z]{0,20}").prop_map(|(cluster, name)| encode(&Hello {
                 cluster,
                 protocol: 1,
                 name: name.into(),
@@ -202,15 +205,15 @@ mod tests {
             }).into())),
             code in any::<u8>(),
         ) {
-            within(4, &bytes, || {
+            assert_memory_bound(4, &bytes, || {
                 decode(&mut Bytes::copy_from_slice(&bytes));
-                refusal(code % 7, &mut Bytes::copy_from_slice(&bytes));
+                decode_rejection(code % 7, &mut Bytes::copy_from_slice(&bytes));
             });
         }
     }
 
     #[test]
-    fn greetings_come_back() {
+    fn hello_round_trips() {
         let hello = Hello {
             cluster: "tidings".into(),
             protocol: 1,
@@ -218,28 +221,28 @@ mod tests {
             generation: 1_800_000_000_000,
             address: "10.0.0.1:7946".parse().unwrap(),
         };
-        let mut words = encode(&hello);
-        assert_eq!(decode(&mut words.clone()).unwrap(), hello);
-        for len in 0..words.len() {
-            assert_eq!(decode(&mut words.slice(..len)), None);
+        let mut buf = encode(&hello);
+        assert_eq!(decode(&mut buf.clone()).unwrap(), hello);
+        for len in 0..buf.len() {
+            assert_eq!(decode(&mut buf.slice(..len)), None);
         }
-        words = [&words[..], b"later"].concat().into();
-        assert_eq!(decode(&mut words).unwrap(), hello);
+        buf = [&buf[..], b"later"].concat().into();
+        assert_eq!(decode(&mut buf).unwrap(), hello);
     }
 
     #[test]
-    fn refusals_come_back() {
+    fn rejections_round_trip() {
         let address = "[::1]:7946".parse().unwrap();
         for refused in [
-            Refused::Cluster,
-            Refused::Protocol { ours: 1, theirs: 2 },
-            Refused::Myself,
-            Refused::Stale { known: 7 },
-            Refused::NameTaken { address },
+            Rejection::WrongCluster,
+            Rejection::VersionMismatch { ours: 1, theirs: 2 },
+            Rejection::SelfDial,
+            Rejection::StaleGeneration { known: 7 },
+            Rejection::NameTaken { address },
         ] {
-            let words = encode_refusal(&refused);
-            let mut rest = Bytes::from(words[1..].to_vec());
-            assert_eq!(refusal(words[0], &mut rest), Some(refused));
+            let buf = encode_rejection(&refused);
+            let mut rest = Bytes::from(buf[1..].to_vec());
+            assert_eq!(decode_rejection(buf[0], &mut rest), Some(refused));
         }
     }
 }

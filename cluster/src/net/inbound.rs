@@ -12,27 +12,27 @@ use chitchat::{ChitchatMessage, Deserializable};
 use quinn::{Connection, Incoming, RecvStream, SendStream};
 
 use super::{
-    Carried, Core, Link,
-    endpoint::{BI_STREAMS, MAX_BI_STREAMS},
+    ClientTunnel, Core, Link,
+    endpoint::{INITIAL_BI_STREAMS, MAX_BI_STREAMS},
     extension, hello, relay,
     stream::{
-        CARRIED, CONTROL, EXTENSION, FORWARDS, Frames, GOSSIP, MAX_GOSSIP, MAX_QUESTION, QUESTION,
-        RELAY,
+        CONTROL_STREAM, EXTENSION_STREAM, FORWARD_STREAM, FrameDecoder, GOSSIP_STREAM,
+        MAX_GOSSIP_BYTES, MAX_REQUEST_BYTES, RELAY_STREAM, REQUEST_STREAM, TUNNEL_STREAM,
     },
 };
 use crate::{
     Peer,
-    proto::{Frame, Hello, LinkId, PROBE},
+    proto::{ControlFrame, Hello, LinkId, PROBE_VERSION},
 };
 
 /// How long a handshake may take.
-const HANDSHAKE: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Bytes taken from a lane at a time.
-const READ: usize = 256 << 10;
+const READ_CHUNK_BYTES: usize = 256 << 10;
 
 /// A peer broke the rules of the link.
-const BROKEN: u32 = 1;
+const PROTOCOL_ERROR_CODE: u32 = 1;
 
 /// Answers everybody who dials, until the cluster stops.
 pub(crate) async fn serve(core: Arc<Core>) {
@@ -43,55 +43,56 @@ pub(crate) async fn serve(core: Arc<Core>) {
             () = core.stop.cancelled() => None,
         };
         let Some(incoming) = incoming else { return };
-        core.tasks.spawn(welcome(core.clone(), incoming));
+        core.tasks.spawn(handle_connection(core.clone(), incoming));
     }
 }
 
-async fn welcome(core: Arc<Core>, incoming: Incoming) {
+async fn handle_connection(core: Arc<Core>, incoming: Incoming) {
     let from = crate::address::canonical(incoming.remote_address());
-    let refuse = |why: &str| {
-        core.figures.refused.fetch_add(1, Relaxed);
+    let reject = |why: &str| {
+        core.metrics.refused.fetch_add(1, Relaxed);
         tracing::warn!(%from, why, "a node was refused");
     };
-    let connection = match tokio::time::timeout(HANDSHAKE, incoming).await {
+    let connection = match tokio::time::timeout(HANDSHAKE_TIMEOUT, incoming).await {
         Ok(Ok(connection)) => connection,
         // Who has another cluster's key, or none.
-        Ok(Err(error)) => return refuse(&error.to_string()),
-        Err(_) => return refuse("no handshake in time"),
+        Ok(Err(error)) => return reject(&error.to_string()),
+        Err(_) => return reject("no handshake in time"),
     };
-    let (theirs, send) = match hello::hear(&connection).await {
-        Ok(heard) => heard,
-        Err(error) => return refuse(&error.to_string()),
+    let (theirs, send) = match hello::accept(&connection).await {
+        Ok(hello) => hello,
+        Err(error) => return reject(&error.to_string()),
     };
-    let id = core.next_link();
-    if let Err(refused) = core.decide(|node, now| node.hello_in(id, theirs.clone(), now)) {
+    let id = core.next_link_id();
+    if let Err(refused) = core.update(|node, now| node.on_inbound_hello(id, theirs.clone(), now)) {
         // A probe asks for nothing else.
-        let is_trouble = refused != crate::proto::Refused::Myself && theirs.protocol != PROBE;
-        if is_trouble {
+        let is_unexpected =
+            refused != crate::proto::Rejection::SelfDial && theirs.protocol != PROBE_VERSION;
+        if is_unexpected {
             let (name, address) = (&theirs.name, theirs.address);
             tracing::warn!(%name, %address, why = %refused, "a node was refused");
-            core.figures.refused.fetch_add(1, Relaxed);
+            core.metrics.refused.fetch_add(1, Relaxed);
         }
-        let _ = hello::answer(send, Err(&refused)).await;
+        let _ = hello::respond(send, Err(&refused)).await;
         return;
     }
     core.add_link(id, Link::Inbound(connection.clone()));
     let own = core.hello();
     let why = tokio::select! {
-        answered = hello::answer(send, Ok(&own)) => match answered {
-            Ok(()) => read(&core, id, &theirs, &connection).await.to_string(),
+        result = hello::respond(send, Ok(&own)) => match result {
+            Ok(()) => read_link(&core, id, &theirs, &connection).await.to_string(),
             Err(error) => error.to_string(),
         },
         () = core.stop.cancelled() => "this node leaves".to_owned(),
     };
     tracing::debug!(peer = %theirs.name, why, "link from a peer ended");
     core.remove_link(id);
-    core.decide(|node, now| node.link_in_down(id, now));
+    core.update(|node, now| node.on_inbound_down(id, now));
     connection.close(0_u32.into(), b"");
 }
 
 /// Reads a link until it is lost.
-async fn read(
+async fn read_link(
     core: &Arc<Core>,
     id: LinkId,
     theirs: &Hello,
@@ -102,7 +103,7 @@ async fn read(
         generation: theirs.generation,
     };
     let tasks = tokio_util::task::TaskTracker::new();
-    let mut streams = BI_STREAMS;
+    let mut streams = INITIAL_BI_STREAMS;
     let error = loop {
         // Both are cancel-safe.
         tokio::select! {
@@ -115,7 +116,7 @@ async fn read(
                             && error.kind() == io::ErrorKind::InvalidData
                         {
                             tracing::warn!(peer = %theirs.name, %error, "a peer broke the rules");
-                            connection.close(BROKEN.into(), b"broken");
+                            connection.close(PROTOCOL_ERROR_CODE.into(), b"broken");
                         }
                     });
                 }
@@ -123,7 +124,7 @@ async fn read(
             },
             stream = connection.accept_bi() => match stream {
                 Ok((send, receive)) => {
-                    tasks.spawn(answer(core.clone(), peer.clone(), send, receive));
+                    tasks.spawn(handle_bi_stream(core.clone(), peer.clone(), send, receive));
                     if tasks.len() > streams as usize / 2 && streams < MAX_BI_STREAMS {
                         streams *= 2;
                         connection.set_max_concurrent_bi_streams(streams.into());
@@ -146,30 +147,33 @@ async fn read_uni(
     peer: Peer,
     mut stream: RecvStream,
 ) -> io::Result<()> {
-    match kind(&mut stream).await? {
-        CONTROL => read_control(core, id, stream).await,
-        FORWARDS => read_forwards(core, &peer, stream).await,
-        GOSSIP => read_gossip(core, theirs, stream).await,
-        EXTENSION => extension::read(core, &peer.name, stream).await,
-        RELAY => relay::read(core, id, &peer.name, stream).await,
+    match read_stream_kind(&mut stream).await? {
+        CONTROL_STREAM => read_control(core, id, stream).await,
+        FORWARD_STREAM => read_forwards(core, &peer, stream).await,
+        GOSSIP_STREAM => read_gossip(core, theirs, stream).await,
+        EXTENSION_STREAM => extension::read(core, &peer.name, stream).await,
+        RELAY_STREAM => relay::read(core, id, &peer.name, stream).await,
         // Of a later version.
         _ => Ok(()),
     }
 }
 
 async fn read_control(core: &Core, id: LinkId, mut stream: RecvStream) -> io::Result<()> {
-    let mut frames = Frames::default();
-    while let Some(chunk) = stream.read_chunk(READ, true).await? {
+    let mut frames = FrameDecoder::default();
+    while let Some(chunk) = stream.read_chunk(READ_CHUNK_BYTES, true).await? {
         frames.push(&chunk.bytes);
-        while let Some(frame) = frames.next().map_err(invalid)? {
-            let Some(frame) = Frame::decode(frame).map_err(invalid)? else {
+        while let Some(frame) = frames.next().map_err(invalid_data)? {
+            let Some(frame) = ControlFrame::decode(frame).map_err(invalid_data)? else {
                 continue;
             };
-            let counts = matches!(frame, Frame::Report { .. } | Frame::Answer { .. });
-            core.decide(|node, now| node.frame(id, frame, now))
-                .map_err(invalid)?;
-            if counts {
-                core.look_soon();
+            let is_counter_frame = matches!(
+                frame,
+                ControlFrame::CounterReport { .. } | ControlFrame::CounterAnswer { .. }
+            );
+            core.update(|node, now| node.on_frame(id, frame, now))
+                .map_err(invalid_data)?;
+            if is_counter_frame {
+                core.request_tick();
             }
         }
     }
@@ -177,17 +181,17 @@ async fn read_control(core: &Core, id: LinkId, mut stream: RecvStream) -> io::Re
 }
 
 async fn read_forwards(core: &Core, peer: &Peer, mut stream: RecvStream) -> io::Result<()> {
-    let mut cutter = Frames::default();
-    while let Some(chunk) = stream.read_chunk(READ, true).await? {
-        cutter.push(&chunk.bytes);
+    let mut decoder = FrameDecoder::default();
+    while let Some(chunk) = stream.read_chunk(READ_CHUNK_BYTES, true).await? {
+        decoder.push(&chunk.bytes);
         let mut frames = Vec::new();
-        while let Some(frame) = cutter.next().map_err(invalid)? {
+        while let Some(frame) = decoder.next().map_err(invalid_data)? {
             frames.push(frame);
         }
         if frames.is_empty() {
             continue;
         }
-        core.count_received(&peer.name, &frames);
+        core.record_received(&peer.name, &frames);
         // Not read further until these are done: what the shards cannot take, the peer holds.
         core.application.deliver(peer, frames).await;
     }
@@ -195,51 +199,59 @@ async fn read_forwards(core: &Core, peer: &Peer, mut stream: RecvStream) -> io::
 }
 
 async fn read_gossip(core: &Core, theirs: &Hello, mut stream: RecvStream) -> io::Result<()> {
-    let message = stream.read_to_end(MAX_GOSSIP).await.map_err(invalid)?;
+    let message = stream
+        .read_to_end(MAX_GOSSIP_BYTES)
+        .await
+        .map_err(invalid_data)?;
     let message = core.departed().edit_incoming(theirs.address, message);
-    let message = ChitchatMessage::deserialize(&mut &message[..]).map_err(invalid)?;
+    let message = ChitchatMessage::deserialize(&mut &message[..]).map_err(invalid_data)?;
     if core.gossip_in.try_send((theirs.address, message)).is_err() {
-        core.figures.gossip_dropped.fetch_add(1, Relaxed);
+        core.metrics.gossip_dropped.fetch_add(1, Relaxed);
     }
     Ok(())
 }
 
-async fn answer(core: Arc<Core>, peer: Peer, mut send: SendStream, mut receive: RecvStream) {
-    match kind(&mut receive).await {
-        Ok(QUESTION) => {
-            let Ok(question) = receive.read_to_end(MAX_QUESTION).await else {
+async fn handle_bi_stream(
+    core: Arc<Core>,
+    peer: Peer,
+    mut send: SendStream,
+    mut receive: RecvStream,
+) {
+    match read_stream_kind(&mut receive).await {
+        Ok(REQUEST_STREAM) => {
+            let Ok(request) = receive.read_to_end(MAX_REQUEST_BYTES).await else {
                 return;
             };
             // Given up when whoever asked does not wait for it any more.
-            let answer = tokio::select! {
-                answer = core.application.answer(&peer, Bytes::from(question)) => answer,
+            let reply = tokio::select! {
+                reply = core.application.handle_request(&peer, Bytes::from(request)) => reply,
                 _ = send.stopped() => return,
             };
-            if send.write_chunk(answer).await.is_ok() {
+            if send.write_chunk(reply).await.is_ok() {
                 let _ = send.finish();
             }
         }
-        Ok(CARRIED) => {
-            let mut carried = Carried {
+        Ok(TUNNEL_STREAM) => {
+            let mut tunnel = ClientTunnel {
                 send,
                 receive,
                 permit: None,
             };
-            if let Ok(head) = carried.heard().await {
-                core.application.carry(&peer, head, carried).await;
+            if let Ok(head) = tunnel.recv_head().await {
+                core.application.handle_tunnel(&peer, head, tunnel).await;
             }
         }
         _ => {}
     }
 }
 
-async fn kind(stream: &mut RecvStream) -> io::Result<u8> {
-    let mut kind = [0];
-    let read = stream.read_exact(&mut kind).await;
-    read.map_err(|_| io::Error::from(io::ErrorKind::UnexpectedEof))?;
-    Ok(kind[0])
+async fn read_stream_kind(stream: &mut RecvStream) -> io::Result<u8> {
+    let mut stream_kind = [0];
+    let result = stream.read_exact(&mut stream_kind).await;
+    result.map_err(|_| io::Error::from(io::ErrorKind::UnexpectedEof))?;
+    Ok(stream_kind[0])
 }
 
-pub(super) fn invalid(error: impl ToString) -> io::Error {
+pub(super) fn invalid_data(error: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
 }

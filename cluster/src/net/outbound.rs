@@ -17,66 +17,69 @@ use tokio::{
 };
 
 use super::{
-    Carried, Core,
+    ClientTunnel, Core,
     endpoint::MAX_BI_STREAMS,
     extension, relay,
-    send_queue::Lane,
-    stream::{CONTROL, FORWARDS, GOSSIP, MAX_ANSWER, QUESTION, framed},
+    send_queue::SendQueue,
+    stream::{
+        CONTROL_STREAM, FORWARD_STREAM, GOSSIP_STREAM, MAX_RESPONSE_BYTES, REQUEST_STREAM,
+        length_prefixed,
+    },
 };
 use crate::proto::{Hello, LinkId};
 
 /// Gossip messages that wait for one peer; further ones are dropped, as on a network.
-const GOSSIP_WAITING: usize = 16;
+const GOSSIP_QUEUE_CAPACITY: usize = 16;
 
 /// Clients that one link carries at once, and their requests. Beyond them there is still room for
 /// questions.
-const MAX_CARRIED: usize = MAX_BI_STREAMS as usize - 1024;
+const MAX_PROXIED_CLIENTS: usize = MAX_BI_STREAMS as usize - 1024;
 
 /// Control goes before forwards where both wait for the same network.
-const FIRST: i32 = 1;
+const CONTROL_PRIORITY: i32 = 1;
 
 /// A link to a peer.
 #[derive(Debug)]
-pub(crate) struct Outbound {
+pub(crate) struct OutboundLink {
     pub(crate) id: LinkId,
     /// Who answered.
     pub(crate) peer: Hello,
     pub(crate) connection: Connection,
     /// Forwards that wait.
-    pub(crate) lane: Lane,
+    pub(crate) forward_queue: SendQueue,
     /// Frames of the extension that wait.
-    pub(crate) extension: Lane,
+    pub(crate) extension_queue: SendQueue,
     /// Frames that wait for the relay stream.
-    pub(crate) relay_queue: Arc<Lane>,
+    pub(crate) relay_queue: Arc<SendQueue>,
     /// Gossip that waits.
     pub(crate) gossip: mpsc::Sender<Bytes>,
     /// What may be carried yet.
-    carried: Arc<Semaphore>,
+    proxy_permits: Arc<Semaphore>,
     /// Notified when the core has a control frame for the peer.
     pub(crate) wake: Notify,
     /// Forwards that were given to it.
-    pub(crate) frames: AtomicU64,
+    pub(crate) forwarded_frames: AtomicU64,
     /// Pieces of forwards written.
-    pub(crate) pieces: AtomicU64,
+    pub(crate) forwarded_chunks: AtomicU64,
     /// Bytes of forwards written.
-    pub(crate) bytes: AtomicU64,
+    pub(crate) forwarded_bytes: AtomicU64,
 }
 
 /// Why a question has no answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum AskError {
+pub enum RequestError {
     /// There is no link to the peer, or it was lost.
     #[error("the peer cannot be reached")]
     Unreachable,
     /// The answer did not come in time.
     #[error("the peer did not answer in time")]
-    Late,
+    Timeout,
     /// The link carries as many clients as it may.
     #[error("too many clients are carried to the peer")]
-    Full,
+    TooManyClients,
 }
 
-impl Outbound {
+impl OutboundLink {
     /// A link on which greetings were exchanged, and the gossip that will be given to it.
     pub(super) fn new(
         id: LinkId,
@@ -84,67 +87,69 @@ impl Outbound {
         connection: Connection,
         limit: usize,
     ) -> (Arc<Self>, mpsc::Receiver<Bytes>) {
-        let (gossip, waiting) = mpsc::channel(GOSSIP_WAITING);
+        let (gossip, gossip_rx) = mpsc::channel(GOSSIP_QUEUE_CAPACITY);
         let link = Self {
             id,
             peer,
             connection,
-            lane: Lane::new(limit),
-            extension: Lane::new(extension::QUEUE),
-            relay_queue: Arc::new(Lane::new(relay::QUEUE_CAPACITY)),
+            forward_queue: SendQueue::new(limit),
+            extension_queue: SendQueue::new(extension::SEND_QUEUE_BYTES),
+            relay_queue: Arc::new(SendQueue::new(relay::QUEUE_CAPACITY)),
             gossip,
-            carried: Arc::new(Semaphore::new(MAX_CARRIED)),
+            proxy_permits: Arc::new(Semaphore::new(MAX_PROXIED_CLIENTS)),
             wake: Notify::new(),
-            frames: AtomicU64::new(0),
-            pieces: AtomicU64::new(0),
-            bytes: AtomicU64::new(0),
+            forwarded_frames: AtomicU64::new(0),
+            forwarded_chunks: AtomicU64::new(0),
+            forwarded_bytes: AtomicU64::new(0),
         };
-        (Arc::new(link), waiting)
+        (Arc::new(link), gossip_rx)
     }
 
     /// Asks the peer and waits for its answer.
-    pub(crate) async fn ask(&self, question: Bytes) -> Result<Bytes, AskError> {
-        let unreachable = |_| AskError::Unreachable;
+    pub(crate) async fn request(&self, request: Bytes) -> Result<Bytes, RequestError> {
+        let unreachable = |_| RequestError::Unreachable;
         let (mut send, mut receive) = self.connection.open_bi().await.map_err(unreachable)?;
-        let asked = async {
-            send.write_all(&[QUESTION]).await?;
-            send.write_chunk(question).await
+        let sending = async {
+            send.write_all(&[REQUEST_STREAM]).await?;
+            send.write_chunk(request).await
         };
-        asked.await.map_err(|_| AskError::Unreachable)?;
+        sending.await.map_err(|_| RequestError::Unreachable)?;
         let _ = send.finish();
-        let answer = receive.read_to_end(MAX_ANSWER).await;
-        answer.map(Bytes::from).map_err(|_| AskError::Unreachable)
+        let response = receive.read_to_end(MAX_RESPONSE_BYTES).await;
+        response
+            .map(Bytes::from)
+            .map_err(|_| RequestError::Unreachable)
     }
 
     /// As [`Outbound::ask`], for a question that is a client's request.
-    pub(crate) async fn carry_request(&self, request: Bytes) -> Result<Bytes, AskError> {
+    pub(crate) async fn proxy_request(&self, request: Bytes) -> Result<Bytes, RequestError> {
         let _permit = self.permit()?;
-        self.ask(request).await
+        self.request(request).await
     }
 
     /// Opens a stream on which a client is carried to the peer.
-    pub(crate) async fn carry(&self, head: &[u8]) -> Result<Carried, AskError> {
+    pub(crate) async fn open_tunnel(&self, head: &[u8]) -> Result<ClientTunnel, RequestError> {
         let permit = Some(self.permit()?);
-        let unreachable = |_| AskError::Unreachable;
+        let unreachable = |_| RequestError::Unreachable;
         let (send, receive) = self.connection.open_bi().await.map_err(unreachable)?;
-        let mut carried = Carried {
+        let mut tunnel = ClientTunnel {
             send,
             receive,
             permit,
         };
-        let put = carried.put_head(head).await;
-        put.map_err(|_| AskError::Unreachable)?;
-        Ok(carried)
+        let put = tunnel.send_head(head).await;
+        put.map_err(|_| RequestError::Unreachable)?;
+        Ok(tunnel)
     }
 
-    fn permit(&self) -> Result<OwnedSemaphorePermit, AskError> {
-        let permit = self.carried.clone().try_acquire_owned();
-        permit.map_err(|_| AskError::Full)
+    fn permit(&self) -> Result<OwnedSemaphorePermit, RequestError> {
+        let permit = self.proxy_permits.clone().try_acquire_owned();
+        permit.map_err(|_| RequestError::TooManyClients)
     }
 }
 
 /// Feeds a link until it is lost.
-pub(super) async fn run(core: Arc<Core>, link: Arc<Outbound>, gossip: mpsc::Receiver<Bytes>) {
+pub(super) async fn run(core: Arc<Core>, link: Arc<OutboundLink>, gossip: mpsc::Receiver<Bytes>) {
     // A task each: what wakes one is no reason to look at the others.
     let mut writers = JoinSet::new();
     writers.spawn(write_control(core.clone(), link.clone()));
@@ -163,31 +168,31 @@ pub(super) async fn run(core: Arc<Core>, link: Arc<Outbound>, gossip: mpsc::Rece
     writers.shutdown().await;
     core.remove_link(link.id);
     let random = super::random();
-    core.decide(|node, now| node.link_out_down(link.id, now, random));
+    core.update(|node, now| node.on_outbound_down(link.id, now, random));
     if let Some(why) = ended {
         tracing::info!(peer = %link.peer.name, address = %link.peer.address, why, "link lost");
     }
     link.connection.close(0_u32.into(), b"");
 }
 
-async fn write_control(core: Arc<Core>, link: Arc<Outbound>) -> io::Result<()> {
-    let mut stream = open(&link, CONTROL).await?;
-    let _ = stream.set_priority(FIRST);
+async fn write_control(core: Arc<Core>, link: Arc<OutboundLink>) -> io::Result<()> {
+    let mut stream = open_stream(&link, CONTROL_STREAM).await?;
+    let _ = stream.set_priority(CONTROL_PRIORITY);
     loop {
-        while let Some(frame) = core.decide(|node, now| node.next_frame(link.id, now)) {
-            stream.write_chunk(framed(&frame.encode())).await?;
+        while let Some(frame) = core.update(|node, now| node.next_frame(link.id, now)) {
+            stream.write_chunk(length_prefixed(&frame.encode())).await?;
         }
         // Cancel-safe: a notification that is not taken stays.
         link.wake.notified().await;
     }
 }
 
-async fn write_forwards(link: Arc<Outbound>) -> io::Result<()> {
-    let mut stream = open(&link, FORWARDS).await?;
-    while let Some(piece) = link.lane.next().await {
-        link.bytes.fetch_add(piece.len() as u64, Relaxed);
-        link.pieces.fetch_add(1, Relaxed);
-        stream.write_chunk(piece).await?;
+async fn write_forwards(link: Arc<OutboundLink>) -> io::Result<()> {
+    let mut stream = open_stream(&link, FORWARD_STREAM).await?;
+    while let Some(chunk) = link.forward_queue.next().await {
+        link.forwarded_bytes.fetch_add(chunk.len() as u64, Relaxed);
+        link.forwarded_chunks.fetch_add(1, Relaxed);
+        stream.write_chunk(chunk).await?;
     }
     stream.finish()?;
     // Until the peer has all of it, the link must not be closed.
@@ -195,16 +200,19 @@ async fn write_forwards(link: Arc<Outbound>) -> io::Result<()> {
     Ok(())
 }
 
-async fn write_gossip(link: Arc<Outbound>, mut gossip: mpsc::Receiver<Bytes>) -> io::Result<()> {
+async fn write_gossip(
+    link: Arc<OutboundLink>,
+    mut gossip: mpsc::Receiver<Bytes>,
+) -> io::Result<()> {
     while let Some(message) = gossip.recv().await {
-        let mut stream = open(&link, GOSSIP).await?;
+        let mut stream = open_stream(&link, GOSSIP_STREAM).await?;
         stream.write_chunk(message).await?;
         let _ = stream.finish();
     }
     Ok(())
 }
 
-async fn open(link: &Outbound, kind: u8) -> io::Result<SendStream> {
+async fn open_stream(link: &OutboundLink, kind: u8) -> io::Result<SendStream> {
     let mut stream = link.connection.open_uni().await?;
     stream.write_all(&[kind]).await?;
     Ok(stream)

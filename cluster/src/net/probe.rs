@@ -12,22 +12,22 @@ use super::{
 use crate::{
     ClusterKey, StartError,
     address::{route_to, wildcard_for},
-    identity::{CLUSTER_NAME, Identity},
-    proto::{Hello, PROBE, Refused},
+    identity::{CLUSTER_SERVER_NAME, Identity},
+    proto::{Hello, PROBE_VERSION, Rejection},
 };
 
 /// How long a connection may take; a node that is there answers within milliseconds.
-const CONNECT: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// UDP payload that every path must carry for QUIC (RFC 9000, section 14).
-const MIN_PAYLOAD: u32 = 1200;
+const MIN_UDP_PAYLOAD: u32 = 1200;
 
 /// The name in the greeting, and in the certificate for it.
-const NAME: &str = "doctor";
+const PROBE_NODE_NAME: &str = "doctor";
 
 /// A node that answers, of the same key and of the same cluster.
 #[derive(Clone, Debug)]
-pub struct Reached {
+pub struct ProbeResponse {
     /// The version of the cluster's protocol that it speaks; see [`crate::proto::PROTOCOL`].
     pub protocol: u32,
     /// Its certificate, DER: minted by its own clock, and valid from an hour before that.
@@ -58,8 +58,8 @@ pub enum ProbeError {
         needed: u32,
     },
     /// No answer.
-    #[error("no answer within {} s", CONNECT.as_secs())]
-    Late,
+    #[error("no answer within {} s", CONNECT_TIMEOUT.as_secs())]
+    Timeout,
     /// There was an answer, and then none, or the keys do not fit.
     #[error("the handshake failed: {0}")]
     Handshake(String),
@@ -78,7 +78,7 @@ impl ProbeError {
                 "see ip route, and whether this host has an address of that family (IPv4 or IPv6)"
             }
             Self::Mtu { .. } => "raise the MTU of the interface or tunnel to 1280 or more",
-            Self::Late => {
+            Self::Timeout => {
                 "is a node running there? UDP must pass both ways, with an MTU of 1280 or more: \
                  see firewalls, cluster.listen there"
             }
@@ -97,7 +97,7 @@ fn check_route(target: SocketAddr) -> Result<(), ProbeError> {
         SocketAddr::V4(_) => (rustix::net::sockopt::ip_mtu(&socket), 28),
         SocketAddr::V6(_) => (rustix::net::sockopt::ipv6_mtu(&socket), 48),
     };
-    let needed = MIN_PAYLOAD + headers;
+    let needed = MIN_UDP_PAYLOAD + headers;
     match mtu {
         Ok(mtu) if mtu < needed => Err(ProbeError::Mtu { mtu, needed }),
         _ => Ok(()),
@@ -109,36 +109,36 @@ pub async fn probe(
     key: &ClusterKey,
     cluster: &str,
     target: SocketAddr,
-) -> Result<Reached, ProbeError> {
-    let identity = Identity::new(key.clone(), NAME).map_err(StartError::from)?;
+) -> Result<ProbeResponse, ProbeError> {
+    let identity = Identity::new(key.clone(), PROBE_NODE_NAME).map_err(StartError::from)?;
     check_route(target)?;
     let any = wildcard_for(target);
     let (endpoint, _) = endpoint::open(any, &identity)?;
     let connecting = endpoint
-        .connect(target, CLUSTER_NAME)
+        .connect(target, CLUSTER_SERVER_NAME)
         .map_err(|error| ProbeError::Address(error.to_string()))?;
-    let connection = tokio::time::timeout(CONNECT, connecting)
+    let connection = tokio::time::timeout(CONNECT_TIMEOUT, connecting)
         .await
         // A router may have reported a smaller MTU meanwhile.
-        .map_err(|_| check_route(target).err().unwrap_or(ProbeError::Late))?
+        .map_err(|_| check_route(target).err().unwrap_or(ProbeError::Timeout))?
         .map_err(|error| ProbeError::Handshake(error.to_string()))?;
     let own = Hello {
         cluster: cluster.to_owned(),
-        protocol: PROBE,
-        name: Arc::from(NAME),
+        protocol: PROBE_VERSION,
+        name: Arc::from(PROBE_NODE_NAME),
         generation: 0,
         address: any,
     };
-    let said = hello::greet(&connection, &own).await;
+    let response = hello::initiate(&connection, &own).await;
     let chain = connection.peer_identity();
     let chain = chain.and_then(|it| it.downcast::<Vec<CertificateDer<'static>>>().ok());
     connection.close(0_u32.into(), b"");
-    match said {
-        Err(HelloError::Refused(Refused::Protocol { ours, .. })) => Ok(Reached {
+    match response {
+        Err(HelloError::Refused(Rejection::VersionMismatch { ours, .. })) => Ok(ProbeResponse {
             protocol: ours,
             certificate: chain.and_then(|chain| chain.first().map(|it| it.to_vec())),
         }),
-        Err(HelloError::Refused(Refused::Cluster)) => Err(ProbeError::OtherCluster),
+        Err(HelloError::Refused(Rejection::WrongCluster)) => Err(ProbeError::OtherCluster),
         Err(error) => Err(ProbeError::Handshake(error.to_string())),
         Ok(_) => Err(ProbeError::Handshake(
             "it does not mind a version that there is not".to_owned(),

@@ -24,44 +24,44 @@ use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
 };
 
-use super::udp_socket::watched;
+use super::udp_socket::register_fd;
 
 /// An alarm is late by a quarter of its time, within these bounds, while packets follow one another within the upper one.
 /// Else by the lower one: the peer would take an acknowledgement that is late for a long way there and back.
-const LATE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(8));
+const TIMER_SLACK: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(8));
 
 /// Alarms at once. Each is a file, and strangers can begin connections: further ones have tokio's timers.
-const MOST: usize = 256;
+const MAX_TIMERFDS: usize = 256;
 
 /// tokio as quinn's runtime, with alarms for timers.
 #[derive(Debug)]
-pub(super) struct WithAlarms {
-    files: Arc<Semaphore>,
+pub(super) struct TimerFdRuntime {
+    permits: Arc<Semaphore>,
 }
 
-impl WithAlarms {
+impl TimerFdRuntime {
     pub(super) fn new() -> Self {
-        let files = Arc::new(Semaphore::new(MOST));
-        Self { files }
+        let permits = Arc::new(Semaphore::new(MAX_TIMERFDS));
+        Self { permits }
     }
 
-    fn alarm(&self, due: Instant) -> Option<Alarm> {
-        let permit = self.files.clone().try_acquire_owned().ok()?;
+    fn new_timerfd(&self, deadline: Instant) -> Option<TimerFd> {
+        let permit = self.permits.clone().try_acquire_owned().ok()?;
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         let timer = timerfd_create(TimerfdClockId::Monotonic, flags).ok()?;
-        Some(Alarm {
-            timer: watched(timer, Interest::READABLE).ok()?,
-            setting: Setting::new(due),
+        Some(TimerFd {
+            timer: register_fd(timer, Interest::READABLE).ok()?,
+            schedule: Schedule::new(deadline),
             _permit: permit,
         })
     }
 }
 
-impl Runtime for WithAlarms {
-    fn new_timer(&self, due: Instant) -> Pin<Box<dyn AsyncTimer>> {
-        match self.alarm(due) {
-            Some(alarm) => Box::pin(alarm),
-            None => TokioRuntime.new_timer(due),
+impl Runtime for TimerFdRuntime {
+    fn new_timer(&self, deadline: Instant) -> Pin<Box<dyn AsyncTimer>> {
+        match self.new_timerfd(deadline) {
+            Some(timer) => Box::pin(timer),
+            None => TokioRuntime.new_timer(deadline),
         }
     }
 
@@ -76,15 +76,15 @@ impl Runtime for WithAlarms {
 
 /// The timer of one connection.
 #[derive(Debug)]
-struct Alarm {
+struct TimerFd {
     /// Never read: each time it rings is an edge (`timerfd_create(2)`, `epoll(7)`).
     timer: AsyncFd<OwnedFd>,
-    setting: Setting,
+    schedule: Schedule,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Alarm {
-    fn ring_in(&self, time: Duration) -> io::Result<()> {
+impl TimerFd {
+    fn arm(&self, time: Duration) -> io::Result<()> {
         let once = Itimerspec {
             it_interval: Timespec::default(),
             it_value: time.try_into().map_err(io::Error::other)?,
@@ -94,25 +94,25 @@ impl Alarm {
     }
 }
 
-impl AsyncTimer for Alarm {
-    fn reset(mut self: Pin<&mut Self>, due: Instant) {
-        self.setting.move_to(due);
+impl AsyncTimer for TimerFd {
+    fn reset(mut self: Pin<&mut Self>, deadline: Instant) {
+        self.schedule.set_deadline(deadline);
     }
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         loop {
             let now = Instant::now();
-            if now >= self.setting.due {
+            if now >= self.schedule.deadline {
                 return Poll::Ready(());
             }
-            if let Some(at) = self.setting.anew(now)
-                && self.ring_in(at - now).is_err()
+            if let Some(at) = self.schedule.rearm_at(now)
+                && self.arm(at - now).is_err()
             {
                 // The kernel refuses only times that make no sense. Too early does no harm: quinn asks again.
                 return Poll::Ready(());
             }
             match ready!(self.timer.poll_read_ready(cx)) {
-                Ok(mut rung) => rung.clear_ready(),
+                Ok(mut ready) => ready.clear_ready(),
                 // The runtime ends.
                 Err(_) => return Poll::Pending,
             }
@@ -122,46 +122,48 @@ impl AsyncTimer for Alarm {
 
 /// PURE: for when an alarm is set.
 #[derive(Debug)]
-struct Setting {
+struct Schedule {
     /// The time that is waited for.
-    due: Instant,
+    deadline: Instant,
     /// When it has to be noticed, once that is worked out.
-    latest: Option<Instant>,
+    fire_by: Option<Instant>,
     /// When the kernel's timer rings.
-    rings: Option<Instant>,
+    armed_at: Option<Instant>,
     /// When quinn has last asked, which it does with each packet.
-    asked: Option<Instant>,
+    polled_at: Option<Instant>,
 }
 
-impl Setting {
-    fn new(due: Instant) -> Self {
+impl Schedule {
+    fn new(deadline: Instant) -> Self {
         Self {
-            due,
-            latest: None,
-            rings: None,
-            asked: None,
+            deadline,
+            fire_by: None,
+            armed_at: None,
+            polled_at: None,
         }
     }
 
-    fn move_to(&mut self, due: Instant) {
-        (self.due, self.latest) = (due, None);
+    fn set_deadline(&mut self, deadline: Instant) {
+        (self.deadline, self.fire_by) = (deadline, None);
     }
 
     /// For when the kernel's timer has to be set, if it has to. That is a system call, so one that would ring too early
     /// stays while it is more than half the way.
-    fn anew(&mut self, now: Instant) -> Option<Instant> {
-        let left = self.due.saturating_duration_since(now);
-        let late = match self.asked.replace(now) {
-            Some(asked) if now < asked + LATE.1 => (left / 4).clamp(LATE.0, LATE.1),
-            _ => LATE.0,
+    fn rearm_at(&mut self, now: Instant) -> Option<Instant> {
+        let left = self.deadline.saturating_duration_since(now);
+        let slack = match self.polled_at.replace(now) {
+            Some(polled_at) if now < polled_at + TIMER_SLACK.1 => {
+                (left / 4).clamp(TIMER_SLACK.0, TIMER_SLACK.1)
+            }
+            _ => TIMER_SLACK.0,
         };
-        let latest = *self.latest.get_or_insert(self.due + late);
-        let stays = |rings: Instant| now + left / 2 < rings && rings <= latest;
-        if self.rings.is_some_and(stays) {
+        let fire_by = *self.fire_by.get_or_insert(self.deadline + slack);
+        let can_stay_armed = |armed_at: Instant| now + left / 2 < armed_at && armed_at <= fire_by;
+        if self.armed_at.is_some_and(can_stay_armed) {
             return None;
         }
-        self.rings = Some(latest);
-        self.rings
+        self.armed_at = Some(fire_by);
+        self.armed_at
     }
 }
 
@@ -179,82 +181,86 @@ mod tests {
     }
 
     #[test]
-    fn a_time_that_moves_on_with_each_packet_is_seldom_set_and_never_rings() {
+    fn sliding_deadline_is_rarely_rearmed_and_never_fires() {
         let start = Instant::now();
-        let mut setting = Setting::new(start);
+        let mut schedule = Schedule::new(start);
         let mut set = 0;
         for now in (0..1000).map(|packet| start + ms(packet)) {
-            assert!(setting.rings.is_none_or(|rings| rings > now));
-            setting.move_to(now + ms(26));
-            set += usize::from(setting.anew(now).is_some());
+            assert!(schedule.armed_at.is_none_or(|armed_at| armed_at > now));
+            schedule.set_deadline(now + ms(26));
+            set += usize::from(schedule.rearm_at(now).is_some());
         }
         assert_eq!(set, 51);
     }
 
     /// Beyond 25 ms, a peer counts the wait for an acknowledgement into the round trip (RFC 9002, 5.3).
     #[test]
-    fn only_a_busy_link_waits_for_its_next_packet() {
+    fn only_busy_link_gets_extra_slack() {
         let start = Instant::now();
-        for (pause, rings) in [(400, ms(25)), (8, ms(25)), (5, ms(30))] {
-            let mut setting = Setting::new(start + ms(3000));
-            setting.anew(start);
+        for (pause, expected) in [(400, ms(25)), (8, ms(25)), (5, ms(30))] {
+            let mut schedule = Schedule::new(start + ms(3000));
+            schedule.rearm_at(start);
             let packet = start + ms(pause);
-            setting.move_to(packet + ms(24));
-            assert_eq!(setting.anew(packet), Some(packet + rings), "{pause}");
+            schedule.set_deadline(packet + ms(24));
+            assert_eq!(
+                schedule.rearm_at(packet),
+                Some(packet + expected),
+                "{pause}"
+            );
         }
     }
 
     proptest! {
         #[test]
-        fn it_is_always_set_to_ring_and_never_much_too_late(
+        fn timer_is_always_armed_within_slack(
             steps in vec((0..40_u64, option::of(1..4000_u64)), 1..60),
         ) {
             let mut now = Instant::now();
-            let mut setting = Setting::new(now);
+            let mut schedule = Schedule::new(now);
             for (passed, moved) in steps {
                 now += ms(passed);
                 if let Some(time) = moved {
-                    setting.move_to(now + ms(time));
+                    schedule.set_deadline(now + ms(time));
                 }
-                if now < setting.due {
-                    setting.anew(now);
-                    let late = moved.map_or(ms(8), |time| (ms(time) / 4).clamp(ms(1), ms(8)));
-                    let rings = setting.rings.unwrap();
-                    prop_assert!(now < rings && rings <= setting.due + late);
+                if now < schedule.deadline {
+                    schedule.rearm_at(now);
+                    let slack = moved.map_or(ms(8), |time| (ms(time) / 4).clamp(ms(1), ms(8)));
+                    let armed_at = schedule.armed_at.unwrap();
+                    prop_assert!(now < armed_at && armed_at <= schedule.deadline + slack);
                 }
             }
         }
     }
 
     /// Waits for a timer in a task that nothing else wakes.
-    async fn rings(mut timer: Pin<Box<dyn AsyncTimer>>) -> Pin<Box<dyn AsyncTimer>> {
-        let waits = tokio::spawn(async {
+    async fn wait_for_timer(mut timer: Pin<Box<dyn AsyncTimer>>) -> Pin<Box<dyn AsyncTimer>> {
+        let task = tokio::spawn(async {
             poll_fn(|cx| timer.as_mut().poll(cx)).await;
             timer
         });
-        timeout(ms(10_000), waits).await.expect("it rings").unwrap()
+        timeout(ms(10_000), task).await.expect("it rings").unwrap()
     }
 
     #[tokio::test]
-    async fn it_wakes_each_time_and_not_before_its_time_wherever_that_was_moved() {
-        let mut timer = WithAlarms::new().new_timer(Instant::now());
+    async fn reset_timer_fires_no_earlier_than_deadline() {
+        let mut timer = TimerFdRuntime::new().new_timer(Instant::now());
         for (first, then) in [(3_600_000, 5), (20, 30), (1, 20), (2, 2)] {
             timer.as_mut().reset(Instant::now() + ms(first));
             let _ = poll_fn(|cx| Poll::Ready(timer.as_mut().poll(cx))).await;
-            let due = Instant::now() + ms(then);
-            timer.as_mut().reset(due);
-            timer = rings(timer).await;
-            assert!(Instant::now() >= due);
+            let deadline = Instant::now() + ms(then);
+            timer.as_mut().reset(deadline);
+            timer = wait_for_timer(timer).await;
+            assert!(Instant::now() >= deadline);
         }
     }
 
     #[tokio::test]
-    async fn connections_beyond_the_files_have_timers_too() {
-        let (runtime, now) = (WithAlarms::new(), Instant::now());
-        let mut alarms: Vec<_> = std::iter::from_fn(|| runtime.alarm(now)).collect();
-        assert_eq!(alarms.len(), MOST);
-        rings(runtime.new_timer(now + ms(5))).await;
-        alarms.pop();
-        assert!(runtime.alarm(now).is_some());
+    async fn falls_back_to_tokio_timers_at_timerfd_limit() {
+        let (runtime, now) = (TimerFdRuntime::new(), Instant::now());
+        let mut timers: Vec<_> = std::iter::from_fn(|| runtime.new_timerfd(now)).collect();
+        assert_eq!(timers.len(), MAX_TIMERFDS);
+        wait_for_timer(runtime.new_timer(now + ms(5))).await;
+        timers.pop();
+        assert!(runtime.new_timerfd(now).is_some());
     }
 }

@@ -18,11 +18,11 @@ use bytes::Bytes;
 use quinn::RecvStream;
 
 use super::{
-    Core, Link, Outbound,
-    inbound::invalid,
-    stream::{Frames, RELAY},
+    Core, Link, OutboundLink,
+    inbound::invalid_data,
+    stream::{FrameDecoder, RELAY_STREAM},
     tunnel::{Packet, Route},
-    udp_socket::Datagrams,
+    udp_socket::QuicSocket,
 };
 use crate::{
     aligned_timer,
@@ -39,7 +39,7 @@ const READ_SIZE: usize = 256 << 10;
 
 /// One node's state of relaying.
 pub(crate) struct Relay {
-    socket: Arc<Datagrams>,
+    socket: Arc<QuicSocket>,
     paths: Mutex<Paths>,
     /// Makes the token of each peer's direct probes, which others cannot guess.
     tokens: RandomState,
@@ -47,7 +47,7 @@ pub(crate) struct Relay {
 }
 
 impl Relay {
-    pub(super) fn new(socket: Arc<Datagrams>) -> Self {
+    pub(super) fn new(socket: Arc<QuicSocket>) -> Self {
         Self {
             socket,
             paths: Mutex::default(),
@@ -77,7 +77,7 @@ impl Relay {
 
 /// Runs a round of path selection at each beat, until the cluster stops.
 pub(crate) async fn select_paths(core: Arc<Core>) {
-    let mut ticks = aligned_timer::every(aligned_timer::BEAT);
+    let mut ticks = aligned_timer::aligned_interval(aligned_timer::ALIGNED_TICK);
     let mut probed = Vec::new();
     while core.stop.run_until_cancelled(ticks.tick()).await.is_some() {
         run_round(&core, &mut probed);
@@ -96,7 +96,7 @@ fn run_round(core: &Core, probed: &mut Vec<Arc<str>>) {
     }
     let actions = paths.tick(&peers);
     let routes = paths.impaired().map(|(peer, address)| {
-        let link = paths.via(peer).and_then(|via| core.to_peer(via));
+        let link = paths.via(peer).and_then(|via| core.link_to_peer(via));
         let queue = link.map(|link| link.relay_queue.clone());
         Route::new(peer.clone(), address, direct_mtu(core, address), queue)
     });
@@ -107,7 +107,7 @@ fn run_round(core: &Core, probed: &mut Vec<Arc<str>>) {
     probed.extend(direct.map(|(peer, _)| peer.clone()));
     tunnel.expect_replies(probed.iter().map(|peer| relay.token(peer)));
     for (peer, action) in actions {
-        act(core, &peer, action);
+        execute(core, &peer, action);
     }
 }
 
@@ -115,11 +115,14 @@ fn run_round(core: &Core, probed: &mut Vec<Arc<str>>) {
 fn sample_peers(core: &Core) -> Vec<PeerSample> {
     let peers = core.node().peers();
     let samples = peers.into_iter().filter_map(|peer| {
-        let link = core.to_slot(peer.slot?);
+        let link = core.link_to_slot(peer.slot?);
         // A link that was dialed by a seed's address accepts packets only from there.
         let dialed = link.as_ref().map(|link| link.connection.remote_address());
         Some(PeerSample {
-            address: core.relay.socket.native(dialed.unwrap_or(peer.address))?,
+            address: core
+                .relay
+                .socket
+                .to_socket_family(dialed.unwrap_or(peer.address))?,
             name: peer.name,
             is_draining: peer.lifecycle == Lifecycle::Draining,
             link: link.as_deref().map(sample_link),
@@ -128,7 +131,7 @@ fn sample_peers(core: &Core) -> Vec<PeerSample> {
     samples.collect()
 }
 
-fn sample_link(link: &Outbound) -> LinkSample {
+fn sample_link(link: &OutboundLink) -> LinkSample {
     let stats = link.connection.stats();
     LinkSample {
         id: link.id,
@@ -149,7 +152,7 @@ fn direct_mtu(core: &Core, address: SocketAddr) -> usize {
     mtus.fold(path_probe::PROBE_LEN, usize::max)
 }
 
-fn act(core: &Core, peer: &str, action: PathAction) {
+fn execute(core: &Core, peer: &str, action: PathAction) {
     let node = &*core.config.node;
     match action {
         PathAction::ProbeDirect(address) => {
@@ -172,26 +175,26 @@ fn act(core: &Core, peer: &str, action: PathAction) {
 
 /// Queues a frame on the link to `to`, if there is one.
 fn send(core: &Core, to: &str, hop: Hop, peer: &str, body: RelayBody<'_>) {
-    if let Some(link) = core.to_peer(to) {
+    if let Some(link) = core.link_to_peer(to) {
         let frame = RelayFrame { hop, peer, body };
         link.relay_queue.push(frame.encode().into());
     }
 }
 
 /// Feeds a link's relay stream; never ends before the link does.
-pub(super) async fn write(link: Arc<Outbound>) -> io::Result<()> {
+pub(super) async fn write(link: Arc<OutboundLink>) -> io::Result<()> {
     // A peer of an earlier version stops the stream, and is still a peer.
     let _ = write_queue(&link).await;
     link.relay_queue.close();
     std::future::pending().await
 }
 
-async fn write_queue(link: &Outbound) -> io::Result<()> {
+async fn write_queue(link: &OutboundLink) -> io::Result<()> {
     let Some(first) = link.relay_queue.next().await else {
         return Ok(());
     };
     let mut stream = link.connection.open_uni().await?;
-    stream.write_all(&[RELAY]).await?;
+    stream.write_all(&[RELAY_STREAM]).await?;
     stream.write_chunk(first).await?;
     while let Some(frames) = link.relay_queue.next().await {
         stream.write_chunk(frames).await?;
@@ -210,10 +213,10 @@ pub(super) async fn read(
         Some(Link::Inbound(connection)) => connection.local_ip(),
         _ => None,
     };
-    let mut frames = Frames::default();
+    let mut frames = FrameDecoder::default();
     while let Some(chunk) = stream.read_chunk(READ_SIZE, true).await? {
         frames.push(&chunk.bytes);
-        while let Some(bytes) = frames.next().map_err(invalid)? {
+        while let Some(bytes) = frames.next().map_err(invalid_data)? {
             match RelayFrame::decode(&bytes) {
                 Some(frame) if frame.hop == Hop::ToRelay => forward(core, sender, frame),
                 Some(frame) => accept(core, sender, frame, &bytes, local_ip),

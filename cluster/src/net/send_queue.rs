@@ -10,51 +10,51 @@ use bytes::{Bytes, BytesMut};
 use tokio::sync::Notify;
 
 /// Bytes that go out in one piece.
-const PIECE: usize = 64 << 10;
+const MAX_CHUNK_BYTES: usize = 64 << 10;
 
 /// The queue of forwards to one peer.
 #[derive(Debug)]
-pub(crate) struct Lane {
-    limit: usize,
-    waiting: Mutex<Waiting>,
+pub(crate) struct SendQueue {
+    max_bytes: usize,
+    state: Mutex<QueueState>,
     pushed: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct QueueState {
     frames: VecDeque<Bytes>,
     bytes: usize,
     /// Nothing more is taken in.
     closed: bool,
 }
 
-impl Lane {
+impl SendQueue {
     /// A queue of at most so many bytes.
-    pub(crate) fn new(limit: usize) -> Self {
+    pub(crate) fn new(max_bytes: usize) -> Self {
         Self {
-            limit,
-            waiting: Mutex::default(),
+            max_bytes,
+            state: Mutex::default(),
             pushed: Notify::new(),
         }
     }
 
     /// Queues a frame; returns how many older ones gave way.
     pub(crate) fn push(&self, frame: Bytes) -> u64 {
-        let mut waiting = self.lock();
-        if waiting.closed {
+        let mut state = self.lock();
+        if state.closed {
             return 1;
         }
-        let first = waiting.frames.is_empty();
-        waiting.bytes += frame.len();
-        waiting.frames.push_back(frame);
+        let first = state.frames.is_empty();
+        state.bytes += frame.len();
+        state.frames.push_back(frame);
         let mut dropped = 0;
-        while waiting.bytes > self.limit && waiting.frames.len() > 1 {
-            if let Some(oldest) = waiting.frames.pop_front() {
-                waiting.bytes -= oldest.len();
+        while state.bytes > self.max_bytes && state.frames.len() > 1 {
+            if let Some(oldest) = state.frames.pop_front() {
+                state.bytes -= oldest.len();
                 dropped += 1;
             }
         }
-        drop(waiting);
+        drop(state);
         if first {
             self.pushed.notify_one();
         }
@@ -71,8 +71,8 @@ impl Lane {
     /// and empty. Cancel-safe.
     pub(crate) async fn next(&self) -> Option<Bytes> {
         loop {
-            if let Some(piece) = self.take() {
-                return Some(piece);
+            if let Some(chunk) = self.take_chunk() {
+                return Some(chunk);
             }
             if self.lock().closed {
                 return None;
@@ -82,33 +82,33 @@ impl Lane {
     }
 
     /// Bytes that wait.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn queued_bytes(&self) -> usize {
         self.lock().bytes
     }
 
-    fn take(&self) -> Option<Bytes> {
-        let mut waiting = self.lock();
-        let first = waiting.frames.pop_front()?;
-        waiting.bytes -= first.len();
-        if first.len() >= PIECE || waiting.frames.is_empty() {
+    fn take_chunk(&self) -> Option<Bytes> {
+        let mut state = self.lock();
+        let first = state.frames.pop_front()?;
+        state.bytes -= first.len();
+        if first.len() >= MAX_CHUNK_BYTES || state.frames.is_empty() {
             return Some(first);
         }
-        let mut piece = BytesMut::with_capacity(PIECE.min(first.len() + waiting.bytes));
-        piece.extend_from_slice(&first);
-        while let Some(next) = waiting.frames.front() {
-            if piece.len() + next.len() > PIECE {
+        let mut chunk = BytesMut::with_capacity(MAX_CHUNK_BYTES.min(first.len() + state.bytes));
+        chunk.extend_from_slice(&first);
+        while let Some(next) = state.frames.front() {
+            if chunk.len() + next.len() > MAX_CHUNK_BYTES {
                 break;
             }
-            piece.extend_from_slice(next);
+            chunk.extend_from_slice(next);
             let len = next.len();
-            waiting.bytes -= len;
-            waiting.frames.pop_front();
+            state.bytes -= len;
+            state.frames.pop_front();
         }
-        Some(piece.freeze())
+        Some(chunk.freeze())
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> std::sync::MutexGuard<'_, QueueState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -117,46 +117,46 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_waits_goes_out_together_and_in_order() {
-        let lane = Lane::new(1000);
+    async fn frames_are_coalesced_in_order() {
+        let queue = SendQueue::new(1000);
         for frame in ["a", "b", "c"] {
-            assert_eq!(lane.push(Bytes::from(frame)), 0);
+            assert_eq!(queue.push(Bytes::from(frame)), 0);
         }
-        assert_eq!(lane.next().await.unwrap(), "abc");
-        assert_eq!(lane.bytes(), 0);
+        assert_eq!(queue.next().await.unwrap(), "abc");
+        assert_eq!(queue.queued_bytes(), 0);
     }
 
     #[tokio::test]
-    async fn the_oldest_give_way() {
-        let lane = Lane::new(10);
+    async fn overflow_drops_oldest_frames() {
+        let queue = SendQueue::new(10);
         for frame in ["aaaa", "bbbb"] {
-            assert_eq!(lane.push(Bytes::from(frame)), 0);
+            assert_eq!(queue.push(Bytes::from(frame)), 0);
         }
-        assert_eq!(lane.push(Bytes::from("cccc")), 1);
+        assert_eq!(queue.push(Bytes::from("cccc")), 1);
         // One that is too long by itself still goes, alone.
-        assert_eq!(lane.push(Bytes::from("dddddddddddddddd")), 2);
-        assert_eq!(lane.next().await.unwrap(), "dddddddddddddddd");
+        assert_eq!(queue.push(Bytes::from("dddddddddddddddd")), 2);
+        assert_eq!(queue.next().await.unwrap(), "dddddddddddddddd");
     }
 
     #[tokio::test]
-    async fn a_closed_lane_gives_out_what_it_has() {
-        let lane = Lane::new(10);
-        lane.push(Bytes::from("a"));
-        lane.close();
-        assert_eq!(lane.push(Bytes::from("b")), 1);
-        assert_eq!(lane.next().await.unwrap(), "a");
-        assert_eq!(lane.next().await, None);
+    async fn closed_queue_drains_remaining_frames() {
+        let queue = SendQueue::new(10);
+        queue.push(Bytes::from("a"));
+        queue.close();
+        assert_eq!(queue.push(Bytes::from("b")), 1);
+        assert_eq!(queue.next().await.unwrap(), "a");
+        assert_eq!(queue.next().await, None);
     }
 
     #[tokio::test]
-    async fn a_waiting_writer_is_woken() {
-        let lane = std::sync::Arc::new(Lane::new(10));
+    async fn push_wakes_waiting_writer() {
+        let queue = std::sync::Arc::new(SendQueue::new(10));
         let writer = tokio::spawn({
-            let lane = lane.clone();
-            async move { lane.next().await }
+            let queue = queue.clone();
+            async move { queue.next().await }
         });
         tokio::task::yield_now().await;
-        lane.push(Bytes::from("a"));
+        queue.push(Bytes::from("a"));
         assert_eq!(writer.await.unwrap().unwrap(), "a");
     }
 }

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 use quinn::udp::{RecvMeta, Transmit};
 
-use super::send_queue::Lane;
+use super::send_queue::SendQueue;
 use crate::proto::{Hop, RelayBody, RelayFrame, path_probe};
 
 /// Relayed packets that may wait for the endpoint; further ones are dropped, as by a full socket.
@@ -33,11 +33,11 @@ const REPLAY_CAPACITY: usize = 32;
 
 /// State that the socket shares with [`super::relay`].
 #[derive(Debug, Default)]
-pub(super) struct Tunnel {
-    routes: Guarded<Vec<Route>>,
+pub(super) struct RelayTunnel {
+    routes: FlaggedMutex<Vec<Route>>,
     /// Tokens of this round's probes, and whether each has had a reply.
-    probes: Guarded<HashMap<u64, bool>>,
-    inbox: Guarded<VecDeque<Packet>>,
+    probes: FlaggedMutex<HashMap<u64, bool>>,
+    inbox: FlaggedMutex<VecDeque<Packet>>,
     /// Wakes the endpoint when `inbox` has packets.
     reader: AtomicWaker,
 }
@@ -51,7 +51,7 @@ pub(super) struct Route {
     /// Largest packet that is relayed. QUIC must not discover an MTU that the direct path lacks.
     mtu: usize,
     /// The queue of the link to the relay. Without one, packets go directly.
-    queue: Option<Arc<Lane>>,
+    queue: Option<Arc<SendQueue>>,
     /// The latest frames, the oldest first.
     recent: VecDeque<Bytes>,
 }
@@ -67,19 +67,19 @@ pub(super) struct Packet {
 
 /// A collection with a flag that spares readers the lock while it is empty.
 #[derive(Debug, Default)]
-struct Guarded<T> {
+struct FlaggedMutex<T> {
     /// Written only with the lock held.
     is_in_use: AtomicBool,
     items: Mutex<T>,
 }
 
-impl Tunnel {
+impl RelayTunnel {
     /// Replaces all routes.
     pub(super) fn set_routes(&self, mut new: Vec<Route>) {
         let mut routes = self.routes.lock();
         for old in routes.drain(..) {
             if let Some(route) = new.iter_mut().find(|it| it.peer == old.peer) {
-                route.succeed(old);
+                route.take_over_from(old);
             }
         }
         self.routes.is_in_use.store(!new.is_empty(), Relaxed);
@@ -196,7 +196,7 @@ impl Route {
         peer: Arc<str>,
         address: SocketAddr,
         mtu: usize,
-        queue: Option<Arc<Lane>>,
+        queue: Option<Arc<SendQueue>>,
     ) -> Self {
         Self {
             peer,
@@ -208,7 +208,7 @@ impl Route {
     }
 
     /// Takes over from the route of the round before, and replays its frames if the relay is new.
-    fn succeed(&mut self, old: Route) {
+    fn take_over_from(&mut self, old: Route) {
         self.recent = old.recent;
         if let Some(queue) = &self.queue
             && old.queue.is_none_or(|old| !Arc::ptr_eq(&old, queue))
@@ -229,7 +229,7 @@ impl Route {
     }
 }
 
-impl<T> Guarded<T> {
+impl<T> FlaggedMutex<T> {
     fn lock(&self) -> MutexGuard<'_, T> {
         self.items.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -253,7 +253,7 @@ mod tests {
         [&[0xc0, 0, 0, 0, 0, 8], &token.to_be_bytes()[..]].concat()
     }
 
-    fn divert(tunnel: &Tunnel, port: u16, contents: &[u8]) -> bool {
+    fn divert(tunnel: &RelayTunnel, port: u16, contents: &[u8]) -> bool {
         tunnel.divert(&Transmit {
             destination: address(port),
             ecn: None,
@@ -263,7 +263,7 @@ mod tests {
         })
     }
 
-    fn route_via(tunnel: &Tunnel, queue: Option<&Arc<Lane>>) {
+    fn route_via(tunnel: &RelayTunnel, queue: Option<&Arc<SendQueue>>) {
         tunnel.set_routes(vec![Route::new(
             "b".into(),
             address(1),
@@ -274,33 +274,33 @@ mod tests {
 
     #[test]
     fn only_packets_with_a_relay_are_diverted_and_replies_never() {
-        let (tunnel, queue) = (Tunnel::default(), Arc::new(Lane::new(1000)));
+        let (tunnel, queue) = (RelayTunnel::default(), Arc::new(SendQueue::new(1000)));
         route_via(&tunnel, Some(&queue));
         assert!(!divert(&tunnel, 2, b"packet") && !divert(&tunnel, 1, &reply(7)));
-        assert_eq!(queue.bytes(), 0);
-        assert!(divert(&tunnel, 1, b"packet") && queue.bytes() > 0);
+        assert_eq!(queue.queued_bytes(), 0);
+        assert!(divert(&tunnel, 1, b"packet") && queue.queued_bytes() > 0);
         tunnel.set_routes(Vec::new());
         assert!(!divert(&tunnel, 1, b"packet"));
     }
 
     #[test]
     fn packets_beyond_the_mtu_go_only_directly() {
-        let (tunnel, queue) = (Tunnel::default(), Arc::new(Lane::new(1000)));
+        let (tunnel, queue) = (RelayTunnel::default(), Arc::new(SendQueue::new(1000)));
         route_via(&tunnel, None);
         assert!(!divert(&tunnel, 1, &[1; MTU + 1]));
         route_via(&tunnel, Some(&queue));
-        assert!(divert(&tunnel, 1, &[1; MTU + 1]) && queue.bytes() == 0);
-        assert!(divert(&tunnel, 1, &[1; MTU]) && queue.bytes() > MTU);
+        assert!(divert(&tunnel, 1, &[1; MTU + 1]) && queue.queued_bytes() == 0);
+        assert!(divert(&tunnel, 1, &[1; MTU]) && queue.queued_bytes() > MTU);
     }
 
     #[tokio::test]
     async fn each_new_relay_gets_the_latest_packets_once() {
-        let tunnel = Tunnel::default();
+        let tunnel = RelayTunnel::default();
         route_via(&tunnel, None);
         for number in 0..REPLAY_CAPACITY as u8 + 5 {
             assert!(!divert(&tunnel, 1, &[number]));
         }
-        for queue in [(); 2].map(|()| Arc::new(Lane::new(1000))) {
+        for queue in [(); 2].map(|()| Arc::new(SendQueue::new(1000))) {
             route_via(&tunnel, Some(&queue));
             route_via(&tunnel, Some(&queue));
             queue.close();
@@ -313,7 +313,7 @@ mod tests {
 
     #[test]
     fn the_inbox_is_bounded_and_long_packets_are_truncated() {
-        let tunnel = Tunnel::default();
+        let tunnel = RelayTunnel::default();
         let packet = || Packet {
             source: address(1),
             local_ip: None,
@@ -332,7 +332,7 @@ mod tests {
 
     #[test]
     fn expected_replies_are_found_among_coalesced_packets() {
-        let tunnel = Tunnel::default();
+        let tunnel = RelayTunnel::default();
         tunnel.expect_replies([7, 8].into_iter());
         let mut bytes = [reply(9), reply(7)].concat();
         let meta = RecvMeta {

@@ -22,35 +22,35 @@ use quinn::{
 };
 use tokio::io::{Interest, unix::AsyncFd};
 
-use super::tunnel::Tunnel;
+use super::tunnel::RelayTunnel;
 
 /// A socket that wakes whoever reads from it.
 #[derive(Debug)]
-pub(crate) struct Datagrams {
+pub(crate) struct QuicSocket {
     socket: AsyncFd<UdpSocket>,
     state: UdpSocketState,
     /// Whether the kernel has taken no more.
     is_full: AtomicBool,
     is_ipv6: bool,
     /// Packets that go through a relay instead.
-    pub(super) tunnel: Tunnel,
+    pub(super) tunnel: RelayTunnel,
 }
 
-impl Datagrams {
+impl QuicSocket {
     /// Within a runtime, which reads from it.
     pub(super) fn new(socket: UdpSocket) -> io::Result<Arc<Self>> {
         let state = UdpSocketState::new((&socket).into())?;
         Ok(Arc::new(Self {
             is_ipv6: socket.local_addr()?.is_ipv6(),
-            socket: watched(socket, Interest::READABLE)?,
+            socket: register_fd(socket, Interest::READABLE)?,
             state,
             is_full: AtomicBool::new(false),
-            tunnel: Tunnel::default(),
+            tunnel: RelayTunnel::default(),
         }))
     }
 
     /// Returns an address as QUIC writes it for this socket, or `None` if that lacks its family.
-    pub(super) fn native(&self, address: SocketAddr) -> Option<SocketAddr> {
+    pub(super) fn to_socket_family(&self, address: SocketAddr) -> Option<SocketAddr> {
         match (address, self.is_ipv6) {
             (SocketAddr::V4(v4), true) => Some((v4.ip().to_ipv6_mapped(), v4.port()).into()),
             (SocketAddr::V6(_), false) => None,
@@ -76,18 +76,18 @@ impl Datagrams {
     deprecated,
     reason = "what replaces it is unsafe, for types that may change their descriptor: an owned file may not"
 )]
-pub(super) fn watched<F>(file: F, interest: Interest) -> io::Result<AsyncFd<F>>
+pub(super) fn register_fd<F>(file: F, interest: Interest) -> io::Result<AsyncFd<F>>
 where
     F: AsRawFd + Into<OwnedFd>,
 {
     AsyncFd::with_interest(file, interest)
 }
 
-impl AsyncUdpSocket for Datagrams {
+impl AsyncUdpSocket for QuicSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(Room {
-            of: self,
-            full: None,
+        Box::pin(WritablePoller {
+            socket: self,
+            writable_fd: None,
         })
     }
 
@@ -158,30 +158,32 @@ impl AsyncUdpSocket for Datagrams {
 
 /// Tells one connection whether it may send.
 #[derive(Debug)]
-struct Room {
-    of: Arc<Datagrams>,
+struct WritablePoller {
+    socket: Arc<QuicSocket>,
     /// The same socket, by a name of its own, for as long as it is full.
-    full: Option<AsyncFd<UdpSocket>>,
+    writable_fd: Option<AsyncFd<UdpSocket>>,
 }
 
-impl UdpPoller for Room {
+impl UdpPoller for WritablePoller {
     fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.of.is_full.load(Relaxed) {
-            if self.full.is_none() {
-                let socket = self.of.socket.get_ref().try_clone();
-                self.full = socket.and_then(|it| watched(it, Interest::WRITABLE)).ok();
+        if self.socket.is_full.load(Relaxed) {
+            if self.writable_fd.is_none() {
+                let socket = self.socket.socket.get_ref().try_clone();
+                self.writable_fd = socket
+                    .and_then(|it| register_fd(it, Interest::WRITABLE))
+                    .ok();
             }
-            match &self.full {
-                Some(full) => drop(ready!(full.poll_write_ready(cx))?),
+            match &self.writable_fd {
+                Some(writable_fd) => drop(ready!(writable_fd.poll_write_ready(cx))?),
                 // With no file left: an error would end the connection, so it is tried again soon.
                 None => {
                     cx.waker().wake_by_ref();
                     return Poll::Pending;
                 }
             }
-            self.of.is_full.store(false, Relaxed);
+            self.socket.is_full.store(false, Relaxed);
         }
-        self.full = None;
+        self.writable_fd = None;
         Poll::Ready(Ok(()))
     }
 }
@@ -200,28 +202,28 @@ mod tests {
 
     /// Whether the kernel is to tell that there is room in the buffer of a socket, by whichever name
     /// of it: `epoll_ctl(2)`, and `proc_pid_fdinfo(5)` for how that is shown.
-    fn is_told_of_room(socket: &UdpSocket) -> bool {
+    fn is_registered_for_writable(socket: &UdpSocket) -> bool {
         const EPOLLOUT: u32 = 4;
         let inode = |fd: i32| std::fs::read_link(format!("/proc/self/fd/{fd}")).ok();
         let ours = inode(socket.as_raw_fd());
         let files = std::fs::read_dir("/proc/self/fdinfo").expect("there is /proc");
-        let about = files.filter_map(|file| std::fs::read_to_string(file.ok()?.path()).ok());
-        let about = about.collect::<String>();
+        let fdinfo = files.filter_map(|file| std::fs::read_to_string(file.ok()?.path()).ok());
+        let fdinfo = fdinfo.collect::<String>();
         // tfd:  9 events: 80002019 data: …
-        let watched = about.lines().filter_map(|line| {
+        let registered = fdinfo.lines().filter_map(|line| {
             let mut words = line.strip_prefix("tfd:")?.split_whitespace();
             let fd = words.next()?.parse().ok()?;
             let events = u32::from_str_radix(words.nth(1)?, 16).ok()?;
             (inode(fd) == ours).then_some(events)
         });
-        let watched: Vec<_> = watched.collect();
-        assert!(!watched.is_empty(), "it is not watched at all: {about}");
-        watched.iter().any(|events| events & EPOLLOUT != 0)
+        let registered: Vec<_> = registered.collect();
+        assert!(!registered.is_empty(), "it is not watched at all: {fdinfo}");
+        registered.iter().any(|events| events & EPOLLOUT != 0)
     }
 
     #[tokio::test]
-    async fn all_that_comes_is_read_and_wakes() {
-        let (ours, peer) = (Datagrams::new(socket()).expect("it is a socket"), socket());
+    async fn every_datagram_wakes_reader() {
+        let (ours, peer) = (QuicSocket::new(socket()).expect("it is a socket"), socket());
         let address = ours.local_addr().expect("it is bound");
         for round in [1_usize, 3, 1] {
             let read = async {
@@ -249,18 +251,18 @@ mod tests {
 
     /// Loopback takes whatever is sent, so the buffer is only said to be full.
     #[tokio::test]
-    async fn is_told_of_room_only_while_the_buffer_is_full() {
-        let ours = Datagrams::new(socket()).expect("it is a socket");
-        let mut room = ours.clone().create_io_poller();
-        assert!(!is_told_of_room(ours.socket.get_ref()));
+    async fn registers_for_writable_only_while_buffer_is_full() {
+        let ours = QuicSocket::new(socket()).expect("it is a socket");
+        let mut poller = ours.clone().create_io_poller();
+        assert!(!is_registered_for_writable(ours.socket.get_ref()));
         ours.is_full.store(true, Relaxed);
-        let first = poll_fn(|cx| Poll::Ready(room.as_mut().poll_writable(cx)));
+        let first = poll_fn(|cx| Poll::Ready(poller.as_mut().poll_writable(cx)));
         assert!(first.await.is_pending());
-        assert!(is_told_of_room(ours.socket.get_ref()));
-        let wait = poll_fn(|cx| room.as_mut().poll_writable(cx));
+        assert!(is_registered_for_writable(ours.socket.get_ref()));
+        let wait = poll_fn(|cx| poller.as_mut().poll_writable(cx));
         let woken = timeout(Duration::from_secs(5), wait).await;
         woken.expect("there is room").expect("it can be asked");
-        assert!(!is_told_of_room(ours.socket.get_ref()));
+        assert!(!is_registered_for_writable(ours.socket.get_ref()));
         assert!(!ours.is_full.load(Relaxed));
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Lifecycle, Mark, Part, Refused};
+use super::{InterestSummary, Lifecycle, Rejection, TtlAmount};
 
 /// A connection to or from a peer; unique in the process. The edge gives them out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -18,10 +18,10 @@ pub(crate) enum Action {
     Dial { address: SocketAddr },
     /// Close a link, of either direction. It is forgotten here: nothing more need be said of it,
     /// and what comes from it is refused.
-    Hangup(LinkId),
+    CloseLink(LinkId),
     /// `next_frame` has something for this outbound link. Comes once; again only after
     /// `next_frame` has answered `None`.
-    Wake(LinkId),
+    WakeWriter(LinkId),
     /// A peer is there. Its state follows at once, its link when there is one.
     PeerUp {
         /// Its bit in the answers of `route`.
@@ -41,15 +41,15 @@ pub(crate) enum Action {
     /// This node's own lifecycle, to be gossiped.
     Lifecycle(Lifecycle),
     /// This node's own interest, to be gossiped.
-    Mark(Mark),
+    InterestChanged(InterestSummary),
     /// [`Node::floor`](super::Node::floor) is this now: joins up to it can be acknowledged. It
     /// falls only from `u64::MAX`, when a first peer appears, and then covers all joins so far.
-    Floor(u64),
+    AckWatermark(u64),
     /// What all other nodes contribute to a key that this node contributes to.
-    Others {
+    RemoteCounts {
         key: Bytes,
         /// All that the others have, in place of what was said before.
-        parts: Vec<Part>,
+        parts: Vec<TtlAmount>,
     },
     /// A node turned this one away, and a configuration must change. Told again only when another
     /// thing is said, or after it was not said for a while. A node whose name is taken stays
@@ -57,6 +57,6 @@ pub(crate) enum Action {
     Conflict {
         /// Who said so; for a name, that may be its holder, as gossip has it.
         address: SocketAddr,
-        refused: Refused,
+        refused: Rejection,
     },
 }

@@ -16,25 +16,25 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::rules::{Rule, Rules};
-use super::wire::{Frame, MAX_ENTRIES, Reported};
-use crate::hash::{finish, hash};
-use owned::Owned;
+use super::wire::{ControlFrame, MAX_ENTRIES_PER_FRAME, ReportEntry};
+use crate::hash::{mix64, stable_hash};
+use owned::OwnedCounters;
+use parts::ExpiringAmount;
 pub(crate) use parts::MAX_PARTS;
-pub(crate) use parts::Part;
-use parts::Until;
-use table::Table;
+pub(crate) use parts::TtlAmount;
+use table::ExpiringMap;
 
 /// Longer keys are not exchanged.
-pub(crate) const MAX_KEY: usize = 1024;
+pub(crate) const MAX_KEY_BYTES: usize = 1024;
 /// Keys that a node counts, and keys that it owns, at most; those that end first go first.
 const MAX_KEYS: usize = 1 << 18;
 /// How often counts are exchanged.
-const EXCHANGE_MS: u64 = 100;
+const EXCHANGE_INTERVAL_MS: u64 = 100;
 /// How long after a change of owners nobody is told: first all must have heard of it by gossip and
 /// have reported to the new ones, or the sums would be too low for a moment.
-const GATHER_MS: u64 = 1000;
+const REBALANCE_GRACE_MS: u64 = 1000;
 /// How long a count that was withdrawn is remembered if it is not known when it would have ended.
-const WITHDRAWN_MS: u64 = 600_000;
+const WITHDRAWN_TTL_MS: u64 = 600_000;
 
 /// What this node counts, what it owns, and what is to be said of both.
 #[derive(Debug)]
@@ -42,30 +42,30 @@ pub(crate) struct Counters {
     name: Arc<str>,
     /// Nodes that own keys, with the hashes of their names.
     owners: Vec<(u64, Arc<str>)>,
-    mine: Table<Mine>,
+    local: ExpiringMap<LocalCount>,
     /// Keys of `mine` to be reported at the next exchange.
     changed: VecDeque<Bytes>,
-    owned: Owned,
+    owned: OwnedCounters,
     /// What is to be said on the link to each node that has one.
     outboxes: BTreeMap<Arc<str>, Outbox>,
-    exchanged_ms: u64,
+    exchanged_at_ms: u64,
     /// Until when nobody is told.
-    gathers_until_ms: u64,
+    grace_until_ms: u64,
     rules: Rules,
 }
 
 /// What this node counts of a key.
 #[derive(Debug, Default)]
-struct Mine {
+struct LocalCount {
     hash: u64,
-    parts: Vec<Until>,
+    parts: Vec<ExpiringAmount>,
     /// The hash of the owner's name that it was reported to.
-    told: Option<u64>,
+    reported_to: Option<u64>,
     /// Whether the owner must be asked for the others'.
-    anew: bool,
+    needs_answer: bool,
     is_queued: bool,
     /// The hash of the name of the node for whose link it waits, and will be said as it is then.
-    waits_for: Option<u64>,
+    queued_for: Option<u64>,
 }
 
 /// Keys of which there is something to say on one link.
@@ -78,13 +78,13 @@ struct Outbox {
 impl Counters {
     pub(crate) fn new(name: Arc<str>, rules: Rules) -> Self {
         Self {
-            owners: vec![(hash(name.as_bytes()), name.clone())],
-            mine: Table::new(MAX_KEYS),
+            owners: vec![(stable_hash(name.as_bytes()), name.clone())],
+            local: ExpiringMap::new(MAX_KEYS),
             changed: VecDeque::new(),
-            owned: Owned::new(MAX_KEYS),
+            owned: OwnedCounters::new(MAX_KEYS),
             outboxes: BTreeMap::new(),
-            exchanged_ms: 0,
-            gathers_until_ms: 0,
+            exchanged_at_ms: 0,
+            grace_until_ms: 0,
             name,
             rules,
         }
@@ -92,32 +92,34 @@ impl Counters {
 
     /// Whether nothing is counted, here or for others.
     pub(crate) fn is_empty(&self) -> bool {
-        self.mine.is_empty() && self.owned.is_empty()
+        self.local.is_empty() && self.owned.is_empty()
     }
 
     /// What this node counts of a key has changed to this. Without parts it is withdrawn, which is
     /// remembered as long as an earlier report may be kept elsewhere.
-    pub(crate) fn count(&mut self, key: Bytes, parts: &[Part], now_ms: u64) {
-        if key.len() > MAX_KEY {
+    pub(crate) fn set_count(&mut self, key: Bytes, parts: &[TtlAmount], now_ms: u64) {
+        if key.len() > MAX_KEY_BYTES {
             return;
         }
-        let parts = parts::until(parts, now_ms);
-        let before_ms = match self.mine.ends_ms(&key) {
-            Some(ends_ms) if self.rules.keep(Rule::RememberWithdrawn) => ends_ms,
-            Some(_) => now_ms + 2 * EXCHANGE_MS,
-            None if parts.is_empty() => now_ms + WITHDRAWN_MS,
+        let parts = parts::to_absolute(parts, now_ms);
+        let previous_expiry_ms = match self.local.expires_at_ms(&key) {
+            Some(expires_at_ms) if self.rules.is_enabled(Rule::RememberWithdrawn) => expires_at_ms,
+            Some(_) => now_ms + 2 * EXCHANGE_INTERVAL_MS,
+            None if parts.is_empty() => now_ms + WITHDRAWN_TTL_MS,
             None => 0,
         };
-        let ends_ms = parts::ends_ms(&parts).unwrap_or_default().max(before_ms);
-        let hash = hash(&key);
-        let mine = self.mine.entry(key.clone(), ends_ms, || Mine {
+        let expires_at_ms = parts::last_expiry_ms(&parts)
+            .unwrap_or_default()
+            .max(previous_expiry_ms);
+        let hash = stable_hash(&key);
+        let local = self.local.entry(key.clone(), expires_at_ms, || LocalCount {
             hash,
-            anew: true,
-            ..Mine::default()
+            needs_answer: true,
+            ..LocalCount::default()
         });
-        mine.parts = parts;
-        if !mine.is_queued {
-            mine.is_queued = true;
+        local.parts = parts;
+        if !local.is_queued {
+            local.is_queued = true;
             self.changed.push_back(key);
         }
     }
@@ -130,29 +132,31 @@ impl Counters {
         }
         self.owners = owners
             .into_iter()
-            .map(|name| (hash(name.as_bytes()), name))
+            .map(|name| (stable_hash(name.as_bytes()), name))
             .collect();
-        if self.rules.keep(Rule::ReportToNewOwner) {
+        if self.rules.is_enabled(Rule::ReportToNewOwner) {
             let owners = &self.owners;
-            let moved = |mine: &Mine| mine.told != Some(owner(owners, mine.hash).0);
-            report_anew(&mut self.mine, &mut self.changed, moved);
+            let moved = |local: &LocalCount| local.reported_to != Some(owner(owners, local.hash).0);
+            queue_reports(&mut self.local, &mut self.changed, moved);
         }
-        self.owned.tell_all(None);
-        self.gathers_until_ms = now_ms + GATHER_MS;
+        self.owned.mark_all_for_answer(None);
+        self.grace_until_ms = now_ms + REBALANCE_GRACE_MS;
     }
 
     /// There is a new link to a node: what was said on an earlier one may be lost.
     pub(crate) fn link_up(&mut self, name: &Arc<str>) {
         self.outboxes.insert(name.clone(), Outbox::default());
-        let its = hash(name.as_bytes());
-        for (_, mine) in self.mine.iter_mut() {
-            mine.waits_for = mine.waits_for.filter(|waits_for| *waits_for != its);
+        let name_hash = stable_hash(name.as_bytes());
+        for (_, local) in self.local.iter_mut() {
+            local.queued_for = local
+                .queued_for
+                .filter(|queued_for| *queued_for != name_hash);
         }
-        if self.rules.keep(Rule::ReportOnLink) {
+        if self.rules.is_enabled(Rule::ReportOnLink) {
             let owners = &self.owners;
-            let is_its = |mine: &Mine| owner(owners, mine.hash).0 == its;
-            report_anew(&mut self.mine, &mut self.changed, is_its);
-            self.owned.tell_all(Some(name));
+            let is_owned_by_peer = |local: &LocalCount| owner(owners, local.hash).0 == name_hash;
+            queue_reports(&mut self.local, &mut self.changed, is_owned_by_peer);
+            self.owned.mark_all_for_answer(Some(name));
         }
     }
 
@@ -162,64 +166,71 @@ impl Counters {
     }
 
     /// A node reports what it counts.
-    pub(crate) fn reported(&mut self, from: &Arc<str>, entries: Vec<Reported>, now_ms: u64) {
-        for Reported { key, anew, parts } in entries {
-            let parts = parts::until(&parts, now_ms);
-            self.owned.report(from, compact(key), parts, anew);
+    pub(crate) fn on_report(&mut self, from: &Arc<str>, entries: Vec<ReportEntry>, now_ms: u64) {
+        for ReportEntry {
+            key,
+            needs_answer,
+            parts,
+        } in entries
+        {
+            let parts = parts::to_absolute(&parts, now_ms);
+            self.owned
+                .report(from, detach_key(key), parts, needs_answer);
         }
     }
 
     /// Whether an answer to this key by that node counts: it is the owner, and this node counts the
     /// key.
-    pub(crate) fn heeds(&self, from: &str, key: &Bytes) -> bool {
-        let mine = self.mine.get(key);
-        mine.is_some_and(|mine| *owner(&self.owners, mine.hash).1 == *from)
+    pub(crate) fn accepts_answer_from(&self, from: &str, key: &Bytes) -> bool {
+        let local = self.local.get(key);
+        local.is_some_and(|local| *owner(&self.owners, local.hash).1 == *from)
     }
 
     /// Every 100 ms: sorts what has changed by whom it must be told. Returns what this node itself
     /// must be told, as the owner.
-    pub(crate) fn exchange(&mut self, now_ms: u64) -> Vec<(Bytes, Vec<Part>)> {
-        if now_ms < self.exchanged_ms + EXCHANGE_MS {
+    pub(crate) fn exchange(&mut self, now_ms: u64) -> Vec<(Bytes, Vec<TtlAmount>)> {
+        if now_ms < self.exchanged_at_ms + EXCHANGE_INTERVAL_MS {
             return Vec::new();
         }
-        self.exchanged_ms = now_ms;
+        self.exchanged_at_ms = now_ms;
         for key in std::mem::take(&mut self.changed) {
-            let Some(mine) = self.mine.get_mut(&key) else {
+            let Some(local) = self.local.get_mut(&key) else {
                 continue;
             };
-            mine.is_queued = false;
-            let (owner, owner_name) = owner(&self.owners, mine.hash);
-            if mine.told != Some(*owner) {
-                mine.told = Some(*owner);
-                mine.anew = true;
+            local.is_queued = false;
+            let (owner, owner_name) = owner(&self.owners, local.hash);
+            if local.reported_to != Some(*owner) {
+                local.reported_to = Some(*owner);
+                local.needs_answer = true;
             }
             if *owner_name == self.name {
-                let anew = std::mem::take(&mut mine.anew);
-                self.owned.report(&self.name, key, mine.parts.clone(), anew);
-            } else if mine.waits_for != Some(*owner)
+                let needs_answer = std::mem::take(&mut local.needs_answer);
+                self.owned
+                    .report(&self.name, key, local.parts.clone(), needs_answer);
+            } else if local.queued_for != Some(*owner)
                 && let Some(outbox) = self.outboxes.get_mut(owner_name)
             {
-                mine.waits_for = Some(*owner);
+                local.queued_for = Some(*owner);
                 outbox.reports.push_back(key);
             }
         }
-        self.mine.expire(now_ms);
+        self.local.expire(now_ms);
         self.owned.expire(now_ms);
-        if now_ms < self.gathers_until_ms {
+        if now_ms < self.grace_until_ms {
             return Vec::new();
         }
-        self.tell(now_ms)
+        self.queue_answers(now_ms)
     }
 
-    fn tell(&mut self, now_ms: u64) -> Vec<(Bytes, Vec<Part>)> {
+    fn queue_answers(&mut self, now_ms: u64) -> Vec<(Bytes, Vec<TtlAmount>)> {
         let (owners, own_name) = (&self.owners, &self.name);
         let is_own = |hash| owner(owners, hash).1 == *own_name;
         let outboxes = &self.outboxes;
-        let can_tell = |name: &str| *name == **own_name || outboxes.contains_key(name);
+        let is_reachable = |name: &str| *name == **own_name || outboxes.contains_key(name);
         let mut own = Vec::new();
-        for (name, key) in self.owned.take_untold(is_own, can_tell) {
+        for (name, key) in self.owned.take_pending_answers(is_own, is_reachable) {
             if name == self.name {
-                let parts = self.owned.tell(&key, &name, now_ms);
+                let parts = self.owned.build_answer(&key, &name, now_ms);
                 own.extend(parts.map(|parts| (key, parts)));
             } else if let Some(outbox) = self.outboxes.get_mut(&name) {
                 outbox.answers.push_back(key);
@@ -229,44 +240,46 @@ impl Counters {
     }
 
     /// Whether there is something to say on the link to a node.
-    pub(crate) fn is_pending(&self, name: &str) -> bool {
+    pub(crate) fn has_pending(&self, name: &str) -> bool {
         self.outboxes
             .get(name)
             .is_some_and(|outbox| !outbox.reports.is_empty() || !outbox.answers.is_empty())
     }
 
     /// The next frame on the link to a node.
-    pub(crate) fn next(&mut self, name: &str, now_ms: u64) -> Option<Frame> {
+    pub(crate) fn next_frame(&mut self, name: &str, now_ms: u64) -> Option<ControlFrame> {
         let outbox = self.outboxes.get_mut(name)?;
-        let its = hash(name.as_bytes());
+        let name_hash = stable_hash(name.as_bytes());
         let mut entries = Vec::new();
-        while entries.len() < MAX_ENTRIES
+        while entries.len() < MAX_ENTRIES_PER_FRAME
             && let Some(key) = outbox.reports.pop_front()
         {
-            let Some(mine) = self.mine.get_mut(&key) else {
+            let Some(local) = self.local.get_mut(&key) else {
                 continue;
             };
-            mine.waits_for = mine.waits_for.filter(|waits_for| *waits_for != its);
-            if mine.told != Some(its) {
+            local.queued_for = local
+                .queued_for
+                .filter(|queued_for| *queued_for != name_hash);
+            if local.reported_to != Some(name_hash) {
                 continue;
             }
-            entries.push(Reported {
-                anew: std::mem::take(&mut mine.anew),
-                parts: parts::left(&mine.parts, now_ms),
+            entries.push(ReportEntry {
+                needs_answer: std::mem::take(&mut local.needs_answer),
+                parts: parts::to_relative(&local.parts, now_ms),
                 key,
             });
         }
         if !entries.is_empty() {
-            return Some(Frame::Report { entries });
+            return Some(ControlFrame::CounterReport { entries });
         }
         let mut entries = Vec::new();
-        while entries.len() < MAX_ENTRIES
+        while entries.len() < MAX_ENTRIES_PER_FRAME
             && let Some(key) = outbox.answers.pop_front()
         {
-            let parts = self.owned.tell(&key, name, now_ms);
+            let parts = self.owned.build_answer(&key, name, now_ms);
             entries.extend(parts.map(|parts| (key, parts)));
         }
-        (!entries.is_empty()).then_some(Frame::Answer { entries })
+        (!entries.is_empty()).then_some(ControlFrame::CounterAnswer { entries })
     }
 }
 
@@ -275,27 +288,27 @@ impl Counters {
 fn owner(owners: &[(u64, Arc<str>)], key: u64) -> &(u64, Arc<str>) {
     owners
         .iter()
-        .max_by_key(|(name, _)| finish(name ^ key))
+        .max_by_key(|(name, _)| mix64(name ^ key))
         .expect("this node owns keys when no other does")
 }
 
 /// Has keys reported at the next exchange, with the wish to be told of the others.
-fn report_anew(
-    mine: &mut Table<Mine>,
+fn queue_reports(
+    local: &mut ExpiringMap<LocalCount>,
     changed: &mut VecDeque<Bytes>,
-    is_meant: impl Fn(&Mine) -> bool,
+    filter: impl Fn(&LocalCount) -> bool,
 ) {
-    for (key, mine) in mine.iter_mut().filter(|(_, mine)| is_meant(mine)) {
-        mine.anew = true;
-        if !mine.is_queued {
-            mine.is_queued = true;
+    for (key, local) in local.iter_mut().filter(|(_, local)| filter(local)) {
+        local.needs_answer = true;
+        if !local.is_queued {
+            local.is_queued = true;
             changed.push_back(key.clone());
         }
     }
 }
 
 /// A copy of its own: a key must not keep the frame that it came in.
-fn compact(key: Bytes) -> Bytes {
+fn detach_key(key: Bytes) -> Bytes {
     Bytes::copy_from_slice(&key)
 }
 

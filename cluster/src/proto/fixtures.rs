@@ -2,18 +2,18 @@
 
 use std::net::SocketAddr;
 
-use super::{Gossiped, Hello, Lifecycle, PROTOCOL, Settings};
+use super::{GossipMember, Hello, Lifecycle, NodeSettings, PROTOCOL_VERSION};
 
-pub(crate) fn at(port: u16) -> SocketAddr {
+pub(crate) fn test_address(port: u16) -> SocketAddr {
     ([10, 0, 0, 1], port).into()
 }
 
-pub(crate) fn settings(name: &str, port: u16, has_seeds: bool) -> Settings {
-    Settings {
+pub(crate) fn settings(name: &str, port: u16, has_seeds: bool) -> NodeSettings {
+    NodeSettings {
         name: name.into(),
         cluster: "test".into(),
         generation: 10,
-        address: at(port),
+        address: test_address(port),
         linger_ms: 100,
         has_seeds,
         may_be_alone: true,
@@ -23,19 +23,24 @@ pub(crate) fn settings(name: &str, port: u16, has_seeds: bool) -> Settings {
 pub(crate) fn hello(name: &str, generation: u64, port: u16) -> Hello {
     Hello {
         cluster: "test".into(),
-        protocol: PROTOCOL,
+        protocol: PROTOCOL_VERSION,
         name: name.into(),
         generation,
-        address: at(port),
+        address: test_address(port),
     }
 }
 
 /// What gossip says of one that is alive.
-pub(crate) fn seen(name: &str, generation: u64, port: u16, lifecycle: Lifecycle) -> Gossiped {
-    Gossiped {
+pub(crate) fn live_member(
+    name: &str,
+    generation: u64,
+    port: u16,
+    lifecycle: Lifecycle,
+) -> GossipMember {
+    GossipMember {
         name: name.into(),
         generation,
-        address: at(port),
+        address: test_address(port),
         lifecycle,
         alive: true,
         interest: None,

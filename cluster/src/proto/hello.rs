@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// The version of what nodes say to each other. Nodes of different versions do not link.
-pub const PROTOCOL: u32 = 1;
+pub const PROTOCOL_VERSION: u32 = 1;
 
 /// What stands for the version where nobody is to be linked with: whoever says so is turned away, and
 /// knows then that it has reached a node.
-pub(crate) const PROBE: u32 = 0;
+pub(crate) const PROBE_VERSION: u32 = 0;
 
 /// Who is at the other end of a link. Each end says one before anything else.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,13 +27,13 @@ pub(crate) struct Hello {
 
 /// Why a node does not link with another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Refused {
+pub(crate) enum Rejection {
     /// It is of another cluster.
     #[error("it belongs to another cluster")]
-    Cluster,
+    WrongCluster,
     /// It speaks another version.
     #[error("it speaks version {theirs} of the cluster's protocol, not {ours}")]
-    Protocol {
+    VersionMismatch {
         /// The version of the node that refuses.
         ours: u32,
         /// The version of the node that is refused.
@@ -41,18 +41,18 @@ pub(crate) enum Refused {
     },
     /// The node dialled itself, as happens when its own address is among the seeds.
     #[error("it is this node itself")]
-    Myself,
+    SelfDial,
     /// Another node has the name.
     #[error("its name is taken by the node at {address}")]
     NameTaken { address: SocketAddr },
     /// A later start of the same node at the same address is known.
     #[error("generation {known} of it is known, which is later")]
-    Stale { known: u64 },
+    StaleGeneration { known: u64 },
 }
 
-impl Refused {
+impl Rejection {
     /// Whether somebody must change a configuration before this can work.
     pub(crate) fn is_conflict(self) -> bool {
-        !matches!(self, Self::Myself | Self::Stale { .. })
+        !matches!(self, Self::SelfDial | Self::StaleGeneration { .. })
     }
 }

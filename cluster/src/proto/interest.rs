@@ -8,7 +8,7 @@ use super::RoomKey;
 
 /// One change of the rooms that a node wants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Change {
+pub(crate) enum InterestChange {
     /// It wants a room.
     Join(RoomKey),
     /// It does not any more.
@@ -18,14 +18,14 @@ pub(crate) enum Change {
 /// The rooms that a node wants, in two numbers, which it gossips: a check that does not depend on
 /// the stream of changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Mark {
+pub(crate) struct InterestSummary {
     /// The number of the last change.
     pub seq: u64,
     /// A sum over the rooms after it.
     pub digest: u64,
 }
 
-impl Change {
+impl InterestChange {
     /// The room.
     pub(crate) fn room(self) -> RoomKey {
         match self {
@@ -39,15 +39,15 @@ impl Change {
     }
 }
 
-impl Mark {
+impl InterestSummary {
     /// What it is one change later.
-    pub(crate) fn after(self, change: Change) -> Self {
-        let mix = change.room().mix();
+    pub(crate) fn applying(self, change: InterestChange) -> Self {
+        let mix = change.room().digest_term();
         Self {
             seq: self.seq + 1,
             digest: match change {
-                Change::Join(_) => self.digest.wrapping_add(mix),
-                Change::Leave(_) => self.digest.wrapping_sub(mix),
+                InterestChange::Join(_) => self.digest.wrapping_add(mix),
+                InterestChange::Leave(_) => self.digest.wrapping_sub(mix),
             },
         }
     }

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use super::Mark;
+use super::InterestSummary;
 
 /// How many peers there can be: each is one bit of a word.
-pub(crate) const SLOTS: usize = 64;
+pub(crate) const MAX_PEERS: usize = 64;
 
 /// What a node is in; only forward.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -23,7 +23,7 @@ pub enum Lifecycle {
 
 /// What gossip says of one start of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Gossiped {
+pub(crate) struct GossipMember {
     pub name: Arc<str>,
     /// Which start of it.
     pub generation: u64,
@@ -33,7 +33,7 @@ pub(crate) struct Gossiped {
     /// Whether the failure detector takes it for alive.
     pub alive: bool,
     /// Its rooms, once it has said.
-    pub interest: Option<Mark>,
+    pub interest: Option<InterestSummary>,
 }
 
 impl Lifecycle {
@@ -62,7 +62,7 @@ pub(crate) struct Peer {
     pub(crate) address: SocketAddr,
     pub(crate) lifecycle: Lifecycle,
     /// What it gossips of its rooms.
-    pub(crate) interest: Option<Mark>,
+    pub(crate) interest: Option<InterestSummary>,
     /// Since when it is there.
     pub(crate) since_ms: u64,
     /// Whether a link of ours has reached it since then.
@@ -71,24 +71,24 @@ pub(crate) struct Peer {
 
 /// What changed in who is there.
 #[derive(Clone, Debug)]
-pub(crate) enum Event {
+pub(crate) enum MemberEvent {
     /// A peer left its slot.
     Down(u8, Peer),
     /// A peer has a slot.
     Up(u8),
     /// A peer's lifecycle changed.
-    State(u8),
+    LifecycleChanged(u8),
 }
 
 /// All nodes that gossip knows, and those of them that are peers.
 #[derive(Debug, Default)]
 pub(crate) struct Members {
-    known: Vec<Gossiped>,
+    known: Vec<GossipMember>,
     /// By name, the first start that is not known to be over: a link says so before gossip does.
-    first: BTreeMap<Arc<str>, u64>,
+    min_generation: BTreeMap<Arc<str>, u64>,
     peers: BTreeMap<u8, Peer>,
     /// Who had which slot last: a node that comes back gets it again, if it is free.
-    last: BTreeMap<u8, Arc<str>>,
+    last_holder: BTreeMap<u8, Arc<str>>,
 }
 
 impl Members {
@@ -109,44 +109,44 @@ impl Members {
 
     /// The slot of one start of a peer.
     pub(crate) fn slot(&self, name: &str, generation: u64) -> Option<u8> {
-        let is_it = |peer: &Peer| *peer.name == *name && peer.generation == generation;
-        self.peers().find(|(_, peer)| is_it(peer)).map(|it| it.0)
+        let is_match = |peer: &Peer| *peer.name == *name && peer.generation == generation;
+        self.peers().find(|(_, peer)| is_match(peer)).map(|it| it.0)
     }
 
     /// Everything that gossip knows.
-    pub(crate) fn known(&self) -> &[Gossiped] {
+    pub(crate) fn known(&self) -> &[GossipMember] {
         &self.known
     }
 
     /// Starts of a node that gossip takes for alive, and that nothing else says are over.
-    pub(crate) fn alive<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Gossiped> {
-        let first = self.first.get(name).copied().unwrap_or_default();
+    pub(crate) fn alive<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a GossipMember> {
+        let min_generation = self.min_generation.get(name).copied().unwrap_or_default();
         self.known
             .iter()
-            .filter(move |it| it.alive && *it.name == *name && it.generation >= first)
+            .filter(move |it| it.alive && *it.name == *name && it.generation >= min_generation)
     }
 
     /// A link says that a node has started again: its earlier starts are over.
-    pub(crate) fn restarted(&mut self, name: &Arc<str>, generation: u64) {
-        let first = self.first.entry(name.clone()).or_default();
-        *first = generation.max(*first);
+    pub(crate) fn on_restart(&mut self, name: &Arc<str>, generation: u64) {
+        let min_generation = self.min_generation.entry(name.clone()).or_default();
+        *min_generation = generation.max(*min_generation);
     }
 
     /// Gossip's whole view, which is to be followed by [`Members::settle`].
-    pub(crate) fn gossip(&mut self, known: Vec<Gossiped>) {
+    pub(crate) fn set_gossip_view(&mut self, known: Vec<GossipMember>) {
         self.known = known;
         let known = &self.known;
-        self.first.retain(|name, first| {
+        self.min_generation.retain(|name, min_generation| {
             known
                 .iter()
-                .any(|it| it.alive && it.name == *name && it.generation < *first)
+                .any(|it| it.alive && it.name == *name && it.generation < *min_generation)
         });
     }
 
     /// Decides who is a peer.
-    pub(crate) fn settle(&mut self, own_name: &str, now_ms: u64) -> Vec<Event> {
+    pub(crate) fn reconcile(&mut self, own_name: &str, now_ms: u64) -> Vec<MemberEvent> {
         let mut events = Vec::new();
-        let chosen = self.choose(own_name);
+        let chosen = self.choose_incarnations(own_name);
         let gone: Vec<u8> = self
             .peers()
             .filter(|(_, peer)| {
@@ -156,14 +156,14 @@ impl Members {
             .collect();
         for slot in gone {
             if let Some(peer) = self.peers.remove(&slot) {
-                events.push(Event::Down(slot, peer));
+                events.push(MemberEvent::Down(slot, peer));
             }
         }
         for it in chosen.into_values() {
             if let Some(slot) = self.slot(&it.name, it.generation) {
                 self.update(slot, &it, &mut events);
             } else if let Some(slot) = self.free_slot(&it.name) {
-                self.last.insert(slot, it.name.clone());
+                self.last_holder.insert(slot, it.name.clone());
                 let peer = Peer {
                     name: it.name,
                     generation: it.generation,
@@ -174,7 +174,7 @@ impl Members {
                     was_linked: false,
                 };
                 self.peers.insert(slot, peer);
-                events.push(Event::Up(slot));
+                events.push(MemberEvent::Up(slot));
             }
         }
         events
@@ -182,8 +182,8 @@ impl Members {
 
     /// Of each node the start that counts: the latest, but a node at another address does not
     /// take the name of one that is alive.
-    fn choose(&self, own_name: &str) -> BTreeMap<Arc<str>, Gossiped> {
-        let mut chosen: BTreeMap<Arc<str>, Gossiped> = BTreeMap::new();
+    fn choose_incarnations(&self, own_name: &str) -> BTreeMap<Arc<str>, GossipMember> {
+        let mut chosen: BTreeMap<Arc<str>, GossipMember> = BTreeMap::new();
         for it in self.known.iter().filter(|it| *it.name != *own_name) {
             if chosen.contains_key(&it.name) {
                 continue;
@@ -204,7 +204,7 @@ impl Members {
         chosen
     }
 
-    fn update(&mut self, slot: u8, it: &Gossiped, events: &mut Vec<Event>) {
+    fn update(&mut self, slot: u8, it: &GossipMember, events: &mut Vec<MemberEvent>) {
         let Some(peer) = self.peers.get_mut(&slot) else {
             return;
         };
@@ -212,17 +212,21 @@ impl Members {
         peer.interest = it.interest.or(peer.interest);
         if peer.lifecycle != it.lifecycle {
             peer.lifecycle = it.lifecycle;
-            events.push(Event::State(slot));
+            events.push(MemberEvent::LifecycleChanged(slot));
         }
     }
 
     /// The slot that the name had; else one that nobody had; else any that is free.
     fn free_slot(&self, name: &str) -> Option<u8> {
-        let free = || (0..SLOTS as u8).filter(|slot| !self.peers.contains_key(slot));
-        let had = |slot: &u8| self.last.get(slot).is_some_and(|last| **last == *name);
+        let free = || (0..MAX_PEERS as u8).filter(|slot| !self.peers.contains_key(slot));
+        let had = |slot: &u8| {
+            self.last_holder
+                .get(slot)
+                .is_some_and(|last_holder| **last_holder == *name)
+        };
         free()
             .find(had)
-            .or_else(|| free().find(|slot| !self.last.contains_key(slot)))
+            .or_else(|| free().find(|slot| !self.last_holder.contains_key(slot)))
             .or_else(|| free().next())
     }
 }

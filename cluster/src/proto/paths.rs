@@ -67,13 +67,13 @@ struct Path {
     address: SocketAddr,
     /// The link at the start of this round.
     link: Option<LinkSample>,
-    received: Received,
+    received: RoundSignals,
     state: State,
 }
 
 /// Signs of a peer during one round.
 #[derive(Debug, Default)]
-struct Received {
+struct RoundSignals {
     has_direct_reply: bool,
     /// Nodes through which it replied, the fastest first.
     replies_via: Vec<Arc<str>>,
@@ -103,7 +103,7 @@ struct Relayed {
 
 /// All that is known of one path at the end of a round.
 struct Round<'a> {
-    received: Received,
+    received: RoundSignals,
     /// Whether the link made progress.
     is_acked: bool,
     /// Whether there is no link, or it sent without progress.
@@ -192,7 +192,7 @@ impl Path {
         Self {
             address,
             link: None,
-            received: Received::default(),
+            received: RoundSignals::default(),
             state: State::Direct,
         }
     }
@@ -233,7 +233,7 @@ impl Path {
                 };
             }
             State::Direct => return actions,
-            State::Relayed(relayed) if relayed.is_settled(round) => {
+            State::Relayed(relayed) if relayed.is_stable(round) => {
                 actions.push(PathAction::ProbeVia(relayed.via.clone()));
             }
             State::Suspect { .. } | State::Relayed(_) => actions.extend(all_relays),
@@ -278,7 +278,7 @@ impl Relayed {
     }
 
     /// Whether the relay works and will stay, so that no other need be probed.
-    fn is_settled(&self, round: &Round<'_>) -> bool {
+    fn is_stable(&self, round: &Round<'_>) -> bool {
         self.silent_rounds == 0 && round.relay(&self.via).is_some_and(|it| !it.is_draining)
     }
 

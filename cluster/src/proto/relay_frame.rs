@@ -119,7 +119,7 @@ mod tests {
                 for hop in [Hop::ToRelay, Hop::FromRelay] {
                     let frame = RelayFrame { hop, peer: &peer, body };
                     let encoded = frame.encode();
-                    prop_assert_eq!(&encoded, &crate::framed(&encoded[4..]));
+                    prop_assert_eq!(&encoded, &crate::length_prefixed(&encoded[4..]));
                     prop_assert_eq!(RelayFrame::decode(&encoded[4..]), Some(frame));
                 }
             }

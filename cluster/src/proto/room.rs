@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, Hasher};
 
-use crate::hash::{finish, hash};
+use crate::hash::{mix64, stable_hash};
 
 /// The stable hash of a room's name.
 ///
@@ -13,39 +13,39 @@ use crate::hash::{finish, hash};
 pub struct RoomKey(pub u64);
 
 /// Rooms; the keys are hashes already, so little is done to them.
-pub(crate) type RoomSet = HashSet<RoomKey, Placing>;
+pub(crate) type RoomSet = HashSet<RoomKey, RoomHasher>;
 /// Something by room.
-pub(crate) type RoomMap<V> = HashMap<RoomKey, V, Placing>;
+pub(crate) type RoomMap<V> = HashMap<RoomKey, V, RoomHasher>;
 
 impl RoomKey {
     /// The key of a name, which is opaque bytes.
     ///
     /// FNV-1a (64 bits), then the finalizer of SplitMix64. Nodes of different builds must agree on
     /// it: it may never change.
-    pub fn of(name: &[u8]) -> Self {
-        Self(hash(name))
+    pub fn from_name(name: &[u8]) -> Self {
+        Self(stable_hash(name))
     }
 
     /// What a room adds to a digest. Not the key itself, so that a digest says nothing about the
     /// table that a key falls into.
-    pub(crate) fn mix(self) -> u64 {
-        finish(self.0 ^ 0x9e37_79b9_7f4a_7c15)
+    pub(crate) fn digest_term(self) -> u64 {
+        mix64(self.0 ^ 0x9e37_79b9_7f4a_7c15)
     }
 }
 
 /// Where a key stands in a table: one multiplication with a number that nobody else knows. Clients
 /// may name rooms, and whoever can compute keys could aim at one place.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Placing {
+pub(crate) struct RoomHasher {
     secret: u64,
-    place: u64,
+    hash: u64,
 }
 
-impl Default for Placing {
+impl Default for RoomHasher {
     fn default() -> Self {
         Self {
             secret: secret(),
-            place: 0,
+            hash: 0,
         }
     }
 }
@@ -63,7 +63,7 @@ fn secret() -> u64 {
     *SECRET
 }
 
-impl BuildHasher for Placing {
+impl BuildHasher for RoomHasher {
     type Hasher = Self;
 
     fn build_hasher(&self) -> Self {
@@ -71,18 +71,18 @@ impl BuildHasher for Placing {
     }
 }
 
-impl Hasher for Placing {
+impl Hasher for RoomHasher {
     fn finish(&self) -> u64 {
-        self.place
+        self.hash
     }
 
     fn write(&mut self, bytes: &[u8]) {
-        self.write_u64(hash(bytes));
+        self.write_u64(stable_hash(bytes));
     }
 
     fn write_u64(&mut self, key: u64) {
         let product = u128::from(key) * u128::from(self.secret);
-        self.place = (product >> 64) as u64 ^ product as u64;
+        self.hash = (product >> 64) as u64 ^ product as u64;
     }
 }
 
@@ -92,20 +92,23 @@ mod tests {
 
     /// Computed by hand from the definitions, with Python's integers.
     #[test]
-    fn keys_are_the_same_on_every_node_and_version() {
-        assert_eq!(RoomKey::of(b""), RoomKey(0xf52a_15e9_a9b5_e89b));
-        assert_eq!(RoomKey::of(b"lobby"), RoomKey(0x9cef_5397_b504_887d));
-        assert_eq!(RoomKey::of(b"/\0user:u1"), RoomKey(0x4ace_752b_d1d3_4ae8));
+    fn room_keys_are_stable() {
+        assert_eq!(RoomKey::from_name(b""), RoomKey(0xf52a_15e9_a9b5_e89b));
+        assert_eq!(RoomKey::from_name(b"lobby"), RoomKey(0x9cef_5397_b504_887d));
+        assert_eq!(
+            RoomKey::from_name(b"/\0user:u1"),
+            RoomKey(0x4ace_752b_d1d3_4ae8)
+        );
     }
 
     #[test]
-    fn keys_that_look_alike_stand_apart() {
+    fn similar_keys_spread_over_buckets() {
         let mut set = RoomSet::default();
         assert!(set.insert(RoomKey(7)) && set.contains(&RoomKey(7)) && !set.insert(RoomKey(7)));
-        let hasher = Placing::default();
-        let places: HashSet<u64> = (0..1000_u64)
+        let hasher = RoomHasher::default();
+        let buckets: HashSet<u64> = (0..1000_u64)
             .map(|high| hasher.hash_one(RoomKey(high << 52 | 7)) & 0xffff)
             .collect();
-        assert!(places.len() > 950, "{}", places.len());
+        assert!(buckets.len() > 950, "{}", buckets.len());
     }
 }

@@ -4,11 +4,11 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
     /// A peer whose inbound link is lost is sent everything.
-    OpenWhenLost,
+    InvalidateOnLinkLoss,
     /// A view that missed something is open, and asks for a snapshot.
-    OpenOnGap,
+    InvalidateOnGap,
     /// A peer that must send again is asked to.
-    AskAgain,
+    RequestResync,
     /// Gossip's digest is compared.
     CompareDigest,
     /// A room that comes back while it lingers is not announced as gone.
@@ -18,11 +18,11 @@ pub(crate) enum Rule {
     /// A snapshot takes effect as a whole.
     AtomicSnapshot,
     /// A view belongs to one start of a peer.
-    ViewOfGeneration,
+    ViewPerGeneration,
     /// A joining peer with a link holds the floor.
-    JoiningHolds,
+    WaitForJoiningPeers,
     /// A stuck stream is noticed.
-    NoticeStuck,
+    DetectStall,
     /// Counts are reported again when their owner changes.
     ReportToNewOwner,
     /// Counts are reported and answered again on a new link.
@@ -33,25 +33,25 @@ pub(crate) enum Rule {
 
 /// Which rule a simulation leaves out, to show that it notices. Programs leave out none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LeftOut<R>(Option<R>);
+pub struct RuleSet<R>(Option<R>);
 
 /// The rules of nodes.
-pub(crate) type Rules = LeftOut<Rule>;
+pub(crate) type Rules = RuleSet<Rule>;
 
-impl<R> Default for LeftOut<R> {
+impl<R> Default for RuleSet<R> {
     fn default() -> Self {
         Self(None)
     }
 }
 
-impl<R: PartialEq + Copy> LeftOut<R> {
+impl<R: PartialEq + Copy> RuleSet<R> {
     /// All rules but one.
     pub fn without(rule: R) -> Self {
         Self(Some(rule))
     }
 
     /// Whether a rule is kept.
-    pub fn keep(self, rule: R) -> bool {
+    pub fn is_enabled(self, rule: R) -> bool {
         self.0 != Some(rule)
     }
 }

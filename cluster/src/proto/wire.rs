@@ -6,19 +6,19 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::counters::{MAX_KEY, MAX_PARTS};
-use super::{Change, Part, RoomKey};
+use super::counters::{MAX_KEY_BYTES, MAX_PARTS};
+use super::{InterestChange, RoomKey, TtlAmount};
 
 /// The most rooms in one snapshot frame.
-pub(crate) const MAX_ROOMS: usize = 4096;
+pub(crate) const MAX_ROOMS_PER_FRAME: usize = 4096;
 /// The most changes in one delta frame.
-pub(crate) const MAX_CHANGES: usize = 4096;
+pub(crate) const MAX_CHANGES_PER_FRAME: usize = 4096;
 /// The most keys in one report or answer.
-pub(crate) const MAX_ENTRIES: usize = 512;
+pub(crate) const MAX_ENTRIES_PER_FRAME: usize = 512;
 
 /// What a node tells a peer on the control lane of its outbound link.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Frame {
+pub(crate) enum ControlFrame {
     /// A part of all rooms that the sender wants.
     Snapshot {
         /// As of which change.
@@ -36,7 +36,7 @@ pub(crate) enum Frame {
         /// The number of the change before the first of these.
         from: u64,
         /// The changes, each with the next number.
-        changes: Vec<Change>,
+        changes: Vec<InterestChange>,
     },
     /// The sender has applied the receiver's interest up to a change.
     Ack {
@@ -48,40 +48,42 @@ pub(crate) enum Frame {
     /// The sender has lost track: the receiver is to send a snapshot.
     Resync,
     /// The sender's own counts of keys that the receiver owns.
-    Report { entries: Vec<Reported> },
+    CounterReport { entries: Vec<ReportEntry> },
     /// The other nodes' counts of keys that the sender owns.
-    Answer { entries: Vec<(Bytes, Vec<Part>)> },
+    CounterAnswer {
+        entries: Vec<(Bytes, Vec<TtlAmount>)>,
+    },
 }
 
 /// What one node counts of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Reported {
+pub(crate) struct ReportEntry {
     pub key: Bytes,
     /// Whether the reporter does not know what the others have and must be told.
-    pub anew: bool,
+    pub needs_answer: bool,
     /// All that it counts, in place of what it reported before.
-    pub parts: Vec<Part>,
+    pub parts: Vec<TtlAmount>,
 }
 
 /// Bytes that are not a frame. The link they came on cannot be read further.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a control frame of kind {kind} is damaged")]
-pub(crate) struct Malformed {
+pub(crate) struct MalformedFrame {
     /// The kind that it claims to be; 0 if there is none.
     pub kind: u8,
 }
 
-const SNAPSHOT: u8 = 1;
-const DELTA: u8 = 2;
-const ACK: u8 = 3;
-const RESYNC: u8 = 4;
-const REPORT: u8 = 5;
-const ANSWER: u8 = 6;
+const KIND_SNAPSHOT: u8 = 1;
+const KIND_DELTA: u8 = 2;
+const KIND_ACK: u8 = 3;
+const KIND_RESYNC: u8 = 4;
+const KIND_REPORT: u8 = 5;
+const KIND_ANSWER: u8 = 6;
 
-const FIRST: u8 = 1;
-const LAST: u8 = 2;
+const FLAG_FIRST: u8 = 1;
+const FLAG_LAST: u8 = 2;
 
-impl Frame {
+impl ControlFrame {
     /// The bytes to send.
     pub(crate) fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(self.size_hint());
@@ -93,14 +95,16 @@ impl Frame {
                 last,
                 rooms,
             } => {
-                bytes.put_u8(SNAPSHOT);
+                bytes.put_u8(KIND_SNAPSHOT);
                 bytes.put_u64(*seq);
                 bytes.put_u32(*total);
-                bytes.put_u8(if *first { FIRST } else { 0 } | if *last { LAST } else { 0 });
+                bytes.put_u8(
+                    if *first { FLAG_FIRST } else { 0 } | if *last { FLAG_LAST } else { 0 },
+                );
                 rooms.iter().for_each(|room| bytes.put_u64(room.0));
             }
             Self::Delta { from, changes } => {
-                bytes.put_u8(DELTA);
+                bytes.put_u8(KIND_DELTA);
                 bytes.put_u64(*from);
                 for change in changes {
                     bytes.put_u8(change.is_join().into());
@@ -108,20 +112,20 @@ impl Frame {
                 }
             }
             Self::Ack { generation, seq } => {
-                bytes.put_u8(ACK);
+                bytes.put_u8(KIND_ACK);
                 bytes.put_u64(*generation);
                 bytes.put_u64(*seq);
             }
-            Self::Resync => bytes.put_u8(RESYNC),
-            Self::Report { entries } => {
-                bytes.put_u8(REPORT);
+            Self::Resync => bytes.put_u8(KIND_RESYNC),
+            Self::CounterReport { entries } => {
+                bytes.put_u8(KIND_REPORT);
                 for entry in entries {
-                    bytes.put_u8(entry.anew.into());
+                    bytes.put_u8(entry.needs_answer.into());
                     put_count(&mut bytes, &entry.key, &entry.parts);
                 }
             }
-            Self::Answer { entries } => {
-                bytes.put_u8(ANSWER);
+            Self::CounterAnswer { entries } => {
+                bytes.put_u8(KIND_ANSWER);
                 for (key, parts) in entries {
                     put_count(&mut bytes, key, parts);
                 }
@@ -132,20 +136,23 @@ impl Frame {
 
     /// Reads what a peer sent; none if only a later version knows its kind. Keys of counts share
     /// its memory.
-    pub(crate) fn decode(mut bytes: Bytes) -> Result<Option<Self>, Malformed> {
-        let kind = bytes.try_get_u8().map_err(|_| Malformed { kind: 0 })?;
+    pub(crate) fn decode(mut bytes: Bytes) -> Result<Option<Self>, MalformedFrame> {
+        let kind = bytes.try_get_u8().map_err(|_| MalformedFrame { kind: 0 })?;
         let frame = match kind {
-            SNAPSHOT => snapshot(&mut bytes),
-            DELTA => delta(&mut bytes),
-            ACK => ack(&mut bytes),
-            RESYNC => Some(Self::Resync),
-            REPORT => entries(&mut bytes, reported).map(|entries| Self::Report { entries }),
-            ANSWER => entries(&mut bytes, count).map(|entries| Self::Answer { entries }),
+            KIND_SNAPSHOT => decode_snapshot(&mut bytes),
+            KIND_DELTA => decode_delta(&mut bytes),
+            KIND_ACK => decode_ack(&mut bytes),
+            KIND_RESYNC => Some(Self::Resync),
+            KIND_REPORT => entries(&mut bytes, decode_report_entry)
+                .map(|entries| Self::CounterReport { entries }),
+            KIND_ANSWER => {
+                entries(&mut bytes, count).map(|entries| Self::CounterAnswer { entries })
+            }
             _ => return Ok(None),
         };
         match frame {
             Some(frame) if bytes.is_empty() => Ok(Some(frame)),
-            _ => Err(Malformed { kind }),
+            _ => Err(MalformedFrame { kind }),
         }
     }
 
@@ -153,55 +160,55 @@ impl Frame {
         match self {
             Self::Snapshot { rooms, .. } => 14 + 8 * rooms.len(),
             Self::Delta { changes, .. } => 9 + 9 * changes.len(),
-            Self::Report { entries } => 1 + 48 * entries.len(),
-            Self::Answer { entries } => 1 + 48 * entries.len(),
+            Self::CounterReport { entries } => 1 + 48 * entries.len(),
+            Self::CounterAnswer { entries } => 1 + 48 * entries.len(),
             Self::Ack { .. } | Self::Resync => 17,
         }
     }
 }
 
-fn snapshot(bytes: &mut Bytes) -> Option<Frame> {
+fn decode_snapshot(bytes: &mut Bytes) -> Option<ControlFrame> {
     let seq = bytes.try_get_u64().ok()?;
     let total = bytes.try_get_u32().ok()?;
     let flags = bytes.try_get_u8().ok()?;
-    let count = whole(bytes.len(), 8, MAX_ROOMS)?;
-    if flags & !(FIRST | LAST) != 0 {
+    let count = item_count(bytes.len(), 8, MAX_ROOMS_PER_FRAME)?;
+    if flags & !(FLAG_FIRST | FLAG_LAST) != 0 {
         return None;
     }
-    Some(Frame::Snapshot {
+    Some(ControlFrame::Snapshot {
         seq,
         total,
-        first: flags & FIRST != 0,
-        last: flags & LAST != 0,
+        first: flags & FLAG_FIRST != 0,
+        last: flags & FLAG_LAST != 0,
         rooms: (0..count).map(|_| RoomKey(bytes.get_u64())).collect(),
     })
 }
 
-fn delta(bytes: &mut Bytes) -> Option<Frame> {
+fn decode_delta(bytes: &mut Bytes) -> Option<ControlFrame> {
     let from = bytes.try_get_u64().ok()?;
-    let count = whole(bytes.len(), 9, MAX_CHANGES)?;
+    let count = item_count(bytes.len(), 9, MAX_CHANGES_PER_FRAME)?;
     // The last change's number must be one, too.
     from.checked_add(count as u64)?;
     let changes = (0..count).map(|_| match (bytes.get_u8(), bytes.get_u64()) {
-        (0, room) => Some(Change::Leave(RoomKey(room))),
-        (1, room) => Some(Change::Join(RoomKey(room))),
+        (0, room) => Some(InterestChange::Leave(RoomKey(room))),
+        (1, room) => Some(InterestChange::Join(RoomKey(room))),
         _ => None,
     });
     let changes = changes.collect::<Option<_>>()?;
-    Some(Frame::Delta { from, changes })
+    Some(ControlFrame::Delta { from, changes })
 }
 
-fn ack(bytes: &mut Bytes) -> Option<Frame> {
-    Some(Frame::Ack {
+fn decode_ack(bytes: &mut Bytes) -> Option<ControlFrame> {
+    Some(ControlFrame::Ack {
         generation: bytes.try_get_u64().ok()?,
         seq: bytes.try_get_u64().ok()?,
     })
 }
 
 /// How many items of one size there are, if that is a whole and an allowed number.
-fn whole(bytes: usize, each: usize, most: usize) -> Option<usize> {
-    let count = bytes / each;
-    (bytes.is_multiple_of(each) && count <= most).then_some(count)
+fn item_count(bytes: usize, item_size: usize, max_items: usize) -> Option<usize> {
+    let count = bytes / item_size;
+    (bytes.is_multiple_of(item_size) && count <= max_items).then_some(count)
 }
 
 /// Reads entries to the end. Each takes at least three bytes, so what is allocated stays in
@@ -209,7 +216,7 @@ fn whole(bytes: usize, each: usize, most: usize) -> Option<usize> {
 fn entries<T>(bytes: &mut Bytes, entry: fn(&mut Bytes) -> Option<T>) -> Option<Vec<T>> {
     let mut entries = Vec::new();
     while !bytes.is_empty() {
-        if entries.len() == MAX_ENTRIES {
+        if entries.len() == MAX_ENTRIES_PER_FRAME {
             return None;
         }
         entries.push(entry(bytes)?);
@@ -217,18 +224,22 @@ fn entries<T>(bytes: &mut Bytes, entry: fn(&mut Bytes) -> Option<T>) -> Option<V
     Some(entries)
 }
 
-fn reported(bytes: &mut Bytes) -> Option<Reported> {
-    let anew = match bytes.try_get_u8().ok()? {
+fn decode_report_entry(bytes: &mut Bytes) -> Option<ReportEntry> {
+    let needs_answer = match bytes.try_get_u8().ok()? {
         0 => false,
         1 => true,
         _ => return None,
     };
     let (key, parts) = count(bytes)?;
-    Some(Reported { key, anew, parts })
+    Some(ReportEntry {
+        key,
+        needs_answer,
+        parts,
+    })
 }
 
-fn put_count(bytes: &mut BytesMut, key: &Bytes, parts: &[Part]) {
-    debug_assert!(key.len() <= MAX_KEY && parts.len() <= MAX_PARTS);
+fn put_count(bytes: &mut BytesMut, key: &Bytes, parts: &[TtlAmount]) {
+    debug_assert!(key.len() <= MAX_KEY_BYTES && parts.len() <= MAX_PARTS);
     bytes.put_u16(key.len() as u16);
     bytes.put_slice(key);
     bytes.put_u8(parts.len() as u8);
@@ -238,9 +249,9 @@ fn put_count(bytes: &mut BytesMut, key: &Bytes, parts: &[Part]) {
     }
 }
 
-fn count(bytes: &mut Bytes) -> Option<(Bytes, Vec<Part>)> {
+fn count(bytes: &mut Bytes) -> Option<(Bytes, Vec<TtlAmount>)> {
     let length = usize::from(bytes.try_get_u16().ok()?);
-    if length > MAX_KEY || length > bytes.len() {
+    if length > MAX_KEY_BYTES || length > bytes.len() {
         return None;
     }
     let key = bytes.split_to(length);

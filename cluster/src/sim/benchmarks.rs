@@ -4,29 +4,29 @@
 use std::hint::black_box;
 use std::time::Instant;
 
-use crate::proto::fixtures::{hello, seen, settings};
-use crate::proto::{Frame, Lifecycle, LinkId, Node, RoomKey};
+use crate::proto::fixtures::{hello, live_member, settings};
+use crate::proto::{ControlFrame, Lifecycle, LinkId, Node, RoomKey};
 
 /// A name as rooms have them; every peer has its own, and one in ten is shared.
 fn room(peer: u64, number: u64) -> RoomKey {
     let peer = if number.is_multiple_of(10) { 0 } else { peer };
-    RoomKey::of(format!("/\0room:{peer}:{number}").as_bytes())
+    RoomKey::from_name(format!("/\0room:{peer}:{number}").as_bytes())
 }
 
 /// A node that is linked with some peers, of which each wants so many rooms.
-fn linked(peers: u64, rooms: u64) -> Node {
+fn linked_node(peers: u64, rooms: u64) -> Node {
     let mut node = Node::new(settings("me", 0, true), 0);
     let name = |peer: u64| format!("peer{peer}");
-    let known = (1..=peers).map(|peer| seen(&name(peer), 1, peer as u16, Lifecycle::Ready));
-    node.gossip(known.collect(), 0, 0);
+    let known = (1..=peers).map(|peer| live_member(&name(peer), 1, peer as u16, Lifecycle::Ready));
+    node.on_gossip(known.collect(), 0, 0);
     for peer in 1..=peers {
         let hello = hello(&name(peer), 1, peer as u16);
         let (outbound, inbound) = (LinkId(peer), LinkId(100 + peer));
-        node.link_out_up(outbound, hello.address, hello.clone(), 0);
-        node.hello_in(inbound, hello, 0).unwrap();
+        node.on_outbound_up(outbound, hello.address, hello.clone(), 0);
+        node.on_inbound_hello(inbound, hello, 0).unwrap();
         let keys: Vec<RoomKey> = (0..rooms).map(|number| room(peer, number)).collect();
         for frame in snapshot(&keys) {
-            node.frame(inbound, frame, 0).unwrap();
+            node.on_frame(inbound, frame, 0).unwrap();
         }
         while node.next_frame(outbound, 0).is_some() {}
     }
@@ -34,10 +34,10 @@ fn linked(peers: u64, rooms: u64) -> Node {
     node
 }
 
-fn snapshot(keys: &[RoomKey]) -> Vec<Frame> {
-    let mut frames: Vec<Frame> = keys
+fn snapshot(keys: &[RoomKey]) -> Vec<ControlFrame> {
+    let mut frames: Vec<ControlFrame> = keys
         .chunks(4096)
-        .map(|rooms| Frame::Snapshot {
+        .map(|rooms| ControlFrame::Snapshot {
             seq: keys.len() as u64,
             total: keys.len() as u32,
             first: false,
@@ -47,25 +47,25 @@ fn snapshot(keys: &[RoomKey]) -> Vec<Frame> {
         .collect();
     let count = frames.len();
     for (at, frame) in frames.iter_mut().enumerate() {
-        if let Frame::Snapshot { first, last, .. } = frame {
+        if let ControlFrame::Snapshot { first, last, .. } = frame {
             (*first, *last) = (at == 0, at + 1 == count);
         }
     }
     frames
 }
 
-fn per_call(what: &str, calls: u64, since: Instant) {
+fn print_time_per_call(label: &str, calls: u64, since: Instant) {
     let ns = since.elapsed().as_nanos() as f64 / calls as f64;
-    println!("{what}: {ns:.0} ns");
+    println!("{label}: {ns:.0} ns");
 }
 
 #[test]
 #[ignore = "a measurement"]
-fn route() {
+fn bench_route() {
     for peers in [2, 9] {
-        let node = linked(peers, 100_000);
+        let node = linked_node(peers, 100_000);
         // Rooms of one peer, of all, and of none, in an order that no cache foresees.
-        let asked: Vec<RoomKey> = (0..200_000_u64)
+        let lookups: Vec<RoomKey> = (0..200_000_u64)
             .map(|number| {
                 room(
                     1 + number % (peers + 1),
@@ -74,11 +74,11 @@ fn route() {
             })
             .collect();
         let started = Instant::now();
-        let found = asked
+        let found = lookups
             .iter()
             .map(|it| black_box(node.route(&[*it])).count_ones());
         let found: u32 = found.sum();
-        per_call(
+        print_time_per_call(
             &format!("route, {peers} peers of 100k rooms ({found})"),
             200_000,
             started,
@@ -88,21 +88,21 @@ fn route() {
 
 #[test]
 #[ignore = "a measurement"]
-fn join_and_leave() {
+fn bench_join_and_leave() {
     for peers in [0, 2, 9] {
-        let mut node = linked(peers, 100);
+        let mut node = linked_node(peers, 100);
         let keys: Vec<RoomKey> = (0..1_000_000).map(|number| room(0, number)).collect();
         let started = Instant::now();
         keys.iter()
             .for_each(|key| _ = black_box(node.join(*key, 0)));
-        per_call(
+        print_time_per_call(
             &format!("join of a million, {peers} links"),
             1_000_000,
             started,
         );
         let started = Instant::now();
         keys.iter().for_each(|key| node.leave(*key, 0));
-        per_call(
+        print_time_per_call(
             &format!("leave of a million, {peers} links"),
             1_000_000,
             started,
@@ -110,7 +110,7 @@ fn join_and_leave() {
         let started = Instant::now();
         keys.iter()
             .for_each(|key| _ = black_box(node.join(*key, 0)));
-        per_call(
+        print_time_per_call(
             &format!("join within the linger, {peers} links"),
             1_000_000,
             started,
@@ -120,12 +120,12 @@ fn join_and_leave() {
 
 #[test]
 #[ignore = "a measurement"]
-fn snapshot_of_a_million() {
-    let mut from = linked(1, 0);
+fn bench_snapshot_of_a_million_rooms() {
+    let mut from = linked_node(1, 0);
     (0..1_000_000).for_each(|number| _ = from.join(room(0, number), 0));
     // The log is bounded, so the link needs a new snapshot.
     let started = Instant::now();
-    let mut frames: Vec<Frame> = from.next_frame(LinkId(1), 0).into_iter().collect();
+    let mut frames: Vec<ControlFrame> = from.next_frame(LinkId(1), 0).into_iter().collect();
     println!(
         "first frame of a snapshot of a million: {:?}",
         started.elapsed()
@@ -133,20 +133,20 @@ fn snapshot_of_a_million() {
     frames.extend(std::iter::from_fn(|| from.next_frame(LinkId(1), 0)));
     println!("all {} frames: {:?}", frames.len(), started.elapsed());
     let started = Instant::now();
-    let bytes: Vec<_> = frames.iter().map(Frame::encode).collect();
+    let bytes: Vec<_> = frames.iter().map(ControlFrame::encode).collect();
     println!("encoded: {:?}", started.elapsed());
     let started = Instant::now();
     let read = bytes
         .into_iter()
-        .map(|it| Frame::decode(it).unwrap().unwrap());
-    let read: Vec<Frame> = read.collect();
+        .map(|it| ControlFrame::decode(it).unwrap().unwrap());
+    let read: Vec<ControlFrame> = read.collect();
     println!("decoded: {:?}", started.elapsed());
-    let mut to = linked(1, 0);
+    let mut to = linked_node(1, 0);
     let started = Instant::now();
     let mut longest = started.elapsed();
     for frame in read {
         let one = Instant::now();
-        to.frame(LinkId(101), frame, 0).unwrap();
+        to.on_frame(LinkId(101), frame, 0).unwrap();
         longest = longest.max(one.elapsed());
     }
     println!(
@@ -163,18 +163,18 @@ fn snapshot_of_a_million() {
 
 #[test]
 #[ignore = "a measurement"]
-fn ticks_and_frames() {
-    let mut node = linked(9, 100_000);
+fn bench_ticks_and_frames() {
+    let mut node = linked_node(9, 100_000);
     let started = Instant::now();
     (1..10_001).for_each(|now_ms| _ = black_box(node.tick(now_ms, 0)));
-    per_call("tick, 9 peers", 10_000, started);
+    print_time_per_call("tick, 9 peers", 10_000, started);
     let started = Instant::now();
     for _ in 0..10_000 {
-        let ack = Frame::Ack {
+        let ack = ControlFrame::Ack {
             generation: 10,
             seq: 0,
         };
-        node.frame(LinkId(101), ack, 20_000).unwrap();
+        node.on_frame(LinkId(101), ack, 20_000).unwrap();
     }
-    per_call("a small frame, 9 peers", 10_000, started);
+    print_time_per_call("a small frame, 9 peers", 10_000, started);
 }

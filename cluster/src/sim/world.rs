@@ -10,30 +10,35 @@ mod stats;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidings_bounds::sim::Random;
+use tidings_bounds::sim::SimRng;
 
 use crate::proto::{LinkId, Rules};
 use host::Host;
-use link::Wire;
+use link::SimLink;
 pub(super) use stats::Seen;
 
 /// How long things go wrong.
-const STORM_MS: u64 = 12_000;
+const FAULT_PHASE_MS: u64 = 12_000;
 /// How long it may take at most until all is well again.
-const QUIET_MS: u64 = 60_000;
+const CONVERGENCE_TIMEOUT_MS: u64 = 60_000;
 
 /// What a world does that no edge should.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    Plain,
+pub(super) enum FaultMode {
+    Reliable,
     /// Frames are lost on links that stay up.
     Dropping,
     /// Rooms in frames are changed: no promise holds, but after quiet all must be well.
     Corrupting,
 }
 
-impl Kind {
-    pub(super) const ALL: [Self; 4] = [Self::Plain, Self::Plain, Self::Dropping, Self::Corrupting];
+impl FaultMode {
+    pub(super) const ALL: [Self; 4] = [
+        Self::Reliable,
+        Self::Reliable,
+        Self::Dropping,
+        Self::Corrupting,
+    ];
 }
 
 /// Something that is going to happen. Processes are named by host and boot: what was meant for one
@@ -44,55 +49,55 @@ enum Event {
     /// A process looks at its gossip and sends some.
     Gossip(usize, u64),
     /// Gossip arrives.
-    Heard(usize, u64, gossip::News),
+    GossipArrived(usize, u64, gossip::GossipMessage),
     /// A dial reaches its goal, or does not.
-    Dialled(LinkId),
+    DialArrived(LinkId),
     /// The dialler hears what came of it.
-    Answered(LinkId, link::Answer),
+    DialCompleted(LinkId, link::DialResult),
     /// A link can write.
-    Write(LinkId),
+    LinkWritable(LinkId),
     /// The next frame of a link arrives.
-    Arrive(LinkId),
+    FrameArrived(LinkId),
     /// The link is looked at: whether its ends still hear each other.
-    Beat(LinkId),
+    LinkCheck(LinkId),
     /// An end notices that the link is lost.
-    OutLost(LinkId),
-    InLost(LinkId),
+    OutboundLost(LinkId),
+    InboundLost(LinkId),
     /// A way is free again.
     Heal(usize, usize),
-    Continue(usize, u64),
+    Resume(usize, u64),
     Start(usize),
     /// Somebody does something.
-    Act,
+    RandomOperation,
 }
 
 pub(super) struct World {
-    random: Random,
-    kind: Kind,
+    rng: SimRng,
+    kind: FaultMode,
     rules: Rules,
     now_ms: u64,
     events: BTreeMap<(u64, u64), Event>,
     hosts: Vec<Host>,
-    wires: BTreeMap<LinkId, Wire>,
+    links: BTreeMap<LinkId, SimLink>,
     /// Ways on which nothing passes now, from and to.
-    cut: BTreeSet<(usize, usize)>,
+    partitions: BTreeSet<(usize, usize)>,
     /// Makes numbers of events, links and boots.
-    count: u64,
+    next_id: u64,
     /// The longest time that a message usually takes.
     delay_ms: u64,
     /// How long nothing must be heard of a node until it is taken for dead.
-    patience_ms: u64,
+    failure_timeout_ms: u64,
     /// How many of a hundred strokes of bad luck happen.
-    bad_luck: u64,
-    is_quiet: bool,
-    pub(super) seen: Seen,
+    fault_percent: u64,
+    faults_stopped: bool,
+    pub(super) stats: Seen,
 }
 
-type Checked = Result<(), String>;
+type CheckResult = Result<(), String>;
 
 impl World {
-    pub(super) fn new(mut random: Random, kind: Kind, rules: Rules) -> Self {
-        let hosts = match random.below(50) {
+    pub(super) fn new(mut rng: SimRng, kind: FaultMode, rules: Rules) -> Self {
+        let hosts = match rng.below(50) {
             0 => 9,
             few => 2 + few as usize % 4,
         };
@@ -102,127 +107,129 @@ impl World {
             now_ms: 1_000_000,
             events: BTreeMap::new(),
             hosts: (0..hosts).map(Host::new).collect(),
-            wires: BTreeMap::new(),
-            cut: BTreeSet::new(),
-            count: 0,
-            delay_ms: *random.pick(&[2, 20, 200]),
-            patience_ms: 1500 + random.below(2000),
-            bad_luck: *random.pick(&[50, 25, 10]),
-            is_quiet: false,
-            seen: Seen::default(),
-            random,
+            links: BTreeMap::new(),
+            partitions: BTreeSet::new(),
+            next_id: 0,
+            delay_ms: *rng.pick(&[2, 20, 200]),
+            failure_timeout_ms: 1500 + rng.below(2000),
+            fault_percent: *rng.pick(&[50, 25, 10]),
+            faults_stopped: false,
+            stats: Seen::default(),
+            rng,
         };
         for host in 0..hosts {
             // Some at once, some later.
-            let after = world.random.below(4) * world.random.below(1500);
-            world.after(after, Event::Start(host));
+            let delay_ms = world.rng.below(4) * world.rng.below(1500);
+            world.schedule(delay_ms, Event::Start(host));
         }
-        world.after(100, Event::Act);
+        world.schedule(100, Event::RandomOperation);
         world
     }
 
     /// A storm, then quiet.
-    pub(super) fn run(&mut self) -> Checked {
-        let storm_ends = self.now_ms + STORM_MS;
-        self.run_until(storm_ends)?;
-        self.calm()?;
-        let quiet_ends = self.now_ms + QUIET_MS;
-        while let Err(why) = self.is_well() {
-            if self.now_ms >= quiet_ends {
+    pub(super) fn run(&mut self) -> CheckResult {
+        let faults_end_ms = self.now_ms + FAULT_PHASE_MS;
+        self.run_until(faults_end_ms)?;
+        self.stop_faults()?;
+        let deadline_ms = self.now_ms + CONVERGENCE_TIMEOUT_MS;
+        while let Err(why) = self.check_converged() {
+            if self.now_ms >= deadline_ms {
                 return Err(format!("not well after quiet: {why}"));
             }
             self.run_until(self.now_ms + 250)?;
         }
-        self.seen.quiet_ms = self
-            .seen
+        self.stats.quiet_ms = self
+            .stats
             .quiet_ms
-            .max(QUIET_MS - (quiet_ends - self.now_ms));
+            .max(CONVERGENCE_TIMEOUT_MS - (deadline_ms - self.now_ms));
         // It must stay so.
         self.run_until(self.now_ms + 1500)?;
-        self.is_well()
+        self.check_converged()
             .map_err(|why| format!("well, and then not: {why}"))
     }
 
-    fn run_until(&mut self, until_ms: u64) -> Checked {
+    fn run_until(&mut self, until_ms: u64) -> CheckResult {
         while let Some(entry) = self.events.first_entry() {
             if entry.key().0 > until_ms {
                 break;
             }
             let ((at_ms, _), event) = entry.remove_entry();
             self.now_ms = at_ms;
-            self.happen(event)?;
+            self.dispatch(event)?;
         }
         self.now_ms = until_ms;
         Ok(())
     }
 
-    fn after(&mut self, ms: u64, event: Event) {
-        self.count += 1;
-        self.events.insert((self.now_ms + ms, self.count), event);
+    fn schedule(&mut self, ms: u64, event: Event) {
+        self.next_id += 1;
+        self.events.insert((self.now_ms + ms, self.next_id), event);
     }
 
-    fn happen(&mut self, event: Event) -> Checked {
-        let touched = self.touched(&event);
-        if let Some(host) = touched
+    fn dispatch(&mut self, event: Event) -> CheckResult {
+        let affected_host = self.affected_host(&event);
+        if let Some(host) = affected_host
             && self.hosts[host].is_stopped
-            && !matches!(event, Event::Continue(..))
+            && !matches!(event, Event::Resume(..))
         {
             self.hosts[host].backlog.push(event);
             return Ok(());
         }
         match event {
             Event::Tick(host, boot) => self.tick(host, boot)?,
-            Event::Gossip(host, boot) => self.gossip(host, boot)?,
-            Event::Heard(host, boot, news) => self.heard(host, boot, &news)?,
-            Event::Dialled(link) => self.dialled(link)?,
-            Event::Answered(link, answer) => self.answered(link, answer)?,
-            Event::Write(link) => self.write(link)?,
-            Event::Arrive(link) => self.arrive(link)?,
-            Event::Beat(link) => self.beat(link),
-            Event::OutLost(link) => self.out_lost(link)?,
-            Event::InLost(link) => self.in_lost(link)?,
+            Event::Gossip(host, boot) => self.gossip_round(host, boot)?,
+            Event::GossipArrived(host, boot, digest) => self.on_gossip(host, boot, &digest)?,
+            Event::DialArrived(link) => self.on_dial_arrived(link)?,
+            Event::DialCompleted(link, answer) => self.on_dial_completed(link, answer)?,
+            Event::LinkWritable(link) => self.write_frames(link)?,
+            Event::FrameArrived(link) => self.deliver_frame(link)?,
+            Event::LinkCheck(link) => self.check_idle_timeout(link),
+            Event::OutboundLost(link) => self.on_outbound_lost(link)?,
+            Event::InboundLost(link) => self.on_inbound_lost(link)?,
             Event::Heal(from, to) => {
-                self.cut.remove(&(from, to));
+                self.partitions.remove(&(from, to));
             }
-            Event::Continue(host, boot) => self.resume(host, boot)?,
+            Event::Resume(host, boot) => self.resume(host, boot)?,
             Event::Start(host) => self.start(host)?,
-            Event::Act => self.act()?,
+            Event::RandomOperation => self.run_random_operation()?,
         }
-        match touched {
+        match affected_host {
             Some(host) => self.check(host),
             None => Ok(()),
         }
     }
 
     /// The host at which an event is taken note of.
-    fn touched(&self, event: &Event) -> Option<usize> {
+    fn affected_host(&self, event: &Event) -> Option<usize> {
         match event {
             Event::Tick(host, ..)
             | Event::Gossip(host, ..)
-            | Event::Heard(host, ..)
-            | Event::Continue(host, ..) => Some(*host),
-            Event::Answered(link, _) | Event::Write(link) | Event::OutLost(link) => {
-                self.wires.get(link).map(|wire| wire.from.0)
+            | Event::GossipArrived(host, ..)
+            | Event::Resume(host, ..) => Some(*host),
+            Event::DialCompleted(link, _)
+            | Event::LinkWritable(link)
+            | Event::OutboundLost(link) => self.links.get(link).map(|wire| wire.from.0),
+            Event::DialArrived(link) | Event::FrameArrived(link) | Event::InboundLost(link) => {
+                self.links.get(link).map(|wire| wire.to.0)
             }
-            Event::Dialled(link) | Event::Arrive(link) | Event::InLost(link) => {
-                self.wires.get(link).map(|wire| wire.to.0)
+            Event::LinkCheck(_) | Event::Heal(..) | Event::Start(_) | Event::RandomOperation => {
+                None
             }
-            Event::Beat(_) | Event::Heal(..) | Event::Start(_) | Event::Act => None,
         }
     }
 
     /// How long a message takes this time.
-    fn delay(&mut self) -> u64 {
-        let usual = self.random.below(self.delay_ms + 1);
-        if self.random.percent(2) && !self.is_quiet {
-            usual + self.random.below(1500)
+    fn random_delay(&mut self) -> u64 {
+        let usual = self.rng.below(self.delay_ms + 1);
+        if self.rng.percent(2) && !self.faults_stopped {
+            usual + self.rng.below(1500)
         } else {
             usual
         }
     }
 
     /// Whether something gets from one host to another now.
-    fn passes(&self, from: usize, to: usize) -> bool {
-        !self.cut.contains(&(from, to))
+    fn can_reach(&self, from: usize, to: usize) -> bool {
+        !self.partitions.contains(&(from, to))
     }
 }

@@ -26,7 +26,7 @@ pub fn values<'a>(header: &'a str, name: &str) -> impl Iterator<Item = &'a str> 
 pub fn pairs(header: &str) -> impl Iterator<Item = (&str, &str)> {
     header.split(';').filter_map(|pair| {
         let (name, value) = pair.split_once('=')?;
-        Some((name.trim(), unquoted(value.trim())))
+        Some((name.trim(), unquote(value.trim())))
     })
 }
 
@@ -90,12 +90,12 @@ impl Display for SetCookie<'_> {
 }
 
 /// Whether this can be the name of a cookie: an HTTP token.
-pub fn is_name(name: &str) -> bool {
+pub fn is_valid_name(name: &str) -> bool {
     let legal = |b: u8| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b);
     !name.is_empty() && name.bytes().all(legal)
 }
 
-fn unquoted(value: &str) -> &str {
+fn unquote(value: &str) -> &str {
     value
         .strip_prefix('"')
         .and_then(|rest| rest.strip_suffix('"'))
@@ -104,15 +104,15 @@ fn unquoted(value: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use super::{SameSite, SetCookie, header, is_name, pairs, values};
+    use super::{SameSite, SetCookie, header, is_valid_name, pairs, values};
     use hyper::HeaderMap;
     use hyper::header::{COOKIE, HeaderValue};
     use proptest::prelude::{Strategy, any, prop_assert, prop_assert_eq, proptest};
     use std::time::Duration;
-    use tidings_bounds::within;
+    use tidings_bounds::assert_memory_bound;
 
     #[test]
-    fn every_cookie_of_a_name_is_found() {
+    fn finds_all_cookies_with_a_name() {
         let header = r#"a=1; connect.sid=s%3Ax.y ;b="q=2;c";  connect.sid = second; A=3; junk; a="#;
         let all = |name| values(header, name).collect::<Vec<_>>();
         assert_eq!(all("connect.sid"), ["s%3Ax.y", "second"]);
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn letters_beyond_ascii_spoil_no_other_cookie() {
+    fn non_ascii_value_does_not_affect_other_cookies() {
         let mut headers = HeaderMap::new();
         assert_eq!(header(&headers), None);
         for line in [&b"city=Z\xc3\xbcrich; sid=a"[..], b"old=Z\xfcrich; sid=b"] {
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn set_cookie_says_all_that_protects_it() {
+    fn set_cookie_includes_security_attributes() {
         let max_age = Duration::from_millis(90_500);
         let cookie = SetCookie {
             name: "connect.sid",
@@ -153,16 +153,16 @@ mod tests {
     }
 
     #[test]
-    fn names_are_tokens() {
-        assert!(is_name("connect.sid") && is_name("__Host-sid"));
+    fn cookie_names_must_be_http_tokens() {
+        assert!(is_valid_name("connect.sid") && is_valid_name("__Host-sid"));
         for name in ["", "a b", "a;b", "a=b", "ä", "a\"b", "a,b", "a\n"] {
-            assert!(!is_name(name), "{name:?}");
+            assert!(!is_valid_name(name), "{name:?}");
         }
     }
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(
+        fn cookie_header_round_trips(
             cookies in proptest::collection::vec(("[a-z.]{1,5}", "[!#-+.-:<-~]{0,20}"), 0..6),
             gap in " {0,2}",
         ) {
@@ -178,14 +178,14 @@ mod tests {
         }
 
         #[test]
-        fn whatever_comes_takes_little_memory(
+        fn memory_is_bounded_for_any_input(
             lines in proptest::collection::vec("[a;=\"% ]{0,9}", 0..20).prop_map(|it| it.concat()),
             count in 1..300_usize,
         ) {
             let line = lines.repeat(count);
             let mut headers = HeaderMap::new();
             headers.append(COOKIE, HeaderValue::from_str(&line).unwrap());
-            within(10, line.as_bytes(), || {
+            assert_memory_bound(10, line.as_bytes(), || {
                 let header = header(&headers).unwrap();
                 values(&header, "a").count() + pairs(&header).count()
             });

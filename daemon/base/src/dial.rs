@@ -21,13 +21,13 @@ use tokio::{
 use tower_service::Service;
 
 /// From one attempt to the next (RFC 8305, section 5).
-const DELAY: Duration = Duration::from_millis(250);
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// Connects to the address of a host that answers first. It may take as long as the system lets it.
 pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     // Addresses of IPv6 stand in brackets in a URL.
     let host = host.trim_matches(['[', ']']);
-    let stream = first(in_turns(lookup_host((host, port)).await?)).await?;
+    let stream = connect_first(interleave_families(lookup_host((host, port)).await?)).await?;
     // What is written is a whole request, and shall not wait for more.
     stream.set_nodelay(true)?;
     Ok(stream)
@@ -37,13 +37,13 @@ pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
 #[derive(Clone, Copy, Debug)]
 pub struct Dialer {
     /// How long looking up the name and all attempts may take together.
-    patience: Duration,
+    connect_timeout: Duration,
 }
 
 impl Dialer {
     /// One that gives up after so long.
-    pub fn new(patience: Duration) -> Self {
-        Self { patience }
+    pub fn new(connect_timeout: Duration) -> Self {
+        Self { connect_timeout }
     }
 }
 
@@ -57,7 +57,7 @@ impl Service<Uri> for Dialer {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let patience = self.patience;
+        let connect_timeout = self.connect_timeout;
         Box::pin(async move {
             let port = match uri.scheme_str() {
                 Some("https") => 443,
@@ -65,55 +65,55 @@ impl Service<Uri> for Dialer {
             };
             let port = uri.port_u16().unwrap_or(port);
             let connected = connect(uri.host().unwrap_or_default(), port);
-            let late = || io::Error::new(io::ErrorKind::TimedOut, "no address of it answers");
-            let connected = timeout(patience, connected).await;
-            connected.map_err(|_| late())?.map(TokioIo::new)
+            let timed_out = || io::Error::new(io::ErrorKind::TimedOut, "no address of it answers");
+            let connected = timeout(connect_timeout, connected).await;
+            connected.map_err(|_| timed_out())?.map(TokioIo::new)
         })
     }
 }
 
 /// Addresses in the order that the system prefers, IPv4 and IPv6 in turns (RFC 8305, section 4).
-fn in_turns(addresses: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
+fn interleave_families(addresses: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
     let mut addresses = addresses.peekable();
     let is_ipv6 = addresses.peek().is_some_and(SocketAddr::is_ipv6);
     let (one, other): (Vec<_>, Vec<_>) = addresses.partition(|it| it.is_ipv6() == is_ipv6);
     let (mut one, mut other) = (one.into_iter(), other.into_iter());
-    let mut turns = Vec::with_capacity(one.len() + other.len());
+    let mut interleaved = Vec::with_capacity(one.len() + other.len());
     while one.len() + other.len() > 0 {
-        turns.extend([one.next(), other.next()].into_iter().flatten());
+        interleaved.extend([one.next(), other.next()].into_iter().flatten());
     }
-    turns
+    interleaved
 }
 
 /// The first that answers; else what is wrong with the one that failed first.
-async fn first(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
-    let mut waiting = addresses.into_iter();
+async fn connect_first(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
+    let mut remaining = addresses.into_iter();
     let mut attempts = JoinSet::new();
-    let mut trouble = None;
+    let mut first_error = None;
     loop {
-        if let Some(address) = waiting.next() {
+        if let Some(address) = remaining.next() {
             attempts.spawn(async move {
-                let named =
+                let with_address =
                     |error: io::Error| io::Error::new(error.kind(), format!("{address}: {error}"));
-                TcpStream::connect(address).await.map_err(named)
+                TcpStream::connect(address).await.map_err(with_address)
             });
         }
-        let ended = if waiting.len() == 0 {
+        let joined = if remaining.len() == 0 {
             attempts.join_next().await
         } else {
             // Both are cancel-safe.
             tokio::select! {
-                ended = attempts.join_next() => ended,
-                () = sleep(DELAY) => continue,
+                joined = attempts.join_next() => joined,
+                () = sleep(ATTEMPT_DELAY) => continue,
             }
         };
-        match ended {
+        match joined {
             Some(Ok(Ok(stream))) => return Ok(stream),
-            Some(Ok(Err(error))) => trouble = trouble.or(Some(error)),
-            Some(Err(ended)) => trouble = trouble.or(Some(io::Error::other(ended))),
+            Some(Ok(Err(error))) => first_error = first_error.or(Some(error)),
+            Some(Err(joined)) => first_error = first_error.or(Some(io::Error::other(joined))),
             None => {
                 let none = || io::Error::new(io::ErrorKind::NotFound, "it has no address");
-                return Err(trouble.unwrap_or_else(none));
+                return Err(first_error.unwrap_or_else(none));
             }
         }
     }
@@ -132,14 +132,14 @@ mod tests {
     }
 
     /// An address that drops what comes, as its queue is full; with what keeps it so.
-    async fn dead() -> (SocketAddr, impl Sized) {
+    async fn unresponsive_address() -> (SocketAddr, impl Sized) {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let listener = socket.listen(0).unwrap();
         let address = listener.local_addr().unwrap();
         let mut queue = Vec::new();
         loop {
-            match timeout(DELAY, TcpStream::connect(address)).await {
+            match timeout(ATTEMPT_DELAY, TcpStream::connect(address)).await {
                 Ok(waiting) => queue.push(waiting.unwrap()),
                 Err(_) => return (address, (listener, queue)),
             }
@@ -147,46 +147,47 @@ mod tests {
     }
 
     #[test]
-    fn families_take_turns_and_the_preferred_one_begins() {
+    fn interleaves_families_starting_with_preferred() {
         let found = ["[::1]:1", "[::2]:1", "[::3]:1", "1.1.1.1:1", "1.1.1.2:1"];
-        let turns = ["[::1]:1", "1.1.1.1:1", "[::2]:1", "1.1.1.2:1", "[::3]:1"];
+        let interleaved = ["[::1]:1", "1.1.1.1:1", "[::2]:1", "1.1.1.2:1", "[::3]:1"];
         let found = addresses(&found).into_iter();
-        assert_eq!(in_turns(found), addresses(&turns));
+        assert_eq!(interleave_families(found), addresses(&interleaved));
         let same = addresses(&["1.1.1.1:1", "1.1.1.2:1"]);
-        assert_eq!(in_turns(same.clone().into_iter()), same);
-        assert!(in_turns(Vec::new().into_iter()).is_empty());
+        assert_eq!(interleave_families(same.clone().into_iter()), same);
+        assert!(interleave_families(Vec::new().into_iter()).is_empty());
     }
 
     #[tokio::test]
-    async fn dead_addresses_of_one_family_cost_a_moment() {
+    async fn unresponsive_addresses_only_delay_the_connect() {
         let alive = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let alive = alive.local_addr().unwrap();
-        let ((one, _one), (other, _other)) = (dead().await, dead().await);
-        let begun = Instant::now();
-        let stream = first(vec![one, other, alive]).await;
+        let ((one, _one), (other, _other)) =
+            (unresponsive_address().await, unresponsive_address().await);
+        let started_at = Instant::now();
+        let stream = connect_first(vec![one, other, alive]).await;
         assert_eq!(stream.unwrap().peer_addr().unwrap(), alive);
-        assert!(begun.elapsed() >= 2 * DELAY);
+        assert!(started_at.elapsed() >= 2 * ATTEMPT_DELAY);
     }
 
     #[tokio::test]
-    async fn after_a_refusal_the_next_is_tried_at_once_and_the_first_reason_is_told() {
+    async fn returns_first_error_when_all_addresses_refuse() {
         let refusing = async || {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             listener.local_addr().unwrap()
         };
         let (one, other) = (refusing().await, refusing().await);
-        let error = first(vec![one, other]).await.unwrap_err();
+        let error = connect_first(vec![one, other]).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
         assert!(error.to_string().starts_with(&one.to_string()), "{error}");
-        let none = first(Vec::new()).await.unwrap_err();
+        let none = connect_first(Vec::new()).await.unwrap_err();
         assert_eq!(none.to_string(), "it has no address");
     }
 
     #[tokio::test]
-    async fn a_client_of_http_waits_no_longer_than_it_was_told() {
-        let (address, _queue) = dead().await;
+    async fn dialer_respects_connect_timeout() {
+        let (address, _queue) = unresponsive_address().await;
         let uri = format!("http://{address}/a").parse().unwrap();
-        let error = Dialer::new(DELAY).call(uri).await.unwrap_err();
+        let error = Dialer::new(ATTEMPT_DELAY).call(uri).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 /// The upper bounds of the buckets. What takes longer than the last is in one more.
-pub const BOUNDS: [Duration; 13] = [
+pub const BUCKET_BOUNDS: [Duration; 13] = [
     Duration::from_micros(500),
     Duration::from_millis(1),
     Duration::from_micros(2500),
@@ -25,47 +25,48 @@ pub const BOUNDS: [Duration; 13] = [
 /// Counts durations. Cheap where one thread counts; others may, too.
 #[derive(Debug, Default)]
 pub struct Histogram {
-    buckets: [AtomicU64; BOUNDS.len() + 1],
-    nanoseconds: AtomicU64,
+    buckets: [AtomicU64; BUCKET_BOUNDS.len() + 1],
+    sum_nanos: AtomicU64,
 }
 
 /// What was counted up to some moment.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Counted {
+pub struct HistogramSnapshot {
     /// Times, and how many took at most so long.
-    pub at_most: Vec<(Duration, u64)>,
+    pub cumulative: Vec<(Duration, u64)>,
     /// How many there were.
     pub count: u64,
     /// How long all of them took together.
-    pub seconds: f64,
+    pub sum_seconds: f64,
 }
 
 impl Histogram {
     /// One took so long.
-    pub fn took(&self, time: Duration) {
-        let bucket = BOUNDS.partition_point(|bound| *bound < time);
+    pub fn record(&self, duration: Duration) {
+        let bucket = BUCKET_BOUNDS.partition_point(|bound| *bound < duration);
         self.buckets[bucket].fetch_add(1, Relaxed);
         // Centuries fit.
-        self.nanoseconds.fetch_add(time.as_nanos() as u64, Relaxed);
+        self.sum_nanos
+            .fetch_add(duration.as_nanos() as u64, Relaxed);
     }
 }
 
-impl Counted {
+impl HistogramSnapshot {
     /// What several have counted.
-    pub fn of<'a>(histograms: impl IntoIterator<Item = &'a Histogram>) -> Self {
+    pub fn merge<'a>(histograms: impl IntoIterator<Item = &'a Histogram>) -> Self {
         let mut all = Self {
-            at_most: BOUNDS.map(|bound| (bound, 0)).into(),
+            cumulative: BUCKET_BOUNDS.map(|bound| (bound, 0)).into(),
             ..Self::default()
         };
         for histogram in histograms {
             let mut sum = 0;
-            for (bucket, (_, at_most)) in histogram.buckets.iter().zip(&mut all.at_most) {
+            for (bucket, (_, cumulative)) in histogram.buckets.iter().zip(&mut all.cumulative) {
                 sum += bucket.load(Relaxed);
-                *at_most += sum;
+                *cumulative += sum;
             }
-            let longer = histogram.buckets[BOUNDS.len()].load(Relaxed);
-            all.count += sum + longer;
-            all.seconds += histogram.nanoseconds.load(Relaxed) as f64 / 1e9;
+            let overflow = histogram.buckets[BUCKET_BOUNDS.len()].load(Relaxed);
+            all.count += sum + overflow;
+            all.sum_seconds += histogram.sum_nanos.load(Relaxed) as f64 / 1e9;
         }
         all
     }
@@ -76,17 +77,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bound_belongs_to_its_bucket() {
+    fn bucket_bounds_are_inclusive() {
         let (one, other) = (Histogram::default(), Histogram::default());
         for micros in [0, 500, 501, 1000, 20_000_000] {
-            one.took(Duration::from_micros(micros));
+            one.record(Duration::from_micros(micros));
         }
-        other.took(Duration::from_millis(3));
-        let counted = Counted::of([&one, &other]);
-        let at_most: Vec<u64> = counted.at_most.iter().map(|(_, count)| *count).collect();
-        assert_eq!(at_most[..4], [2, 4, 4, 5]);
-        assert_eq!(at_most[BOUNDS.len() - 1], 5);
-        assert_eq!(counted.count, 6);
-        assert!((counted.seconds - 20.005_001).abs() < 1e-9);
+        other.record(Duration::from_millis(3));
+        let snapshot = HistogramSnapshot::merge([&one, &other]);
+        let cumulative: Vec<u64> = snapshot
+            .cumulative
+            .iter()
+            .map(|(_, count)| *count)
+            .collect();
+        assert_eq!(cumulative[..4], [2, 4, 4, 5]);
+        assert_eq!(cumulative[BUCKET_BOUNDS.len() - 1], 5);
+        assert_eq!(snapshot.count, 6);
+        assert!((snapshot.sum_seconds - 20.005_001).abs() < 1e-9);
     }
 }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 use serde_json::value::RawValue;
 
 /// The text of a string, or the digits of an integer of any size.
-pub fn text(value: &RawValue) -> Option<String> {
+pub fn from_json(value: &RawValue) -> Option<String> {
     let json = value.get();
     let digits = json.strip_prefix('-').unwrap_or(json);
     match digits.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -16,7 +16,7 @@ pub fn text(value: &RawValue) -> Option<String> {
 /// [`text`] for serde's `deserialize_with`.
 pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     let value = Box::<RawValue>::deserialize(deserializer)?;
-    text(&value).ok_or_else(|| D::Error::custom("expected a string or an integer"))
+    from_json(&value).ok_or_else(|| D::Error::custom("expected a string or an integer"))
 }
 
 #[cfg(test)]
@@ -24,8 +24,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_is_a_string_or_an_integer() {
-        let id = |json: &str| text(serde_json::from_str(json).unwrap());
+    fn accepts_strings_and_integers_only() {
+        let id = |json: &str| from_json(serde_json::from_str(json).unwrap());
         for json in ["42", "-1", "18446744073709551617"] {
             assert_eq!(id(json).as_deref(), Some(json));
         }

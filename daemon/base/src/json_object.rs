@@ -13,28 +13,28 @@ const MAX_FIELDS: usize = 1000;
 
 /// The fields of an object, in their order; none comes twice.
 #[derive(Debug, Default)]
-pub struct Object<'a>(pub Vec<(Cow<'a, str>, &'a RawValue)>);
+pub struct RawObject<'a>(pub Vec<(Cow<'a, str>, &'a RawValue)>);
 
 /// A key that borrows from the text if it has no escapes.
 #[derive(Deserialize)]
 struct Key<'a>(#[serde(borrow)] Cow<'a, str>);
 
-impl<'de> Deserialize<'de> for Object<'de> {
+impl<'de> Deserialize<'de> for RawObject<'de> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(Collect)
+        deserializer.deserialize_map(ObjectVisitor)
     }
 }
 
-struct Collect;
+struct ObjectVisitor;
 
-impl<'de> Visitor<'de> for Collect {
-    type Value = Object<'de>;
+impl<'de> Visitor<'de> for ObjectVisitor {
+    type Value = RawObject<'de>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a JSON object")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Object<'de>, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<RawObject<'de>, A::Error> {
         let mut fields: Vec<(Cow<'de, str>, &'de RawValue)> = Vec::new();
         while let Some((Key(name), value)) = map.next_entry()? {
             if fields.iter().any(|(other, _)| *other == name) {
@@ -47,12 +47,12 @@ impl<'de> Visitor<'de> for Collect {
             }
             fields.push((name, value));
         }
-        Ok(Object(fields))
+        Ok(RawObject(fields))
     }
 }
 
 /// What kind of value a JSON text is.
-pub fn kind(value: &RawValue) -> &'static str {
+pub fn describe_type(value: &RawValue) -> &'static str {
     match value.get().as_bytes().first() {
         // As JavaScript writes the end of a text that was cut.
         Some(b'"') if serde_json::from_str::<String>(value.get()).is_err() => {

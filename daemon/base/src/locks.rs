@@ -8,42 +8,42 @@ use std::{
 };
 
 /// Waits for a lock.
-pub fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Waits until nobody writes.
-pub fn read<T>(of: &RwLock<T>) -> RwLockReadGuard<'_, T> {
-    of.read().unwrap_or_else(PoisonError::into_inner)
+pub fn read<T>(rwlock: &RwLock<T>) -> RwLockReadGuard<'_, T> {
+    rwlock.read().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Waits until nobody else reads or writes.
-pub fn write<T>(of: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
-    of.write().unwrap_or_else(PoisonError::into_inner)
+pub fn write<T>(rwlock: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
+    rwlock.write().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Locks that share the load of many keys. Keyed at random, so that nobody can aim at one of them.
 #[derive(Debug)]
-pub struct Stripes<L, const N: usize> {
+pub struct StripedLocks<L, const N: usize> {
     hasher: RandomState,
     /// Each of them.
-    pub all: [L; N],
+    pub stripes: [L; N],
 }
 
-impl<L: Default, const N: usize> Default for Stripes<L, N> {
+impl<L: Default, const N: usize> Default for StripedLocks<L, N> {
     fn default() -> Self {
         Self {
             hasher: RandomState::new(),
-            all: array::from_fn(|_| L::default()),
+            stripes: array::from_fn(|_| L::default()),
         }
     }
 }
 
-impl<L, const N: usize> Stripes<L, N> {
+impl<L, const N: usize> StripedLocks<L, N> {
     /// The lock of a key.
-    pub fn of<K: Hash + ?Sized>(&self, key: &K) -> &L {
+    pub fn for_key<K: Hash + ?Sized>(&self, key: &K) -> &L {
         // A map inside uses the low bits and the top seven.
         let hash = self.hasher.hash_one(key) >> 32;
-        &self.all[hash as usize % N]
+        &self.stripes[hash as usize % N]
     }
 }

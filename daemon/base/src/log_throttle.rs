@@ -6,90 +6,94 @@ use std::sync::{
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-use crate::protocol::frame::cut;
+use crate::protocol::frame::truncate_utf8;
 
 /// How long the log is left alone after a line, in milliseconds.
-const PAUSE_MS: u64 = 60_000;
+const LOG_INTERVAL_MS: u64 = 60_000;
 
 /// Bytes of an example.
-const LONGEST: usize = 200;
+const MAX_EXAMPLE_BYTES: usize = 200;
 
 /// One thing that happens again and again.
 #[derive(Debug, Default)]
-pub struct Recurring {
+pub struct LogThrottle {
     /// When the log may hear of it again, unix milliseconds.
-    next_ms: AtomicU64,
+    next_log_at_ms: AtomicU64,
     /// How often it has happened since the last line.
-    times: AtomicU64,
+    count: AtomicU64,
     /// One of those times.
     example: Mutex<Option<String>>,
 }
 
 /// What a line of the log has to say.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Line {
+pub struct LogSummary {
     /// How often it has happened since the line before.
-    pub times: u64,
+    pub count: u64,
     /// One of those times.
     pub example: String,
 }
 
-impl Recurring {
+impl LogThrottle {
     /// One that has not happened yet.
     pub const fn new() -> Self {
         Self {
-            next_ms: AtomicU64::new(0),
-            times: AtomicU64::new(0),
+            next_log_at_ms: AtomicU64::new(0),
+            count: AtomicU64::new(0),
             example: Mutex::new(None),
         }
     }
 
     /// It has happened once more. Gives what to tell the log, if that has not heard of it for a minute.
-    pub fn add(&self, now_ms: u64, example: impl FnOnce() -> String) -> Option<Line> {
-        self.times.fetch_add(1, Relaxed);
-        if self.may_speak(now_ms) {
-            return Some(self.line(bounded(&example())));
+    pub fn record(&self, now_ms: u64, example: impl FnOnce() -> String) -> Option<LogSummary> {
+        self.count.fetch_add(1, Relaxed);
+        if self.try_claim_log_slot(now_ms) {
+            return Some(self.take_summary(truncate_example(&example())));
         }
         // Whoever finds it locked leaves it to the one who writes.
-        if let Ok(mut kept) = self.example.try_lock()
-            && kept.is_none()
+        if let Ok(mut stored) = self.example.try_lock()
+            && stored.is_none()
         {
-            *kept = Some(bounded(&example()));
+            *stored = Some(truncate_example(&example()));
         }
         None
     }
 
     /// Gives what happened since the last line, once that is a minute old. To be asked every few seconds.
-    pub fn rest(&self, now_ms: u64) -> Option<Line> {
-        if self.times.load(Relaxed) == 0 || !self.may_speak(now_ms) {
+    pub fn flush(&self, now_ms: u64) -> Option<LogSummary> {
+        if self.count.load(Relaxed) == 0 || !self.try_claim_log_slot(now_ms) {
             return None;
         }
-        Some(self.line(String::new()))
+        Some(self.take_summary(String::new()))
     }
 
     /// Whether a line is due, which then is the caller's to write.
-    fn may_speak(&self, now_ms: u64) -> bool {
-        let next = self.next_ms.load(Relaxed);
+    fn try_claim_log_slot(&self, now_ms: u64) -> bool {
+        let next = self.next_log_at_ms.load(Relaxed);
         // The clock may have been put back.
-        let is_due = now_ms >= next || next > now_ms + PAUSE_MS;
-        let then = now_ms + PAUSE_MS;
-        is_due && (self.next_ms.compare_exchange(next, then, Relaxed, Relaxed)).is_ok()
+        let is_due = now_ms >= next || next > now_ms + LOG_INTERVAL_MS;
+        let then = now_ms + LOG_INTERVAL_MS;
+        is_due
+            && (self
+                .next_log_at_ms
+                .compare_exchange(next, then, Relaxed, Relaxed))
+            .is_ok()
     }
 
-    fn line(&self, example: String) -> Line {
-        let kept = self.example.try_lock().ok().and_then(|mut it| it.take());
-        Line {
-            times: self.times.swap(0, Relaxed).max(1),
+    fn take_summary(&self, example: String) -> LogSummary {
+        let stored = self.example.try_lock().ok().and_then(|mut it| it.take());
+        LogSummary {
+            count: self.count.swap(0, Relaxed).max(1),
             example: match example.is_empty() {
-                true => kept.unwrap_or_default(),
+                true => stored.unwrap_or_default(),
                 false => example,
             },
         }
     }
 }
 
-fn bounded(example: &str) -> String {
-    cut(example, LONGEST).to_owned()
+fn truncate_example(example: &str) -> String {
+    truncate_utf8(example, MAX_EXAMPLE_BYTES).to_owned()
 }
 
 #[cfg(test)]
@@ -98,35 +102,40 @@ mod tests {
 
     const NOW: u64 = 1_700_000_000_000;
 
-    fn line(times: u64, example: &str) -> Option<Line> {
+    fn summary(count: u64, example: &str) -> Option<LogSummary> {
         let example = example.to_owned();
-        Some(Line { times, example })
+        Some(LogSummary { count, example })
     }
 
     #[test]
-    fn the_first_is_told_at_once_and_the_others_after_a_minute() {
-        let it = Recurring::new();
-        assert_eq!(it.rest(NOW), None);
-        assert_eq!(it.add(NOW, || "a".into()), line(1, "a"));
+    fn logs_first_occurrence_then_once_a_minute() {
+        let it = LogThrottle::new();
+        assert_eq!(it.flush(NOW), None);
+        assert_eq!(it.record(NOW, || "a".into()), summary(1, "a"));
         for n in 0..1000 {
-            assert_eq!(it.add(NOW + n, || format!("b{n}")), None);
+            assert_eq!(it.record(NOW + n, || format!("b{n}")), None);
         }
-        assert_eq!(it.rest(NOW + PAUSE_MS - 1), None);
-        assert_eq!(it.rest(NOW + PAUSE_MS), line(1000, "b0"));
-        assert_eq!(it.rest(NOW + 2 * PAUSE_MS), None);
-        assert_eq!(it.add(NOW + 2 * PAUSE_MS, || "c".into()), line(1, "c"));
+        assert_eq!(it.flush(NOW + LOG_INTERVAL_MS - 1), None);
+        assert_eq!(it.flush(NOW + LOG_INTERVAL_MS), summary(1000, "b0"));
+        assert_eq!(it.flush(NOW + 2 * LOG_INTERVAL_MS), None);
+        assert_eq!(
+            it.record(NOW + 2 * LOG_INTERVAL_MS, || "c".into()),
+            summary(1, "c")
+        );
     }
 
     #[test]
-    fn a_clock_that_is_put_back_does_not_silence_it() {
-        let it = Recurring::new();
-        assert!(it.add(NOW, String::new).is_some());
-        assert!(it.add(NOW - 3_600_000, String::new).is_some());
+    fn backward_clock_jump_does_not_suppress_logging() {
+        let it = LogThrottle::new();
+        assert!(it.record(NOW, String::new).is_some());
+        assert!(it.record(NOW - 3_600_000, String::new).is_some());
     }
 
     #[test]
-    fn an_example_is_bounded() {
-        let told = Recurring::new().add(NOW, || "ä".repeat(LONGEST)).unwrap();
-        assert_eq!(told.example.len(), LONGEST);
+    fn example_is_truncated() {
+        let logged = LogThrottle::new()
+            .record(NOW, || "ä".repeat(MAX_EXAMPLE_BYTES))
+            .unwrap();
+        assert_eq!(logged.example.len(), MAX_EXAMPLE_BYTES);
     }
 }

@@ -12,21 +12,21 @@ use subtle::ConstantTimeEq as _;
 use tokio::sync::{Semaphore, SemaphorePermit, TryAcquireError};
 
 /// How many hashes are under way at once.
-const RUNNING: usize = 2;
+const MAX_RUNNING: usize = 2;
 /// How many more may be asked for; further ones are refused.
-const QUEUED: usize = 64;
+const MAX_QUEUED: usize = 64;
 /// The same of those who hash apart.
-const QUEUED_APART: usize = 16;
+const MAX_QUEUED_DEDICATED: usize = 16;
 /// What a stored hash may cost: less is no protection, more would be an outage.
-const KIB: std::ops::RangeInclusive<u32> = 7 << 10..=1 << 20;
-const PASSES: std::ops::RangeInclusive<u32> = 1..=16;
+const MEMORY_COST_KIB: std::ops::RangeInclusive<u32> = 7 << 10..=1 << 20;
+const TIME_COST_PASSES: std::ops::RangeInclusive<u32> = 1..=16;
 /// Nobody types more; hashing megabytes would be work for nothing.
-const MAX_PASSWORD: usize = 1024;
+const MAX_PASSWORD_BYTES: usize = 1024;
 /// Bytes of a password that is all that stands before something that anybody may reach.
-pub const LONG: std::ops::RangeInclusive<usize> = 12..=MAX_PASSWORD;
+pub const STRONG_PASSWORD_BYTES: std::ops::RangeInclusive<usize> = 12..=MAX_PASSWORD_BYTES;
 /// Stands in for the hash of a user who does not exist: the time to check it is that of a real one.
 /// No password is known for it, and none would be let in.
-const NOBODY: &str = "$argon2id$v=19$m=19456,t=2,p=1$dGlkaW5ncy1ub2JvZHkhIQ\
+const DUMMY_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$dGlkaW5ncy1ub2JvZHkhIQ\
                       $AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8";
 
 /// Why a password was neither hashed nor judged.
@@ -36,11 +36,11 @@ pub enum PasswordError {
     #[error("too many passwords are being checked")]
     Busy,
     /// The password is empty or too long.
-    #[error("a password must have 1 to {MAX_PASSWORD} bytes")]
-    Length,
+    #[error("a password must have 1 to {MAX_PASSWORD_BYTES} bytes")]
+    InvalidLength,
     /// It is too easily guessed for what it opens, or too long.
-    #[error("a password for this must have {} to {MAX_PASSWORD} bytes", LONG.start())]
-    Short,
+    #[error("a password for this must have {} to {MAX_PASSWORD_BYTES} bytes", STRONG_PASSWORD_BYTES.start())]
+    TooShort,
     /// A stored hash is not one that can be checked, or hashing itself failed.
     #[error("cannot hash: {0}")]
     Hash(HashError),
@@ -48,27 +48,27 @@ pub enum PasswordError {
 
 /// The right to hash, shared by all who need it.
 #[derive(Clone, Debug)]
-pub struct Passwords {
+pub struct PasswordPool {
     running: Arc<Semaphore>,
     queued: Arc<Semaphore>,
-    spare: Arc<Spare>,
+    buffers: Arc<BufferPool>,
 }
 
 /// What hashes took that are done, for the next ones: an allocator may keep what is freed for the
 /// thread that had it, and hashes come on any of hundreds.
 #[derive(Debug, Default)]
-struct Spare(Mutex<Vec<Vec<Block>>>);
+struct BufferPool(Mutex<Vec<Vec<Block>>>);
 
-impl Default for Passwords {
+impl Default for PasswordPool {
     fn default() -> Self {
-        Self::new(RUNNING, QUEUED)
+        Self::new(MAX_RUNNING, MAX_QUEUED)
     }
 }
 
-impl Passwords {
+impl PasswordPool {
     /// A right of its own, one hash at a time: for what is not to wait behind a flood of logins.
-    pub fn apart() -> Self {
-        Self::new(1, QUEUED_APART)
+    pub fn dedicated() -> Self {
+        Self::new(1, MAX_QUEUED_DEDICATED)
     }
 
     fn new(running: usize, queued: usize) -> Self {
@@ -76,7 +76,7 @@ impl Passwords {
         Self {
             running: permits(running),
             queued: permits(running + queued),
-            spare: Arc::default(),
+            buffers: Arc::default(),
         }
     }
 
@@ -84,7 +84,7 @@ impl Passwords {
     pub async fn hash(&self, password: &str) -> Result<String, PasswordError> {
         check_length(password)?;
         let password = password.to_owned();
-        self.run(move || hash_now(&password)).await
+        self.run(move || hash_blocking(&password)).await
     }
 
     /// Whether the password is the one that was hashed. Without a hash it never is, after the same
@@ -94,11 +94,12 @@ impl Passwords {
             return Ok(false);
         }
         let (password, exists) = (password.to_owned(), hash.is_some());
-        let hash = hash.unwrap_or(NOBODY).to_owned();
-        let spare = self.spare.clone();
+        let hash = hash.unwrap_or(DUMMY_HASH).to_owned();
+        let buffers = self.buffers.clone();
         self.run(move || {
-            let is_it = verify_now(&password, &hash, &spare).map_err(PasswordError::Hash)?;
-            Ok(is_it && exists)
+            let is_match =
+                verify_blocking(&password, &hash, &buffers).map_err(PasswordError::Hash)?;
+            Ok(is_match && exists)
         })
         .await
     }
@@ -107,7 +108,7 @@ impl Passwords {
         &self,
         work: impl FnOnce() -> Result<T, PasswordError> + Send + 'static,
     ) -> Result<T, PasswordError> {
-        let _place = self.place()?;
+        let _queue_slot = self.reserve_queue_slot()?;
         let running = self.running.clone().acquire_owned().await;
         let permit = running.expect("the semaphore is never closed");
         let hashed = tokio::task::spawn_blocking(move || {
@@ -120,7 +121,7 @@ impl Passwords {
             .unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()))
     }
 
-    fn place(&self) -> Result<SemaphorePermit<'_>, PasswordError> {
+    fn reserve_queue_slot(&self) -> Result<SemaphorePermit<'_>, PasswordError> {
         self.queued.try_acquire().map_err(|error| match error {
             TryAcquireError::NoPermits | TryAcquireError::Closed => PasswordError::Busy,
         })
@@ -128,14 +129,14 @@ impl Passwords {
 }
 
 /// Hashes a new password with a fresh salt, on the caller's thread.
-pub fn hash_now(password: &str) -> Result<String, PasswordError> {
+pub fn hash_blocking(password: &str) -> Result<String, PasswordError> {
     check_length(password)?;
     let hash = Argon2::default().hash_password(password.as_bytes());
     hash.map(|hash| hash.to_string())
         .map_err(PasswordError::Hash)
 }
 
-fn verify_now(password: &str, hash: &str, spare: &Spare) -> Result<bool, HashError> {
+fn verify_blocking(password: &str, hash: &str, buffers: &BufferPool) -> Result<bool, HashError> {
     let hash = PasswordHash::new(hash)?;
     let (Some(salt), Some(expected)) = (hash.salt, hash.hash) else {
         return Err(HashError::EncodingInvalid);
@@ -143,7 +144,7 @@ fn verify_now(password: &str, hash: &str, spare: &Spare) -> Result<bool, HashErr
     let params = Params::try_from(&hash)?;
     let algorithm = Algorithm::try_from(hash.algorithm.as_str())?;
     let version = hash.version.map_or(Ok(Version::V0x10), Version::try_from)?;
-    let mut memory = spare.take(params.block_count());
+    let mut memory = buffers.take(params.block_count());
     let mut computed = vec![0; expected.len()];
     Argon2::new(algorithm, version, params).hash_password_into_with_memory(
         password.as_bytes(),
@@ -151,58 +152,60 @@ fn verify_now(password: &str, hash: &str, spare: &Spare) -> Result<bool, HashErr
         &mut computed,
         &mut memory,
     )?;
-    spare.put(memory);
+    buffers.put(memory);
     Ok(computed.ct_eq(expected.as_bytes()).into())
 }
 
-impl Spare {
+impl BufferPool {
     fn take(&self, blocks: usize) -> Vec<Block> {
-        let mut memory = self.kept().pop().unwrap_or_default();
+        let mut memory = self.lock().pop().unwrap_or_default();
         memory.resize(blocks, Block::new());
         memory
     }
 
     /// At most as many come back as were under way at once.
     fn put(&self, memory: Vec<Block>) {
-        self.kept().push(memory);
+        self.lock().push(memory);
     }
 
-    fn kept(&self) -> MutexGuard<'_, Vec<Vec<Block>>> {
+    fn lock(&self) -> MutexGuard<'_, Vec<Vec<Block>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// The same of what is all that stands before something that anybody may reach.
-pub fn hash_long(password: &str) -> Result<String, PasswordError> {
-    if LONG.contains(&password.len()) {
-        hash_now(password)
+pub fn hash_strong(password: &str) -> Result<String, PasswordError> {
+    if STRONG_PASSWORD_BYTES.contains(&password.len()) {
+        hash_blocking(password)
     } else {
-        Err(PasswordError::Short)
+        Err(PasswordError::TooShort)
     }
 }
 
 /// Whether a text is a hash that a password can be checked against, at a sane cost.
-pub fn is_hash(text: &str) -> bool {
+pub fn is_valid_hash(text: &str) -> bool {
     PasswordHash::new(text).is_ok_and(|hash| {
-        let whole = hash.salt.is_some() && hash.hash.is_some();
-        let is_sane =
-            |params: Params| KIB.contains(&params.m_cost()) && PASSES.contains(&params.t_cost());
-        whole && text.starts_with("$argon2id$") && Params::try_from(&hash).is_ok_and(is_sane)
+        let is_complete = hash.salt.is_some() && hash.hash.is_some();
+        let is_sane = |params: Params| {
+            MEMORY_COST_KIB.contains(&params.m_cost())
+                && TIME_COST_PASSES.contains(&params.t_cost())
+        };
+        is_complete && text.starts_with("$argon2id$") && Params::try_from(&hash).is_ok_and(is_sane)
     })
 }
 
 fn check_length(password: &str) -> Result<(), PasswordError> {
-    let legal = (1..=MAX_PASSWORD).contains(&password.len());
+    let legal = (1..=MAX_PASSWORD_BYTES).contains(&password.len());
     if legal {
         Ok(())
     } else {
-        Err(PasswordError::Length)
+        Err(PasswordError::InvalidLength)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{NOBODY, PasswordError, Passwords, QUEUED, RUNNING, is_hash};
+    use super::{DUMMY_HASH, MAX_QUEUED, MAX_RUNNING, PasswordError, PasswordPool, is_valid_hash};
     use argon2::Argon2;
     use argon2::password_hash::phc::PasswordHash;
     use std::sync::Arc;
@@ -210,45 +213,45 @@ mod tests {
     use std::time::Duration;
 
     #[tokio::test]
-    async fn a_password_is_known_again() {
-        let passwords = Passwords::default();
+    async fn verifies_only_the_hashed_password() {
+        let passwords = PasswordPool::default();
         let hash = passwords.hash("correct horse").await.unwrap();
         assert!(
             hash.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"),
             "{hash}"
         );
         assert_ne!(passwords.hash("correct horse").await.unwrap(), hash);
-        for (password, is_it) in [
+        for (password, is_match) in [
             ("correct horse", true),
             ("Correct horse", false),
             ("", false),
         ] {
             let verified = passwords.verify(password, Some(&hash)).await;
-            assert_eq!(verified.unwrap(), is_it, "{password}");
+            assert_eq!(verified.unwrap(), is_match, "{password}");
         }
     }
 
     #[tokio::test]
-    async fn nobody_has_a_password_but_the_cost_of_one() {
-        let passwords = Passwords::default();
+    async fn dummy_hash_never_matches_and_costs_the_same() {
+        let passwords = PasswordPool::default();
         assert!(!passwords.verify("anything", None).await.unwrap());
         let parameters = |hash: &str| hash.split('$').take(4).collect::<Vec<_>>().join("$");
         let real = passwords.hash("x").await.unwrap();
-        assert_eq!(parameters(NOBODY), parameters(&real));
-        let nobody = PasswordHash::new(NOBODY).unwrap();
+        assert_eq!(parameters(DUMMY_HASH), parameters(&real));
+        let dummy = PasswordHash::new(DUMMY_HASH).unwrap();
         assert_eq!(
-            nobody.hash.unwrap().len(),
+            dummy.hash.unwrap().len(),
             PasswordHash::new(&real).unwrap().hash.unwrap().len()
         );
         assert!(
-            argon2::Params::try_from(&nobody).is_ok() && Argon2::default().params().p_cost() == 1
+            argon2::Params::try_from(&dummy).is_ok() && Argon2::default().params().p_cost() == 1
         );
     }
 
     #[test]
-    fn hashes_are_told_from_other_texts() {
-        assert!(is_hash(NOBODY));
-        let without_hash = NOBODY.rsplit_once('$').unwrap().0;
+    fn rejects_malformed_or_out_of_range_hashes() {
+        assert!(is_valid_hash(DUMMY_HASH));
+        let without_hash = DUMMY_HASH.rsplit_once('$').unwrap().0;
         let bcrypt = "$2b$10$heqvAkYMez.Va6Et2uXInOnkCT6/uQj1brkrbyG3LpopDklcq7ZOS";
         for text in [
             "",
@@ -256,21 +259,21 @@ mod tests {
             bcrypt,
             without_hash,
             "$argon2id$v=19$nonsense",
-            &NOBODY.replace("m=19456", "m=8"),
-            &NOBODY.replace("m=19456", "m=4000000"),
-            &NOBODY.replace("t=2", "t=20"),
+            &DUMMY_HASH.replace("m=19456", "m=8"),
+            &DUMMY_HASH.replace("m=19456", "m=4000000"),
+            &DUMMY_HASH.replace("t=2", "t=20"),
         ] {
-            assert!(!is_hash(text), "{text}");
+            assert!(!is_valid_hash(text), "{text}");
         }
     }
 
     #[tokio::test]
-    async fn what_cannot_be_hashed_is_refused() {
-        let passwords = Passwords::default();
+    async fn rejects_invalid_length_and_corrupt_hash() {
+        let passwords = PasswordPool::default();
         for password in [String::new(), "x".repeat(1025)] {
             assert!(matches!(
                 passwords.hash(&password).await,
-                Err(PasswordError::Length)
+                Err(PasswordError::InvalidLength)
             ));
         }
         let damaged = passwords.verify("x", Some("$argon2id$v=19$nonsense")).await;
@@ -281,31 +284,31 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn memory_is_used_again() {
-        let passwords = Passwords::default();
+    async fn hash_buffers_are_reused() {
+        let passwords = PasswordPool::default();
         let hash = passwords.hash("x").await.unwrap();
         let checks = (0..10).map(|_| passwords.verify("x", Some(&hash)));
-        for is_it in futures_util::future::join_all(checks).await {
-            assert!(is_it.unwrap());
+        for is_match in futures_util::future::join_all(checks).await {
+            assert!(is_match.unwrap());
         }
-        assert!((1..=RUNNING).contains(&passwords.spare.0.lock().unwrap().len()));
+        assert!((1..=MAX_RUNNING).contains(&passwords.buffers.0.lock().unwrap().len()));
     }
 
     #[tokio::test]
-    async fn few_run_and_few_wait() {
-        let passwords = Passwords::default();
+    async fn limits_running_and_queued_hashes() {
+        let passwords = PasswordPool::default();
         let held = passwords
             .running
             .clone()
-            .acquire_many_owned(RUNNING as u32)
+            .acquire_many_owned(MAX_RUNNING as u32)
             .await
             .unwrap();
         let running = Arc::new(AtomicUsize::new(0));
-        let tasks: Vec<_> = (0..RUNNING + QUEUED)
+        let tasks: Vec<_> = (0..MAX_RUNNING + MAX_QUEUED)
             .map(|_| {
                 let (passwords, running) = (passwords.clone(), running.clone());
                 let work = move || {
-                    assert!(running.fetch_add(1, Ordering::SeqCst) < RUNNING);
+                    assert!(running.fetch_add(1, Ordering::SeqCst) < MAX_RUNNING);
                     std::thread::sleep(Duration::from_millis(1));
                     running.fetch_sub(1, Ordering::SeqCst);
                     Ok(())

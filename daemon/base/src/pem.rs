@@ -32,15 +32,15 @@ pub enum PemError {
     Damaged(usize),
     /// Only this module's reader accepts it.
     #[error("save it in UTF-8 without a byte-order mark, and with its line breaks")]
-    Irregular,
+    NonStandard,
 }
 
-const ENCRYPTED: &str =
+const ENCRYPTED_KEY_HINT: &str =
     "the key is encrypted with a password; decrypt it with `openssl pkey -in FILE -out NEW`";
 
 /// The explanation for each label that is found in place of the expected one.
-const CAUSES: [(&str, &str); 7] = [
-    ("ENCRYPTED PRIVATE KEY", ENCRYPTED),
+const HINTS_BY_LABEL: [(&str, &str); 7] = [
+    ("ENCRYPTED PRIVATE KEY", ENCRYPTED_KEY_HINT),
     (
         "OPENSSH PRIVATE KEY",
         "it has a key of OpenSSH; convert a copy with `ssh-keygen -p -m PKCS8 -f FILE`",
@@ -72,8 +72,9 @@ pub fn read(path: &Path) -> Result<String, PemError> {
     }
     let bytes = std::fs::read(path).map_err(PemError::Read)?;
     // Text around the blocks may be in any encoding.
-    let lossy =
-        || Some(String::from_utf8_lossy(&bytes).into_owned()).filter(|it| it.contains(BEGIN));
+    let lossy = || {
+        Some(String::from_utf8_lossy(&bytes).into_owned()).filter(|it| it.contains(BEGIN_MARKER))
+    };
     text_file::decode(&bytes)
         .ok()
         .or_else(lossy)
@@ -82,11 +83,11 @@ pub fn read(path: &Path) -> Result<String, PemError> {
 
 /// The certificates in a text, in their order; at least one.
 pub fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, PemError> {
-    let wanted = blocks(text).filter(|block| block.label == "CERTIFICATE");
-    let found = wanted.map(|block| block.decode().map(CertificateDer::from));
+    let matching = blocks(text).filter(|block| block.label == "CERTIFICATE");
+    let found = matching.map(|block| block.decode().map(CertificateDer::from));
     let found = found.collect::<Result<Vec<_>, _>>()?;
     match found.is_empty() {
-        true => Err(PemError::NoCertificate(cause(text))),
+        true => Err(PemError::NoCertificate(hint(text))),
         false => Ok(found),
     }
 }
@@ -96,7 +97,7 @@ pub fn private_key(text: &str) -> Result<PrivateKeyDer<'static>, PemError> {
     for block in blocks(text) {
         return Ok(match block.label {
             _ if block.body.is_some_and(|it| it.contains("4,ENCRYPTED")) => {
-                return Err(PemError::NoKey(ENCRYPTED));
+                return Err(PemError::NoKey(ENCRYPTED_KEY_HINT));
             }
             "PRIVATE KEY" => PrivateKeyDer::Pkcs8(block.decode()?.into()),
             "RSA PRIVATE KEY" => PrivateKeyDer::Pkcs1(block.decode()?.into()),
@@ -104,7 +105,7 @@ pub fn private_key(text: &str) -> Result<PrivateKeyDer<'static>, PemError> {
             _ => continue,
         });
     }
-    Err(PemError::NoKey(cause(text)))
+    Err(PemError::NoKey(hint(text)))
 }
 
 /// Checks a file with certificates, and perhaps a key, that a library reads by itself.
@@ -114,21 +115,23 @@ pub fn check_strictly(path: &Path, needs_key: bool) -> Result<(), PemError> {
     if needs_key {
         private_key(&text)?;
     }
-    let seen = CertificateDer::pem_file_iter(path).map_or(0, |found| found.flatten().count());
-    let is_regular = seen == count && (!needs_key || PrivateKeyDer::from_pem_file(path).is_ok());
-    is_regular.then_some(()).ok_or(PemError::Irregular)
+    let parsed_count =
+        CertificateDer::pem_file_iter(path).map_or(0, |found| found.flatten().count());
+    let is_standard =
+        parsed_count == count && (!needs_key || PrivateKeyDer::from_pem_file(path).is_ok());
+    is_standard.then_some(()).ok_or(PemError::NonStandard)
 }
 
-fn cause(text: &str) -> &'static str {
+fn hint(text: &str) -> &'static str {
     let has = |label: &str| blocks(text).any(|block| block.label.ends_with(label));
-    let known = CAUSES.iter().find(|(label, _)| has(label));
+    let known = HINTS_BY_LABEL.iter().find(|(label, _)| has(label));
     known.map_or(
         "PEM is wanted, with lines that begin with five hyphens and BEGIN",
-        |(_, cause)| cause,
+        |(_, hint)| hint,
     )
 }
 
-const BEGIN: &str = "-----BEGIN ";
+const BEGIN_MARKER: &str = "-----BEGIN ";
 
 struct Block<'a> {
     /// Counted from 1.
@@ -139,14 +142,14 @@ struct Block<'a> {
 }
 
 fn blocks(text: &str) -> impl Iterator<Item = Block<'_>> {
-    let begun = text.match_indices(BEGIN).map(|(at, _)| at);
+    let starts = text.match_indices(BEGIN_MARKER).map(|(at, _)| at);
     // A block whose lines are comments has been taken out.
     let is_active = |at: &usize| {
         let line = text[..*at].rsplit(['\n', '\r']).next().unwrap_or_default();
         !line.trim_start().starts_with('#')
     };
-    begun.filter(is_active).enumerate().map(|(index, at)| {
-        let rest = &text[at + BEGIN.len()..];
+    starts.filter(is_active).enumerate().map(|(index, at)| {
+        let rest = &text[at + BEGIN_MARKER.len()..];
         let (label, rest) = rest.split_once("-----").unwrap_or((rest, ""));
         let body = rest
             .split_once("-----")
@@ -164,7 +167,7 @@ impl Block<'_> {
         let damaged = || PemError::Damaged(self.number);
         let body = self.body.ok_or_else(damaged)?;
         let mut body = body.replace("\\n", "").replace("\\r", "");
-        body.retain(|letter| !letter.is_whitespace());
+        body.retain(|ch| !ch.is_whitespace());
         STANDARD.decode(body).map_err(|_| damaged())
     }
 }
@@ -188,7 +191,7 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
         #[test]
-        fn any_line_break_gives_the_same_bytes(
+        fn accepts_any_line_break_style(
             der in prop::collection::vec(any::<u8>(), 1..200),
             line_break in prop::sample::select(&["\n", "\r\n", "\r", "\\n", "\\r\\n", " ", "", "\n  "][..]),
         ) {
@@ -199,14 +202,14 @@ mod tests {
         }
 
         #[test]
-        fn a_key_that_is_cut_short_is_refused(length in 0_usize..160) {
+        fn rejects_truncated_key(length in 0_usize..160) {
             let text = lines("PRIVATE KEY", &[7; 100]).join("\n");
             prop_assert!(private_key(&text[..length]).is_err());
         }
     }
 
     #[test]
-    fn another_kind_of_block_is_named() {
+    fn error_explains_unexpected_block_type() {
         for (label, named) in [
             ("ENCRYPTED PRIVATE KEY", "openssl pkey"),
             ("OPENSSH PRIVATE KEY", "ssh-keygen"),

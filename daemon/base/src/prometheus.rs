@@ -7,28 +7,31 @@ use metrics_exporter_prometheus::{
     formatting::{write_help_line, write_metric_line, write_type_line},
 };
 
-use crate::histogram::Counted;
+use crate::histogram::HistogramSnapshot;
 
 /// The content type of a page: the text format's version 0.0.4, see prometheus.io, "Exposition formats".
-pub const TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The families of one scrape.
-pub struct Page {
+pub struct MetricsPage {
     /// What all names begin with.
     prefix: &'static str,
     /// Counters and gauges.
     registry: PrometheusRecorder,
     /// What the registry cannot write: histograms that come in buckets, and families without a sample.
-    others: Vec<String>,
+    prerendered: Vec<String>,
 }
 
 /// The page that `fill` makes, on a thread that may block: it takes some milliseconds.
-pub async fn page(prefix: &'static str, fill: impl FnOnce(&mut Page) + Send + 'static) -> String {
+pub async fn page(
+    prefix: &'static str,
+    fill: impl FnOnce(&mut MetricsPage) + Send + 'static,
+) -> String {
     let page = tokio::task::spawn_blocking(move || {
-        let mut page = Page {
+        let mut page = MetricsPage {
             prefix,
             registry: PrometheusBuilder::new().build_recorder(),
-            others: Vec::new(),
+            prerendered: Vec::new(),
         };
         fill(&mut page);
         page.text()
@@ -36,9 +39,9 @@ pub async fn page(prefix: &'static str, fill: impl FnOnce(&mut Page) + Send + 's
     page.await.expect("plain numbers are read without a panic")
 }
 
-impl Page {
+impl MetricsPage {
     /// A family with one sample. It is a counter if its name ends in `_total`, else a gauge.
-    pub fn one(&mut self, name: &str, help: &'static str, value: f64) {
+    pub fn metric(&mut self, name: &str, help: &'static str, value: f64) {
         self.family(name, help, [], [([""; 0], value)]);
     }
 
@@ -51,14 +54,14 @@ impl Page {
         samples: impl IntoIterator<Item = ([V; N], f64)>,
     ) {
         let full = format!("{}{name}", self.prefix);
-        let counts = name.ends_with("_total");
+        let is_counter = name.ends_with("_total");
         let mut samples = samples.into_iter().peekable();
         if samples.peek().is_none() {
-            let kind = if counts { "counter" } else { "gauge" };
-            self.others.push(head(&full, kind, help));
+            let kind = if is_counter { "counter" } else { "gauge" };
+            self.prerendered.push(family_header(&full, kind, help));
         }
         with_local_recorder(&self.registry, || {
-            match counts {
+            match is_counter {
                 true => describe_counter!(full.clone(), help),
                 false => describe_gauge!(full.clone(), help),
             }
@@ -66,7 +69,7 @@ impl Page {
                 let values = values.iter().map(V::to_string);
                 let labels = labels.into_iter().zip(values);
                 let labels: Vec<Label> = labels.map(|(name, it)| Label::new(name, it)).collect();
-                match counts {
+                match is_counter {
                     true => counter!(full.clone(), labels).absolute(value as u64),
                     false => gauge!(full.clone(), labels).set(value),
                 }
@@ -75,22 +78,22 @@ impl Page {
     }
 
     /// A family of how long something takes.
-    pub fn histogram(&mut self, name: &str, help: &'static str, counted: &Counted) {
+    pub fn histogram(&mut self, name: &str, help: &'static str, snapshot: &HistogramSnapshot) {
         let name = format!("{}{name}", self.prefix);
-        let mut text = head(&name, "histogram", help);
+        let mut text = family_header(&name, "histogram", help);
         let none = LabelSet::from_key_and_global(&"".into(), &Default::default());
         let mut line = |part, bound: Option<(_, String)>, value: String| {
             write_metric_line(&mut text, &name, Some(part), &none, bound, value, None);
         };
-        for (bound, at_most) in &counted.at_most {
+        for (bound, count) in &snapshot.cumulative {
             let bound = bound.as_secs_f64().to_string();
-            line("bucket", Some(("le", bound)), at_most.to_string());
+            line("bucket", Some(("le", bound)), count.to_string());
         }
-        let all = counted.count.to_string();
+        let all = snapshot.count.to_string();
         line("bucket", Some(("le", "+Inf".to_owned())), all.clone());
-        line("sum", None, counted.seconds.to_string());
+        line("sum", None, snapshot.sum_seconds.to_string());
         line("count", None, all);
-        self.others.push(text);
+        self.prerendered.push(text);
     }
 
     /// All families by name: the registry has them and their samples in any order.
@@ -101,14 +104,14 @@ impl Page {
             lines.sort_unstable();
             lines.join("\n") + "\n"
         });
-        let mut families: Vec<String> = sorted.chain(self.others).collect();
+        let mut families: Vec<String> = sorted.chain(self.prerendered).collect();
         families.sort_unstable();
         families.join("\n")
     }
 }
 
 /// The first lines of a family.
-fn head(name: &str, kind: &str, help: &str) -> String {
+fn family_header(name: &str, kind: &str, help: &str) -> String {
     let mut text = String::new();
     write_help_line(&mut text, name, None, None, help);
     write_type_line(&mut text, name, None, None, kind);
@@ -122,7 +125,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_page_has_what_it_was_given() {
+    async fn renders_all_metric_types() {
         let text = page("t_", |page| {
             page.family(
                 "peers",
@@ -130,17 +133,17 @@ mod tests {
                 ["peer"],
                 [([""; 1], 0.0); 0],
             );
-            page.one("b_seconds", "How long.", 0.25);
+            page.metric("b_seconds", "How long.", 0.25);
             let shards = (0..3).map(|shard| ([shard], 9e15 + f64::from(shard)));
             page.family("a_total", "How many.", ["shard"], shards);
             let urls = [(["a \"b\"\\", "x"], 7.0)];
             page.family("c", "By two.", ["url", "outcome"], urls);
-            let counted = Counted {
-                at_most: vec![(Duration::from_micros(500), 1), (Duration::from_secs(1), 2)],
+            let snapshot = HistogramSnapshot {
+                cumulative: vec![(Duration::from_micros(500), 1), (Duration::from_secs(1), 2)],
                 count: 3,
-                seconds: 2.5,
+                sum_seconds: 2.5,
             };
-            page.histogram("d_seconds", "In buckets.", &counted);
+            page.histogram("d_seconds", "In buckets.", &snapshot);
         });
         let expected = r#"# HELP t_a_total How many.
 # TYPE t_a_total counter

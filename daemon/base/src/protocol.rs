@@ -61,9 +61,9 @@ pub enum DecodeError {
     /// An acknowledgement id that JavaScript could not represent.
     #[error(
         "acknowledgement id is too large, at most {} is allowed",
-        socket::MAX_ID
+        socket::MAX_ACK_ID
     )]
-    Id,
+    IdTooLarge,
     /// The payload does not parse.
     #[error("payload is not valid JSON")]
     Json,
@@ -101,22 +101,22 @@ pub enum DecodeError {
 /// # Errors
 ///
 /// [`DecodeError::Utf8`] if they are not UTF-8.
-pub fn text(bytes: &[u8]) -> Result<&str, DecodeError> {
+pub fn decode_utf8(bytes: &[u8]) -> Result<&str, DecodeError> {
     std::str::from_utf8(bytes).map_err(|_| DecodeError::Utf8)
 }
 
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{ProptestConfig, proptest};
-    use tidings_bounds::within;
+    use tidings_bounds::assert_memory_bound;
 
     use super::*;
 
     #[test]
-    fn only_utf8_is_text() {
-        assert_eq!(text("4€".as_bytes()), Ok("4€"));
-        assert_eq!(text(b"42[\"\xff\"]"), Err(DecodeError::Utf8));
-        assert_eq!(text(b"\xed\xa0\x80"), Err(DecodeError::Utf8));
+    fn rejects_invalid_utf8() {
+        assert_eq!(decode_utf8("4€".as_bytes()), Ok("4€"));
+        assert_eq!(decode_utf8(b"42[\"\xff\"]"), Err(DecodeError::Utf8));
+        assert_eq!(decode_utf8(b"\xed\xa0\x80"), Err(DecodeError::Utf8));
     }
 
     proptest! {
@@ -124,12 +124,12 @@ mod tests {
 
         /// All that a client's text goes through.
         #[test]
-        fn whatever_comes_takes_little_memory(
+        fn memory_is_bounded_for_any_input(
             data in tidings_bounds::json(&["_placeholder", "num"]),
             kind in "(4?(2|3|5[1-3]-|6[1-3]-)[0-9]?|b)",
         ) {
             let text = kind + &data;
-            within(30, text.as_bytes(), || {
+            assert_memory_bound(30, text.as_bytes(), || {
                 for packet in engine::decode_payload(&text) {
                     let Ok(engine::Packet::Message(message)) = packet else { continue };
                     let Ok(packet) = socket::decode(message) else { continue };
@@ -139,28 +139,28 @@ mod tests {
                 }
                 let _ = socket::envelope(&text);
             });
-            within(200, data.as_bytes(), || {
+            assert_memory_bound(200, data.as_bytes(), || {
                 let _ = socket::check_placeholders(&data, 2);
-                socket::fill_in(&data, &[Default::default()], |_| Some("null".into()))
+                socket::replace_placeholders(&data, &[Default::default()], |_| Some("null".into()))
             });
         }
     }
 
     #[test]
-    fn errors_name_what_is_allowed() {
-        let shown = DecodeError::TooManyAttachments.to_string();
+    fn errors_state_the_limit() {
+        let message = DecodeError::TooManyAttachments.to_string();
         assert_eq!(
-            shown,
+            message,
             "packet has too many attachments, at most 10 are allowed"
         );
-        let shown = DecodeError::Id.to_string();
+        let message = DecodeError::IdTooLarge.to_string();
         assert_eq!(
-            shown,
+            message,
             "acknowledgement id is too large, at most 9007199254740991 is allowed"
         );
-        let shown = DecodeError::Depth.to_string();
+        let message = DecodeError::Depth.to_string();
         assert_eq!(
-            shown,
+            message,
             "payload is nested too deeply, at most 1000 levels are allowed"
         );
     }

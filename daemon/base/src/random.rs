@@ -7,7 +7,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 const BASE62: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 /// The largest multiple of 62 in a byte: bytes from here on would favour the first characters.
-const FAIR: u8 = 248;
+const UNBIASED_LIMIT: u8 = 248;
 
 /// `N` random bytes.
 pub fn bytes<const N: usize>() -> [u8; N] {
@@ -20,24 +20,25 @@ pub fn bytes<const N: usize>() -> [u8; N] {
 /// byte out once.
 pub fn fill(bytes: &mut [u8]) {
     /// One system call for the ids of about thirty clients.
-    const AT_ONCE: usize = 1024;
+    const POOL_BYTES: usize = 1024;
     thread_local! {
-        static STOCK: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+        static POOL: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
     }
     // It can only fail before the kernel has gathered its first randomness, long before any start.
-    let ask = |bytes: &mut [u8]| getrandom::fill(bytes).expect("the system gives random bytes");
-    if bytes.len() > AT_ONCE {
-        return ask(bytes);
+    let fill_from_os =
+        |bytes: &mut [u8]| getrandom::fill(bytes).expect("the system gives random bytes");
+    if bytes.len() > POOL_BYTES {
+        return fill_from_os(bytes);
     }
-    STOCK.with_borrow_mut(|stock| {
-        if stock.len() < bytes.len() {
-            stock.resize(AT_ONCE, 0);
-            ask(stock);
+    POOL.with_borrow_mut(|pool| {
+        if pool.len() < bytes.len() {
+            pool.resize(POOL_BYTES, 0);
+            fill_from_os(pool);
         }
-        let kept = stock.len() - bytes.len();
-        bytes.copy_from_slice(&stock[kept..]);
-        stock[kept..].fill(0);
-        stock.truncate(kept);
+        let remaining = pool.len() - bytes.len();
+        bytes.copy_from_slice(&pool[remaining..]);
+        pool[remaining..].fill(0);
+        pool.truncate(remaining);
     });
 }
 
@@ -50,9 +51,12 @@ pub fn session_id() -> String {
 pub fn base62(len: usize) -> String {
     let mut text = String::with_capacity(len);
     while text.len() < len {
-        let fair = bytes::<64>().into_iter().filter(|&byte| byte < FAIR);
+        let unbiased = bytes::<64>()
+            .into_iter()
+            .filter(|&byte| byte < UNBIASED_LIMIT);
         text.extend(
-            fair.take(len - text.len())
+            unbiased
+                .take(len - text.len())
                 .map(|byte| char::from(BASE62[byte as usize % 62])),
         );
     }
@@ -65,7 +69,7 @@ mod tests {
     use std::collections::HashSet;
 
     #[test]
-    fn ids_are_long_and_never_the_same() {
+    fn session_ids_are_unique_and_url_safe() {
         let ids: HashSet<String> = (0..1_000).map(|_| session_id()).collect();
         assert_eq!(ids.len(), 1_000);
         let legal = |b: u8| b.is_ascii_alphanumeric() || b == b'-' || b == b'_';
@@ -73,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn every_character_comes_about_as_often() {
+    fn base62_is_uniformly_distributed() {
         let text = base62(62_000);
         assert_eq!(text.len(), 62_000);
         let mut counts = [0_u32; 128];

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use crate::{
     clock::now_ms,
-    log_throttle::{Line, Recurring},
+    log_throttle::{LogSummary, LogThrottle},
 };
 
 /// Declares the causes: what the log says of each, and the setting that decides.
@@ -41,16 +41,16 @@ causes! {
         come by. A proxy in front must be trusted, and say X-Forwarded-Proto",
         "http.trusted_proxies";
     /// An address has had its new connections.
-    Address:
+    ConnectionRate:
         "an address is refused: it has had its new connections for this minute",
         "limits.connections_per_minute_per_ip";
     /// The same, where the address may hide many clients.
-    SharedAddress:
+    SharedAddressRate:
         "many clients come from one private address, which is refused: if it hides them, as a proxy \
         does, name it in http.trusted_proxies; else raise the limit",
         "limits.connections_per_minute_per_ip";
     /// The node has as many connections as it may.
-    Connections: "clients are refused: this node has as many as it may", "limits.connections";
+    ConnectionLimit: "clients are refused: this node has as many as it may", "limits.connections";
     /// Somebody looks for Socket.IO where it is not.
     Path:
         "a client is refused: it looks for Socket.IO at another path than this node's",
@@ -69,63 +69,63 @@ causes! {
         linked = true if it is a Socket.IO server's",
         "[[namespaces]]";
     /// A packet or a body is too long.
-    Payload: "a client is refused: what it sends is too long", "limits.payload";
+    PayloadTooLarge: "a client is refused: what it sends is too long", "limits.payload";
     /// A client reads more slowly than it is sent to.
     SlowReader:
         "a client is closed: it takes less than it is sent, and too much waits for it",
         "limits.outbox";
     /// A user has sent too many events.
-    Events: "events of a user are refused: there are too many", "limits.events_per_minute_per_user";
+    EventRate: "events of a user are refused: there are too many", "limits.events_per_minute_per_user";
     /// A user has too many rooms.
-    Subscriptions: "a user is refused a room: it is in too many", "limits.subscriptions_per_user";
+    SubscriptionLimit: "a user is refused a room: it is in too many", "limits.subscriptions_per_user";
     /// An address has tried to log in too often.
-    LoginsOfAddress:
+    LoginRatePerIp:
         "a login is refused: there were too many from its address",
         "limits.logins_per_minute_per_ip";
     /// Somebody has tried to log in as one user too often.
-    LoginsOfUser:
+    LoginRatePerUser:
         "a login is refused: there were too many under its name",
         "limits.logins_per_minute_per_user";
     /// A proxy that is to speak the PROXY protocol does not, or not well.
-    NoProxyHeader:
+    MissingProxyHeader:
         "a connection of a trusted proxy is refused: it must begin with a header of the PROXY \
         protocol",
         "http.proxy_protocol";
     /// Somebody speaks the PROXY protocol who is not to.
-    ProxyHeader:
+    UnexpectedProxyHeader:
         "a connection is refused: it begins with a header of the PROXY protocol, which is read \
         with http.proxy_protocol from http.trusted_proxies alone",
         "http.trusted_proxies";
     /// Headers of a trusted proxy name different clients.
-    Headers:
+    ConflictingClientIp:
         "the headers of a trusted proxy name different clients, so it counts as the client: say \
         which header is the proxy's own",
         "http.client_ip_header";
     /// A client shows no session that counts.
-    Session: "a client is not let in: what it shows is no session that counts here", "auth.mode";
+    InvalidSession: "a client is not let in: what it shows is no session that counts here", "auth.mode";
 }
 
 /// What the log has not heard of each.
-static COUNTED: [Recurring; CAUSES.len()] = [const { Recurring::new() }; CAUSES.len()];
+static THROTTLES: [LogThrottle; CAUSES.len()] = [const { LogThrottle::new() }; CAUSES.len()];
 
 impl Cause {
-    fn say(self, line: &Line) {
-        let (what, setting) = self.words();
-        let (times, example) = (line.times, line.example.as_str());
-        tracing::warn!(times, example, setting, "{what}");
+    fn log(self, line: &LogSummary) {
+        let (message, setting) = self.words();
+        let (times, example) = (line.count, line.example.as_str());
+        tracing::warn!(times, example, setting, "{message}");
     }
 }
 
 /// Somebody is refused. `example` says who, if the log is to hear of it.
-pub fn refused(cause: Cause, example: impl FnOnce() -> String) {
-    if let Some(line) = COUNTED[cause as usize].add(now_ms(), example) {
-        cause.say(&line);
+pub fn log_rejection(cause: Cause, example: impl FnOnce() -> String) {
+    if let Some(line) = THROTTLES[cause as usize].record(now_ms(), example) {
+        cause.log(&line);
     }
 }
 
 /// An address is refused, as it has had its new connections. One of a private network may be that of a
 /// proxy or of a container's network, behind which many clients are.
-pub fn crowded(ip: IpAddr) {
+pub fn log_rate_limited_ip(ip: IpAddr) {
     let is_private = match ip.to_canonical() {
         IpAddr::V4(ip) => {
             let [a, b, ..] = ip.octets();
@@ -134,21 +134,23 @@ pub fn crowded(ip: IpAddr) {
         IpAddr::V6(ip) => ip.is_unique_local() || ip.is_loopback(),
     };
     let cause = match is_private {
-        true => Cause::SharedAddress,
-        false => Cause::Address,
+        true => Cause::SharedAddressRate,
+        false => Cause::ConnectionRate,
     };
-    refused(cause, || ip.to_string());
+    log_rejection(cause, || ip.to_string());
 }
 
 /// A path or a namespace that a client named, as the log may have it: what does not look like a name may be
 /// a token.
-pub fn shown(path: &str) -> String {
-    const LONGEST: usize = 16;
-    const DIGITS: usize = 3;
+pub fn redact_path(path: &str) -> String {
+    const MAX_SEGMENT_BYTES: usize = 16;
+    const MAX_SEGMENT_DIGITS: usize = 3;
     let is_name = |part: &&str| {
         let digits = part.bytes().filter(u8::is_ascii_digit).count();
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
-        part.len() <= LONGEST && digits <= DIGITS && part.bytes().all(is_plain)
+        part.len() <= MAX_SEGMENT_BYTES
+            && digits <= MAX_SEGMENT_DIGITS
+            && part.bytes().all(is_plain)
     };
     let path = path.split_once('?').map_or(path, |(path, _)| path);
     let parts = path.split('/').take(8);
@@ -157,11 +159,11 @@ pub fn shown(path: &str) -> String {
 }
 
 /// Tells the log of those whom it has not heard of. To be called every few seconds.
-pub fn tell_rest() {
+pub fn flush() {
     let now_ms = now_ms();
     for cause in CAUSES {
-        if let Some(line) = COUNTED[cause as usize].rest(now_ms) {
-            cause.say(&line);
+        if let Some(line) = THROTTLES[cause as usize].flush(now_ms) {
+            cause.log(&line);
         }
     }
 }
@@ -171,14 +173,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_cause_has_its_own_count() {
+    fn causes_are_listed_in_discriminant_order() {
         for (number, cause) in CAUSES.into_iter().enumerate() {
             assert_eq!(cause as usize, number, "{cause:?}");
         }
     }
 
     #[test]
-    fn what_may_be_a_token_is_not_shown() {
+    fn redacts_token_like_path_segments() {
         for (path, expected) in [
             ("/ws/socket.io/", "/ws/socket.io/"),
             ("/room-12", "/room-12"),
@@ -187,7 +189,7 @@ mod tests {
             ("/eyJhbGciOiJIUzI1NiJ9.e30", "/…"),
             ("/a%20b", "/…"),
         ] {
-            assert_eq!(shown(path), expected);
+            assert_eq!(redact_path(path), expected);
         }
     }
 }

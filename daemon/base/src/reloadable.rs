@@ -7,21 +7,21 @@ use arc_swap::{ArcSwap, Guard};
 /// A value that many read, on every thread and without waiting, and that is replaced as a whole. A
 /// cheap handle; its clones see the same value.
 #[derive(Debug)]
-pub struct Live<T>(Arc<ArcSwap<T>>);
+pub struct Reloadable<T>(Arc<ArcSwap<T>>);
 
-impl<T> Live<T> {
+impl<T> Reloadable<T> {
     /// Begins with a value.
     pub fn new(value: T) -> Self {
         Self(Arc::new(ArcSwap::from_pointee(value)))
     }
 
     /// The value of now. To be let go soon, and not to be held across an await.
-    pub fn now(&self) -> Guard<Arc<T>> {
+    pub fn load(&self) -> Guard<Arc<T>> {
         self.0.load()
     }
 
     /// The value of now, for as long as it is needed.
-    pub fn keep(&self) -> Arc<T> {
+    pub fn load_full(&self) -> Arc<T> {
         self.0.load_full()
     }
 
@@ -32,7 +32,7 @@ impl<T> Live<T> {
 }
 
 // Derived, it would ask for a `T` that can be cloned.
-impl<T> Clone for Live<T> {
+impl<T> Clone for Reloadable<T> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
@@ -43,10 +43,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clones_see_what_replaced_it_and_readers_keep_what_they_have() {
-        let one = Live::new(1);
-        let (other, kept) = (one.clone(), one.keep());
+    fn replace_is_visible_to_clones_but_not_to_snapshots() {
+        let one = Reloadable::new(1);
+        let (other, snapshot) = (one.clone(), one.load_full());
         one.replace(2);
-        assert_eq!((**other.now(), *kept), (2, 1));
+        assert_eq!((**other.load(), *snapshot), (2, 1));
     }
 }

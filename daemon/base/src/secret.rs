@@ -75,9 +75,9 @@ pub fn warning(secret: &str) -> Option<&'static str> {
 
 /// Leaves out the value that a serde error quotes, unless it is too short to be a secret.
 pub fn redact_serde_error(message: &str) -> String {
-    const SHORTEST_SECRET: usize = 12;
+    const MIN_SECRET_BYTES: usize = 12;
     let value = message.find(['"', '`']).zip(message.rfind(", expected"));
-    match value.filter(|(start, end)| end.saturating_sub(*start) >= SHORTEST_SECRET + 2) {
+    match value.filter(|(start, end)| end.saturating_sub(*start) >= MIN_SECRET_BYTES + 2) {
         Some((start, end)) if !message.starts_with("unknown field") => {
             format!("{}***{}", &message[..start], &message[end..])
         }
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_and_line_ends_are_left_out() {
+    fn strips_bom_and_surrounding_whitespace() {
         for file in ["a b", "a b\n", "\u{feff}a b\r\n", " a b\r\n\r\n"] {
             let read = SecretFile::decode(file.as_bytes()).unwrap();
             assert_eq!(read.text, "a b");
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_hardly_meant_is_named() {
+    fn warns_about_likely_paste_mistakes() {
         for (secret, named) in [
             ("\"abc\"", "quotes"),
             ("# the key\nabc", "line break"),

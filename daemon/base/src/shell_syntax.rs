@@ -6,13 +6,13 @@ use std::path::Path;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
     /// The literal value is never intended, and would do harm.
-    Refuse(String),
+    Reject(String),
     /// The literal value may be intended.
     Warn(String),
 }
 
 /// Examines a secret. `advice` says what to write instead.
-pub fn in_secret(text: &str, advice: &str) -> Option<Finding> {
+pub fn check_secret(text: &str, advice: &str) -> Option<Finding> {
     let within = |open, close| {
         text.strip_prefix(open)
             .and_then(|it| it.strip_suffix(close))
@@ -26,26 +26,26 @@ pub fn in_secret(text: &str, advice: &str) -> Option<Finding> {
         .is_some()
         || within("$", "").or(within("%", "%")).is_some_and(is_name);
     match is_placeholder {
-        true => Some(Finding::Refuse(format!(
+        true => Some(Finding::Reject(format!(
             "variables are not expanded, and anyone could guess this placeholder; {advice}"
         ))),
-        false => in_text(text, advice),
+        false => check_text(text, advice),
     }
 }
 
 /// Examines a path. One that exists may hold data, so it is not refused.
-pub fn in_path(text: &str) -> Option<Finding> {
+pub fn check_path(text: &str) -> Option<Finding> {
     let is_expanded =
         text == "~" || ["~/", "$"].iter().any(|it| text.starts_with(it)) || text.contains("${");
-    let what = "~ and variables are not expanded; write the absolute path".to_owned();
+    let message = "~ and variables are not expanded; write the absolute path".to_owned();
     is_expanded.then(|| match Path::new(text).exists() {
-        true => Finding::Warn(what),
-        false => Finding::Refuse(what),
+        true => Finding::Warn(message),
+        false => Finding::Reject(message),
     })
 }
 
 /// Examines any other text.
-pub fn in_text(text: &str, advice: &str) -> Option<Finding> {
+pub fn check_text(text: &str, advice: &str) -> Option<Finding> {
     let has_variable = text
         .split_once("${")
         .is_some_and(|(_, rest)| rest.contains('}'));
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_placeholder_is_no_secret() {
+    fn rejects_variable_placeholder_as_secret() {
         for text in [
             "${API_KEY}",
             "${KEY:-default}",
@@ -67,24 +67,27 @@ mod tests {
             "{{ key }}",
         ] {
             assert!(
-                matches!(in_secret(text, ""), Some(Finding::Refuse(_))),
+                matches!(check_secret(text, ""), Some(Finding::Reject(_))),
                 "{text}"
             );
         }
         assert!(matches!(
-            in_secret("mongodb://u:${P}@db", ""),
+            check_secret("mongodb://u:${P}@db", ""),
             Some(Finding::Warn(_))
         ));
         for text in ["$argon2id$v=19$m=1", "$ECRET", "a${b"] {
-            assert_eq!(in_secret(text, ""), None, "{text}");
+            assert_eq!(check_secret(text, ""), None, "{text}");
         }
     }
 
     #[test]
-    fn a_path_is_not_expanded() {
+    fn rejects_unexpanded_paths() {
         for text in ["~/tidings", "$HOME/tidings", "/srv/${NAME}"] {
-            assert!(matches!(in_path(text), Some(Finding::Refuse(_))), "{text}");
+            assert!(
+                matches!(check_path(text), Some(Finding::Reject(_))),
+                "{text}"
+            );
         }
-        assert_eq!(["/srv/~a", "data~"].map(in_path), [None, None]);
+        assert_eq!(["/srv/~a", "data~"].map(check_path), [None, None]);
     }
 }

@@ -57,7 +57,7 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
         #[test]
-        fn a_text_is_the_same_in_each_encoding(text in "[ -~äß€😀\n]{0,40}") {
+        fn decodes_utf8_and_utf16_with_bom(text in "[ -~äß€😀\n]{0,40}") {
             let marked = format!("\u{feff}{text}");
             let utf16 = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect();
             let files: [Vec<u8>; 4] = [
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn other_encodings_are_refused() {
+    fn rejects_other_encodings() {
         for file in [&b"a\0b\0"[..], b"gr\xfcn", b"\xff\xfea"] {
             assert!(decode(file).is_err(), "{file:?}");
         }

@@ -31,7 +31,7 @@ use crate::{
 
 /// A certificate and its key, both in PEM files.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Tls {
+pub struct TlsPaths {
     /// The certificate chain, leaf first.
     pub cert: PathBuf,
     /// The private key of the leaf.
@@ -71,74 +71,74 @@ pub enum TlsError {
     Mismatch,
     /// Certificate and key cannot be used for another reason.
     #[error("tls.cert and tls.key cannot be used together: {0}")]
-    Pair(#[from] rustls::Error),
+    InvalidPair(#[from] rustls::Error),
 }
 
 /// When a certificate is valid, unix seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Lifetime {
+pub struct Validity {
     /// The first second.
-    pub from: i64,
+    pub not_before: i64,
     /// The last second.
-    pub until: i64,
+    pub not_after: i64,
 }
 
-impl Lifetime {
+impl Validity {
     /// Whether it has begun and has not ended.
-    pub fn holds(self, now: i64) -> bool {
-        (self.from..=self.until).contains(&now)
+    pub fn contains(self, now: i64) -> bool {
+        (self.not_before..=self.not_after).contains(&now)
     }
 
     /// Whether it ends soon: within a week, or the last twelfth of a short life. Its renewal has failed
     /// for long by then.
-    pub fn is_ending(self, now: i64) -> bool {
+    pub fn expires_soon(self, now: i64) -> bool {
         const WEEK: i64 = 7 * 86_400;
-        self.until - now < WEEK.min((self.until - self.from) / 12)
+        self.not_after - now < WEEK.min((self.not_after - self.not_before) / 12)
     }
 
     /// That of a certificate.
-    pub fn of(certificate: &X509Certificate<'_>) -> Self {
+    pub fn from_certificate(certificate: &X509Certificate<'_>) -> Self {
         let validity = certificate.validity();
         Self {
-            from: validity.not_before.timestamp(),
-            until: validity.not_after.timestamp(),
+            not_before: validity.not_before.timestamp(),
+            not_after: validity.not_after.timestamp(),
         }
     }
 }
 
 /// A certificate that can be shown.
 #[derive(Clone)]
-pub struct Shown {
+pub struct ServerCert {
     /// Accepts TLS with it.
     pub acceptor: TlsAcceptor,
     /// When it is valid; `None` if there is none yet, or if that cannot be read.
-    pub lifetime: Option<Lifetime>,
+    pub validity: Option<Validity>,
     /// A name or an address that it is for, if it was read from files and says so.
     pub name: Option<String>,
     /// The files it was read from.
-    pub files: Marks,
+    pub file_stamps: FileStamps,
 }
 
-impl Shown {
+impl ServerCert {
     /// What `answers` chooses for each client, of whom some speak another protocol than HTTP.
-    pub fn answering(
-        answers: Arc<dyn ResolvesServerCert>,
+    pub fn with_resolver(
+        resolver: Arc<dyn ResolvesServerCert>,
         protocol: &[u8],
-        lifetime: Option<Lifetime>,
+        validity: Option<Validity>,
     ) -> Result<Self, rustls::Error> {
-        let mut config = builder()?.with_cert_resolver(answers);
-        config.alpn_protocols = vec![HTTP.to_vec(), protocol.to_vec()];
+        let mut config = builder()?.with_cert_resolver(resolver);
+        config.alpn_protocols = vec![ALPN_HTTP1.to_vec(), protocol.to_vec()];
         Ok(Self {
             acceptor: TlsAcceptor::from(Arc::new(config)),
-            lifetime,
+            validity,
             name: None,
-            files: Marks::NONE,
+            file_stamps: FileStamps::NONE,
         })
     }
 }
 
 /// What clients speak, as TLS calls it.
-const HTTP: &[u8] = b"http/1.1";
+const ALPN_HTTP1: &[u8] = b"http/1.1";
 
 fn builder() -> Result<ConfigBuilder<ServerConfig, WantsServerCert>, rustls::Error> {
     let builder = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
@@ -147,7 +147,7 @@ fn builder() -> Result<ConfigBuilder<ServerConfig, WantsServerCert>, rustls::Err
 }
 
 /// What a client goes by that knows servers by these authorities.
-pub fn trusting(roots: RootCertStore) -> Result<ClientConfig, rustls::Error> {
+pub fn client_config(roots: RootCertStore) -> Result<ClientConfig, rustls::Error> {
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
     let builder = builder.with_safe_default_protocol_versions()?;
     let builder = builder.with_root_certificates(roots);
@@ -156,45 +156,50 @@ pub fn trusting(roots: RootCertStore) -> Result<ClientConfig, rustls::Error> {
 
 /// What tells a renewed file from the one before, for certificate and key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Marks([Option<(u64, u64, i64, i64)>; 2]);
+pub struct FileStamps([Option<(u64, u64, i64, i64)>; 2]);
 
-impl Marks {
+impl FileStamps {
     /// Those of a certificate that is in no file.
     const NONE: Self = Self([None; 2]);
 
     /// The files as they are now.
-    pub fn of(tls: &Tls) -> Self {
-        let mark = |path: &Path| {
-            let about = std::fs::metadata(path).ok()?;
-            Some((about.ino(), about.len(), about.mtime(), about.mtime_nsec()))
+    pub fn read(tls: &TlsPaths) -> Self {
+        let stamp = |path: &Path| {
+            let metadata = std::fs::metadata(path).ok()?;
+            Some((
+                metadata.ino(),
+                metadata.len(),
+                metadata.mtime(),
+                metadata.mtime_nsec(),
+            ))
         };
-        Self([mark(&tls.cert), mark(&tls.key)])
+        Self([stamp(&tls.cert), stamp(&tls.key)])
     }
 }
 
 /// What operators see of the certificates that were shown.
 #[derive(Debug, Default)]
-pub struct Figures {
+pub struct CertificateMetrics {
     renewals: AtomicU64,
     failures: AtomicU64,
     unusable: AtomicBool,
 }
 
-impl Figures {
+impl CertificateMetrics {
     /// Another one is shown.
-    pub fn renewed(&self) {
-        self.mended();
+    pub fn record_renewal(&self) {
+        self.clear_unusable();
         self.renewals.fetch_add(1, Relaxed);
     }
 
     /// Another one was there and cannot be shown.
-    pub fn failed(&self) {
+    pub fn record_failure(&self) {
         self.failures.fetch_add(1, Relaxed);
         self.unusable.store(true, Relaxed);
     }
 
     /// The files hold what is shown.
-    pub fn mended(&self) {
+    pub fn clear_unusable(&self) {
         self.unusable.store(false, Relaxed);
     }
 
@@ -210,7 +215,7 @@ impl Figures {
 }
 
 /// The authorities that a PEM file names.
-pub fn authorities(file: &Path) -> Result<RootCertStore, String> {
+pub fn load_root_store(file: &Path) -> Result<RootCertStore, String> {
     let found = pem::read(file).and_then(|text| pem::certificates(&text));
     let found = found.map_err(|error| error.to_string())?;
     let mut roots = RootCertStore::empty();
@@ -222,10 +227,10 @@ pub fn authorities(file: &Path) -> Result<RootCertStore, String> {
 }
 
 /// Reads the configured certificate; `None` if there is none.
-pub fn acceptor(tls: Option<&Tls>) -> Result<Option<Shown>, TlsError> {
+pub fn acceptor(tls: Option<&TlsPaths>) -> Result<Option<ServerCert>, TlsError> {
     let Some(tls) = tls else { return Ok(None) };
     // Before they are read: a change in between shall be seen as one.
-    let files = Marks::of(tls);
+    let file_stamps = FileStamps::read(tls);
     let file = |key, path: &Path, error: PemError| TlsError::File {
         key,
         path: path.to_owned(),
@@ -243,15 +248,19 @@ pub fn acceptor(tls: Option<&Tls>) -> Result<Option<Shown>, TlsError> {
             _ => None,
         });
     // One that this parser cannot read may still do.
-    let leaf = leaf
-        .ok()
-        .map(|(_, leaf)| (leaf.version, Lifetime::of(&leaf), name_in(&leaf)));
+    let leaf = leaf.ok().map(|(_, leaf)| {
+        (
+            leaf.version,
+            Validity::from_certificate(&leaf),
+            subject_alt_name(&leaf),
+        )
+    });
     if let Some((version, ..)) = &leaf
         && *version != X509Version::V3
     {
         return Err(TlsError::Version(version.0 + 1));
     }
-    let (lifetime, name) = leaf.map(|(_, lifetime, name)| (lifetime, name)).unzip();
+    let (validity, name) = leaf.map(|(_, validity, name)| (validity, name)).unzip();
     let key = pem::read(&tls.key)
         .and_then(|text| pem::private_key(&text))
         .map_err(|error| file("tls.key", &tls.key, error))?;
@@ -259,20 +268,20 @@ pub fn acceptor(tls: Option<&Tls>) -> Result<Option<Shown>, TlsError> {
     let mut config = config.map_err(|error| match error {
         rustls::Error::General(_) => TlsError::KeyType(rsa_bits),
         rustls::Error::InconsistentKeys(_) => TlsError::Mismatch,
-        error => TlsError::Pair(error),
+        error => TlsError::InvalidPair(error),
     })?;
-    config.alpn_protocols = vec![HTTP.to_vec()];
+    config.alpn_protocols = vec![ALPN_HTTP1.to_vec()];
     let acceptor = TlsAcceptor::from(Arc::new(config));
-    Ok(Some(Shown {
+    Ok(Some(ServerCert {
         acceptor,
-        lifetime,
+        validity,
         name: name.flatten(),
-        files,
+        file_stamps,
     }))
 }
 
 /// A name that a certificate is for, else an address. Of all names below a domain it gives one.
-fn name_in(certificate: &X509Certificate<'_>) -> Option<String> {
+fn subject_alt_name(certificate: &X509Certificate<'_>) -> Option<String> {
     let names = certificate.subject_alternative_name().ok()??;
     let names = || names.value.general_names.iter();
     let host = names().find_map(|name| match name {

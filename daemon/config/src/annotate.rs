@@ -1,44 +1,44 @@
 //! The whole configuration written out with its reasons, as `tidings config` prints it.
 
-use super::channels::{CHANNEL_KEYS, Draft, NAMESPACE_KEYS, PARAM_KEYS};
-use super::keys::{Key, SECTIONS};
+use super::channels::{CHANNEL_KEYS, ChannelBuilder, NAMESPACE_KEYS, PARAM_KEYS};
+use super::keys::{ConfigKey, SECTIONS};
 use super::{Channel, Class, Config, Hook, Param, Snapshot, Stored, Stream};
 
 /// The widest line of a comment.
-const WIDTH: usize = 96;
+const MAX_COMMENT_WIDTH: usize = 96;
 
-const HEAD: &str = "\
+const FILE_INTRO: &str = "\
 All settings of Tidings with their defaults. Keep only what you change: what is not said here has \
 the value shown. Each setting is also an environment variable, which then comes first: \
 TIDINGS_LISTEN__PUBLIC=127.0.0.1:9000, lists with commas between their items. A wrong or unknown \
 setting stops the program before it listens; `tidings check` tells without starting it.";
 
-const NAMESPACES: &str = "\
+const NAMESPACES_HELP: &str = "\
 Namespaces: separate places on one connection, each with rooms of its own. Say [[namespaces]] once \
 for each that is to be the gateway's own. Without any, \"/\" is, until a Socket.IO server is linked: from \
 then on that has all of them. If any is linked, so are those that are not named; else they are refused.";
 
-const CHANNELS: &str = "\
+const CHANNELS_HELP: &str = "\
 Channels: what clients may subscribe to. Naming one here replaces all of these, which are made \
 for a trading dashboard. A channel NAME defines the events `subscribe:NAME` and \
 `unsubscribe:NAME`; whoever sends an event to one of its rooms need not know the channel.";
 
-const SNAPSHOT: &str = "\
+const SNAPSHOT_HELP: &str = "\
 The documents in MongoDB that a subscription is answered with, as they are when its rooms are \
 joined.";
 
-const STORED: &str = "\
+const STORED_HELP: &str = "\
 A user's own list of values in MongoDB, such as a watchlist, for a channel with one variable.";
 
-const STREAMS: &str = "\
+const STREAMS_HELP: &str = "\
 Streams: changes in MongoDB that become events. Say [[mongodb.streams]] once for each. They need a \
 replica set; one node of a cluster reads each.";
 
-const HOOKS: &str = "\
+const HOOKS_HELP: &str = "\
 Hooks: URLs of the application that are told of clients, and answer their events. Say [[hooks]] once for \
 each.";
 
-const PARAMS: &str = "\
+const PARAMS_HELP: &str = "\
 What a client may supply for {VARIABLE}; for what is not said here,";
 
 /// A configuration file with every setting at its default, and why it exists.
@@ -47,46 +47,48 @@ pub fn annotated_defaults() -> String {
     // Written as it is read: empty means the host's name.
     config.node.name.clear();
 
-    let mut out = Out::default();
-    out.comment(HEAD);
+    let mut out = TomlWriter::default();
+    out.comment(FILE_INTRO);
     for section in &SECTIONS {
         out.text.push('\n');
-        out.comment(section.why);
+        out.comment(section.help);
         out.line(&format!("[{}]", section.name));
         for key in section.keys {
             out.setting(key, &config);
         }
     }
     out.text.push('\n');
-    out.comment(STREAMS);
-    out.listed("  ", Stream::KEYS);
+    out.comment(STREAMS_HELP);
+    out.document_keys("  ", Stream::KEYS);
     out.text.push('\n');
-    out.comment(HOOKS);
-    out.listed("  ", Hook::KEYS);
+    out.comment(HOOKS_HELP);
+    out.document_keys("  ", Hook::KEYS);
     out.text.push('\n');
-    out.comment(NAMESPACES);
-    out.listed("  ", &NAMESPACE_KEYS);
+    out.comment(NAMESPACES_HELP);
+    out.document_keys("  ", &NAMESPACE_KEYS);
     out.channels(&config);
     out.text
 }
 
 #[derive(Default)]
-struct Out {
+struct TomlWriter {
     text: String,
 }
 
-impl Out {
+impl TomlWriter {
     fn channels(&mut self, config: &Config) {
         self.text.push('\n');
-        self.comment(CHANNELS);
-        self.listed("  ", &CHANNEL_KEYS);
-        let default = inline(&Param::default());
-        self.comment(&format!("  params.VARIABLE: {PARAMS} {default} holds."));
-        self.listed("    ", &PARAM_KEYS);
-        self.comment(&format!("  snapshot: {SNAPSHOT}"));
-        self.listed("    ", Snapshot::KEYS);
-        self.comment(&format!("  stored: {STORED}"));
-        self.listed("    ", Stored::KEYS);
+        self.comment(CHANNELS_HELP);
+        self.document_keys("  ", &CHANNEL_KEYS);
+        let default = inline_table(&Param::default());
+        self.comment(&format!(
+            "  params.VARIABLE: {PARAMS_HELP} {default} holds."
+        ));
+        self.document_keys("    ", &PARAM_KEYS);
+        self.comment(&format!("  snapshot: {SNAPSHOT_HELP}"));
+        self.document_keys("    ", Snapshot::KEYS);
+        self.comment(&format!("  stored: {STORED_HELP}"));
+        self.document_keys("    ", Stored::KEYS);
         for (name, channel) in &config.channels {
             self.line(&format!("\n[channels.{name}]"));
             self.channel(channel);
@@ -94,32 +96,32 @@ impl Out {
     }
 
     fn channel(&mut self, channel: &Channel) {
-        let draft = Draft::from(channel);
-        let is_shown = |key: &&Key<Draft>| match key.name {
+        let draft = ChannelBuilder::from(channel);
+        let is_relevant = |key: &&ConfigKey<ChannelBuilder>| match key.name {
             "interval" => channel.class == Class::Conflated,
-            "window" | "max_entries" | "max_bytes" => draft.says(key.name),
+            "window" | "max_entries" | "max_bytes" => draft.has_retention_setting(key.name),
             _ => true,
         };
-        for key in CHANNEL_KEYS.iter().filter(is_shown) {
+        for key in CHANNEL_KEYS.iter().filter(is_relevant) {
             self.line(&format!("{} = {}", key.name, (key.show)(&draft)));
         }
         for (variable, param) in &channel.params {
-            self.line(&format!("params.{variable} = {}", inline(param)));
+            self.line(&format!("params.{variable} = {}", inline_table(param)));
         }
     }
 
     /// The keys of tables of which there is none by default.
-    fn listed<T>(&mut self, indent: &str, keys: &[Key<T>]) {
+    fn document_keys<T>(&mut self, indent: &str, keys: &[ConfigKey<T>]) {
         for key in keys {
-            self.comment(&format!("{indent}{}: {}", key.name, key.why));
+            self.comment(&format!("{indent}{}: {}", key.name, key.help));
             self.comment(&format!("{indent}  Allowed: {}.", key.allowed));
         }
     }
 
-    fn setting<T>(&mut self, key: &Key<T>, of: &T) {
-        self.comment(key.why);
+    fn setting<T>(&mut self, key: &ConfigKey<T>, table: &T) {
+        self.comment(key.help);
         self.comment(&format!("Allowed: {}.", key.allowed));
-        self.line(&format!("{} = {}", key.name, (key.show)(of)));
+        self.line(&format!("{} = {}", key.name, (key.show)(table)));
     }
 
     fn line(&mut self, line: &str) {
@@ -132,7 +134,7 @@ impl Out {
         let indent = &text[..text.len() - text.trim_start().len()];
         let mut line = format!("#{indent}");
         for word in text.split_whitespace() {
-            if line.len() + 1 + word.len() > WIDTH {
+            if line.len() + 1 + word.len() > MAX_COMMENT_WIDTH {
                 self.line(&line);
                 line = format!("#{indent}");
             }
@@ -143,7 +145,7 @@ impl Out {
     }
 }
 
-fn inline(param: &Param) -> String {
+fn inline_table(param: &Param) -> String {
     let pairs: Vec<_> = PARAM_KEYS
         .iter()
         .map(|key| format!("{} = {}", key.name, (key.show)(param)))
@@ -168,13 +170,13 @@ mod tests {
     }
 
     #[test]
-    fn is_read_back_as_the_defaults() {
+    fn annotated_file_parses_as_default_config() {
         let read = Config::read(&annotated_defaults(), &BTreeMap::new()).unwrap();
         assert_eq!(read, Config::default());
     }
 
     #[test]
-    fn has_every_key_that_the_loader_knows() {
+    fn annotated_file_contains_every_key() {
         let table: Table = annotated_defaults().parse().unwrap();
         for section in &SECTIONS {
             for key in section.keys {
@@ -186,8 +188,8 @@ mod tests {
         // Of what it could say of its own, but what is said for all is good for it.
         let optional = ["window", "max_entries", "max_bytes"];
         for key in &CHANNEL_KEYS {
-            let is_there = watchlist.get(key.name).is_some();
-            assert_eq!(is_there, !optional.contains(&key.name), "{}", key.name);
+            let is_present = watchlist.get(key.name).is_some();
+            assert_eq!(is_present, !optional.contains(&key.name), "{}", key.name);
         }
         for key in &PARAM_KEYS {
             assert!(
@@ -199,17 +201,17 @@ mod tests {
     }
 
     #[test]
-    fn keeps_its_lines_short() {
+    fn comments_fit_max_width() {
         for line in annotated_defaults()
             .lines()
             .filter(|line| line.starts_with('#'))
         {
-            assert!(line.len() <= WIDTH, "{line}");
+            assert!(line.len() <= MAX_COMMENT_WIDTH, "{line}");
         }
     }
 
     #[test]
-    fn the_packaged_example_is_current() {
+    fn packaged_example_is_up_to_date() {
         let packaged = repository_file("packaging/tidings.toml");
         assert!(
             packaged == annotated_defaults(),
@@ -218,9 +220,9 @@ mod tests {
     }
 
     #[test]
-    fn the_manual_lists_the_keys_of_what_may_be_there_often() {
+    fn manual_documents_keys_of_repeatable_tables() {
         let manual = repository_file("docs/configuration.md");
-        fn names<T>(keys: &[Key<T>]) -> Vec<&'static str> {
+        fn names<T>(keys: &[ConfigKey<T>]) -> Vec<&'static str> {
             keys.iter().map(|key| key.name).collect()
         }
         let tables = [
@@ -244,7 +246,7 @@ mod golden {
 
     use super::*;
 
-    fn list<T>(table: &str, keys: &[Key<T>]) -> String {
+    fn list<T>(table: &str, keys: &[ConfigKey<T>]) -> String {
         keys.iter()
             .map(|key| format!("{table}.{}\n", key.name))
             .collect()

@@ -3,21 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::defaults::{CONFLATION_INTERVAL, MAIN_NAMESPACE};
-use super::keys::{Key, key};
+use super::defaults::{DEFAULT_CONFLATION_INTERVAL, MAIN_NAMESPACE};
+use super::keys::{ConfigKey, key};
 use super::problem::{Problem, Problems};
 use super::value_type;
 use super::{
-    Channel, Class, Keeps, Namespace, Param, RoomTemplate, Snapshot, Stored, USER_VARIABLE,
+    Channel, Class, Namespace, Param, Retention, RoomTemplate, Snapshot, Stored, USER_VARIABLE,
 };
 
 /// A channel while it is read: what was said, before what follows from it.
 #[derive(Clone)]
-pub(super) struct Draft {
+pub(super) struct ChannelBuilder {
     rooms: Vec<RoomTemplate>,
     class: Class,
     interval: Option<Duration>,
-    keeps: Keeps,
+    keeps: Retention,
     presence: bool,
     namespace: String,
     pub(super) params: BTreeMap<String, Param>,
@@ -26,7 +26,7 @@ pub(super) struct Draft {
 }
 
 /// The settings of one `[[namespaces]]`.
-pub(super) const NAMESPACE_KEYS: [Key<Namespace>; 2] = [
+pub(super) const NAMESPACE_KEYS: [ConfigKey<Namespace>; 2] = [
     key!(
         value_type::NAMESPACE,
         name,
@@ -45,11 +45,11 @@ macro_rules! maybe {
     (@ $name:ident) => { stringify!($name) };
     (@ $table:ident.$name:ident) => { stringify!($name) };
     ($kind:path, ($($field:tt)+), $default:expr, $why:literal) => {
-        Key {
+        ConfigKey {
             name: maybe!(@ $($field)+),
-            why: $why,
+            help: $why,
             allowed: $kind.allowed,
-            set: |draft: &mut Draft, raw| {
+            set: |draft: &mut ChannelBuilder, raw| {
                 draft.$($field)+ = Some(($kind.read)(raw)?);
                 Ok(())
             },
@@ -61,7 +61,7 @@ macro_rules! maybe {
 }
 
 /// The settings of one `[channels.NAME]`; `params` stands beside them.
-pub(super) const CHANNEL_KEYS: [Key<Draft>; 8] = [
+pub(super) const CHANNEL_KEYS: [ConfigKey<ChannelBuilder>; 8] = [
     key!(
         value_type::ROOMS,
         rooms,
@@ -77,7 +77,7 @@ pub(super) const CHANNEL_KEYS: [Key<Draft>; 8] = [
     maybe!(
         value_type::DURATION,
         (interval),
-        CONFLATION_INTERVAL,
+        DEFAULT_CONFLATION_INTERVAL,
         "Least time between two values of a conflated room; only for that class."
     ),
     maybe!(
@@ -112,13 +112,13 @@ pub(super) const CHANNEL_KEYS: [Key<Draft>; 8] = [
 ];
 
 /// The settings of one `params.VARIABLE`.
-pub(super) const PARAM_KEYS: [Key<Param>; 3] = [
+pub(super) const PARAM_KEYS: [ConfigKey<Param>; 3] = [
     key!(
         value_type::CHARS,
         chars,
         "The characters a client's value may have."
     ),
-    Key {
+    ConfigKey {
         name: "max",
         ..key!(
             value_type::POSITIVE,
@@ -126,7 +126,7 @@ pub(super) const PARAM_KEYS: [Key<Param>; 3] = [
             "The most characters it may have."
         )
     },
-    Key {
+    ConfigKey {
         name: "case",
         ..key!(
             value_type::CASE,
@@ -136,13 +136,13 @@ pub(super) const PARAM_KEYS: [Key<Param>; 3] = [
     },
 ];
 
-impl Default for Draft {
+impl Default for ChannelBuilder {
     fn default() -> Self {
         Self {
             rooms: Vec::new(),
             class: Class::Live,
             interval: None,
-            keeps: Keeps::default(),
+            keeps: Retention::default(),
             presence: false,
             namespace: MAIN_NAMESPACE.into(),
             params: BTreeMap::new(),
@@ -152,13 +152,13 @@ impl Default for Draft {
     }
 }
 
-impl From<&Channel> for Draft {
+impl From<&Channel> for ChannelBuilder {
     fn from(channel: &Channel) -> Self {
         Self {
             rooms: channel.rooms.clone(),
             class: channel.class,
             interval: (!channel.interval.is_zero()).then_some(channel.interval),
-            keeps: channel.keeps,
+            keeps: channel.retention,
             presence: channel.presence,
             namespace: channel.namespace.clone(),
             params: channel.params.clone(),
@@ -168,12 +168,12 @@ impl From<&Channel> for Draft {
     }
 }
 
-impl Draft {
+impl ChannelBuilder {
     /// The channel, once `name`'s own contradictions are reported.
-    pub(super) fn finish(mut self, name: &str, problems: &mut Problems) -> Channel {
+    pub(super) fn build(mut self, name: &str, problems: &mut Problems) -> Channel {
         self.check_rooms(name, problems);
         self.check_interval(name, problems);
-        self.check_keeps(name, problems);
+        self.check_retention(name, problems);
         self.check_presence(name, problems);
         self.check_params(name, problems);
         if let Some(snapshot) = &self.snapshot {
@@ -188,14 +188,14 @@ impl Draft {
             }
         }
         let interval = match self.class {
-            Class::Conflated => self.interval.unwrap_or(CONFLATION_INTERVAL),
+            Class::Conflated => self.interval.unwrap_or(DEFAULT_CONFLATION_INTERVAL),
             Class::Live | Class::Recoverable => Duration::ZERO,
         };
         Channel {
             rooms: self.rooms,
             class: self.class,
             interval,
-            keeps: self.keeps,
+            retention: self.keeps,
             params: self.params,
             presence: self.presence,
             namespace: self.namespace,
@@ -205,7 +205,7 @@ impl Draft {
     }
 
     /// The variable that is meant by a name in lower case, as the environment's names are read.
-    pub(super) fn variable_called(&self, lowered: &str) -> String {
+    pub(super) fn resolve_variable_name(&self, lowered: &str) -> String {
         let mut names = self.rooms.iter().flat_map(RoomTemplate::client_variables);
         let found = names.find(|name| name.to_ascii_lowercase() == lowered);
         found.unwrap_or(lowered).to_owned()
@@ -220,8 +220,8 @@ impl Draft {
     fn check_rooms(&self, name: &str, problems: &mut Problems) {
         let key = format!("channels.{name}.rooms");
         if self.rooms.is_empty() {
-            let what = "a channel needs at least one room, such as [\"news\"]";
-            problems.conflict(&key, "[]", &[], what);
+            let message = "a channel needs at least one room, such as [\"news\"]";
+            problems.add_conflict(&key, "[]", &[], message);
         }
     }
 
@@ -229,45 +229,53 @@ impl Draft {
         let (Some(interval), Class::Live | Class::Recoverable) = (self.interval, self.class) else {
             return;
         };
-        let what = format!(
+        let message = format!(
             "only a channel of class \"conflated\" has an interval; this one is \"{}\"",
             self.class.name()
         );
         let value = (value_type::DURATION.show)(&interval).to_string();
         let class = format!("channels.{name}.class");
-        problems.conflict(&format!("channels.{name}.interval"), value, &[&class], what);
+        problems.add_conflict(
+            &format!("channels.{name}.interval"),
+            value,
+            &[&class],
+            message,
+        );
     }
 
     /// What does not keep anything has nothing to say of how much.
-    fn check_keeps(&self, name: &str, problems: &mut Problems) {
+    fn check_retention(&self, name: &str, problems: &mut Problems) {
         if self.class == Class::Recoverable {
             return;
         }
-        let what = format!(
+        let message = format!(
             "only a channel of class \"recoverable\" keeps events; this one is \"{}\"",
             self.class.name()
         );
         let class = format!("channels.{name}.class");
-        for key in CHANNEL_KEYS.iter().filter(|key| self.says(key.name)) {
+        for key in CHANNEL_KEYS
+            .iter()
+            .filter(|key| self.has_retention_setting(key.name))
+        {
             let value = (key.show)(self).to_string();
             let key = format!("channels.{name}.{}", key.name);
-            problems.conflict(&key, value, &[&class], what.clone());
+            problems.add_conflict(&key, value, &[&class], message.clone());
         }
     }
 
     /// Of who came and who went, only the last would be left.
     fn check_presence(&self, name: &str, problems: &mut Problems) {
         if self.presence && self.class == Class::Conflated {
-            let what = "a channel of class \"conflated\" keeps its newest event only, and cannot \
+            let message = "a channel of class \"conflated\" keeps its newest event only, and cannot \
                         tell of each who comes and goes";
             let class = format!("channels.{name}.class");
             let key = format!("channels.{name}.presence");
-            problems.conflict(&key, "true", &[&class], what);
+            problems.add_conflict(&key, "true", &[&class], message);
         }
     }
 
     /// Whether one of the settings of what is kept was given.
-    pub(super) fn says(&self, key: &str) -> bool {
+    pub(super) fn has_retention_setting(&self, key: &str) -> bool {
         match key {
             "window" => self.keeps.window.is_some(),
             "max_entries" => self.keeps.max_entries.is_some(),
@@ -288,10 +296,10 @@ impl Draft {
             .keys()
             .filter(|param| !known.contains(&param.as_str()))
         {
-            if problems.concerns(&rooms) {
+            if problems.has_problem_for(&rooms) {
                 return;
             }
-            let what = match param.as_str() {
+            let message = match param.as_str() {
                 USER_VARIABLE => "{user} is the session's user: no client supplies it".to_owned(),
                 _ if known.is_empty() => "the channel's rooms have no variable".to_owned(),
                 _ => format!(
@@ -304,7 +312,7 @@ impl Draft {
                 key,
                 value: None,
                 source: None,
-                what,
+                message,
             });
         }
     }

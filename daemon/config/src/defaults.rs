@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{
-    Acme, AdminUi, Auth, Channel, CharSet, Class, Cluster, Config, Drain, Engine, Http, Keeps,
-    Limits, Link, Listen, Log, MongoDb, Namespace, Node, Order, Param, Recovery, RoomTemplate,
-    SharedSession, Snapshot, Stored,
+    Acme, AdminUi, Auth, Channel, CharSet, Class, Cluster, Config, Drain, Engine, Http, Limits,
+    Link, Listen, Log, MongoDb, Namespace, Node, Param, Recovery, Retention, RoomTemplate,
+    SharedSession, Snapshot, SortField, Stored,
 };
 
 /// Least time between two quotes of a symbol, and between two values of any conflated room
 /// whose channel names no interval.
-pub(super) const CONFLATION_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const DEFAULT_CONFLATION_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The namespace that clients join if they name none.
 pub(super) const MAIN_NAMESPACE: &str = "/";
@@ -70,7 +70,7 @@ pub(super) fn trading_profile() -> BTreeMap<String, Channel> {
         upper: true,
     };
     let watchlist = Channel {
-        interval: CONFLATION_INTERVAL,
+        interval: DEFAULT_CONFLATION_INTERVAL,
         params: BTreeMap::from([("symbol".to_owned(), symbol)]),
         ..channel("quote:{symbol}", Class::Conflated)
     };
@@ -86,7 +86,7 @@ fn channel(room: &str, class: Class) -> Channel {
         rooms: vec![RoomTemplate::parse(room).expect("the profile's room names are legal")],
         class,
         interval: Duration::ZERO,
-        keeps: Keeps::default(),
+        retention: Retention::default(),
         params: BTreeMap::new(),
         presence: false,
         namespace: MAIN_NAMESPACE.into(),
@@ -96,7 +96,10 @@ fn channel(room: &str, class: Class) -> Channel {
 }
 
 /// What the channels of a trading dashboard have of MongoDB where that is configured.
-pub(super) fn add_profile_data(channels: &mut BTreeMap<String, Channel>, join_watchlists: bool) {
+pub(super) fn add_profile_mongodb_defaults(
+    channels: &mut BTreeMap<String, Channel>,
+    join_watchlists: bool,
+) {
     for (name, channel) in channels {
         channel.snapshot = channel.snapshot.take().or_else(|| profile_snapshot(name));
         let stored = || profile_stored(name, join_watchlists);
@@ -106,19 +109,19 @@ pub(super) fn add_profile_data(channels: &mut BTreeMap<String, Channel>, join_wa
 
 /// What subscribers of a profile's channel are answered with.
 pub(super) fn profile_snapshot(channel: &str) -> Option<Snapshot> {
-    let newest_first = Order {
+    let newest_first = SortField {
         field: "_id".into(),
-        descends: true,
+        descending: true,
     };
     match channel {
         "portfolio" => Some(Snapshot {
             single: true,
-            ..Snapshot::of_user("portfolios")
+            ..Snapshot::for_user("portfolios")
         }),
         "trades" => Some(Snapshot {
             sort: vec![newest_first],
             limit: 50,
-            ..Snapshot::of_user("trades")
+            ..Snapshot::for_user("trades")
         }),
         _ => None,
     }

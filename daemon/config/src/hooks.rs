@@ -11,10 +11,10 @@ use super::{Config, Secret, Url};
 use crate::tls;
 
 /// What an event is called by which a subscription is asked about.
-const SUBSCRIBE: &str = "subscribe:";
+const SUBSCRIBE_PREFIX: &str = "subscribe:";
 
 /// Events that are told of without a client's having sent one.
-const NOTICES: [&str; 2] = ["connect", "disconnect"];
+const LIFECYCLE_EVENTS: [&str; 2] = ["connect", "disconnect"];
 
 settings! {
     /// A URL, and what is sent there.
@@ -45,18 +45,18 @@ settings! {
 impl Hook {
     /// Whether an event is sent there. Notices, subscriptions and snapshots must be meant: who wants all
     /// events of clients does not want to be asked whether they may subscribe.
-    pub fn wants(&self, event: &str) -> bool {
-        let kind = [SUBSCRIBE, "snapshot:"];
+    pub fn matches_event(&self, event: &str) -> bool {
+        let kind = [SUBSCRIBE_PREFIX, "snapshot:"];
         let kind = kind.into_iter().find(|kind| event.starts_with(kind));
-        let is_notice = NOTICES.contains(&event);
+        let is_lifecycle_event = LIFECYCLE_EVENTS.contains(&event);
         self.events
             .iter()
-            .any(|wanted| match wanted.strip_suffix('*') {
+            .any(|pattern| match pattern.strip_suffix('*') {
                 Some(start) => {
-                    let is_meant = kind.is_none_or(|kind| start.starts_with(kind));
-                    is_meant && !is_notice && event.starts_with(start)
+                    let is_explicit = kind.is_none_or(|kind| start.starts_with(kind));
+                    is_explicit && !is_lifecycle_event && event.starts_with(start)
                 }
-                None => wanted == event,
+                None => pattern == event,
             })
     }
 }
@@ -70,10 +70,10 @@ pub(super) fn warnings(config: &Config) -> impl Iterator<Item = String> {
     config.hooks.iter().flat_map(move |hook| {
         hook.events.iter().filter_map(move |event| {
             let named = event.split_once(':').filter(|(kind, _)| {
-                let kinds = [SUBSCRIBE, "snapshot:"];
+                let kinds = [SUBSCRIBE_PREFIX, "snapshot:"];
                 kinds.contains(&&*format!("{kind}:"))
             });
-            let what = match (named, event.as_str()) {
+            let message = match (named, event.as_str()) {
                 (Some((_, name)), _) if name.contains('*') || is_channel(&hook.namespace, name) => {
                     return None;
                 }
@@ -81,7 +81,7 @@ pub(super) fn warnings(config: &Config) -> impl Iterator<Item = String> {
                 (None, "connection") => "a client's coming is called \"connect\"".to_owned(),
                 (None, _) => return None,
             };
-            Some(format!("hooks.events has {event:?}, and {what}"))
+            Some(format!("hooks.events has {event:?}, and {message}"))
         })
     })
 }
@@ -89,32 +89,32 @@ pub(super) fn warnings(config: &Config) -> impl Iterator<Item = String> {
 /// Reports hooks that cannot be.
 pub(super) fn check(config: &Config, problems: &mut Problems) {
     for (at, hook) in config.hooks.iter().enumerate() {
-        let shown = |text: &str| format!("{text:?}");
+        let quoted = |text: &str| format!("{text:?}");
         if hook.url.expose().is_empty() {
-            let what = format!("must be {}", value_type::URL.allowed);
-            problems.conflict("hooks.url", shown(""), &[], what);
+            let message = format!("must be {}", value_type::URL.allowed);
+            problems.add_conflict("hooks.url", quoted(""), &[], message);
         }
         let others = &config.hooks[..at];
         if others.iter().any(|other| other.url == hook.url) {
-            let what = "is the URL of two hooks: list all its events in one";
-            problems.conflict("hooks.url", format!("{:?}", hook.url), &[], what);
+            let message = "is the URL of two hooks: list all its events in one";
+            problems.add_conflict("hooks.url", format!("{:?}", hook.url), &[], message);
         }
         if hook.events.is_empty() {
-            let what = format!("must be {}", value_type::EVENTS.allowed);
-            problems.conflict("hooks.events", "[]", &[], what);
+            let message = format!("must be {}", value_type::EVENTS.allowed);
+            problems.add_conflict("hooks.events", "[]", &[], message);
         }
         if hook.secret.is_none() {
-            let what = "needed: anybody could send requests to the application otherwise";
-            problems.conflict("hooks.secret", shown(""), &["hooks.secret_file"], what);
+            let message = "needed: anybody could send requests to the application otherwise";
+            problems.add_conflict("hooks.secret", quoted(""), &["hooks.secret_file"], message);
         }
         if let Some(file) = &hook.ca
-            && let Err(what) = tls::authorities(file)
+            && let Err(message) = tls::load_root_store(file)
         {
-            problems.conflict("hooks.ca", format!("{:?}", file.display()), &[], what);
+            problems.add_conflict("hooks.ca", format!("{:?}", file.display()), &[], message);
         }
         let mut known = config.namespaces.iter();
         let named = known.find(|namespace| namespace.matches(&hook.namespace));
-        let what = match named {
+        let message = match named {
             None => "is not among [[namespaces]]",
             Some(named) if named.linked => {
                 "is linked: its server hears of all that clients do, so name another, or remove the hook"
@@ -122,8 +122,8 @@ pub(super) fn check(config: &Config, problems: &mut Problems) {
             Some(_) => continue,
         };
         let others = ["namespaces", "namespaces.name", "namespaces.linked"];
-        let value = shown(&hook.namespace);
-        problems.conflict("hooks.namespace", value, &others, what);
+        let value = quoted(&hook.namespace);
+        problems.add_conflict("hooks.namespace", value, &others, message);
     }
 }
 
@@ -134,15 +134,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_star_stands_for_what_clients_send_and_for_no_more_than_is_named() {
-        let wants = |wanted: &str, event: &str| {
+    fn wildcard_matches_reserved_events_only_with_explicit_prefix() {
+        let wants = |pattern: &str, event: &str| {
             let hook = Hook {
-                events: vec![wanted.to_owned()],
+                events: vec![pattern.to_owned()],
                 ..Hook::default()
             };
-            hook.wants(event)
+            hook.matches_event(event)
         };
-        for (wanted, event, expected) in [
+        for (pattern, event, expected) in [
             ("order:*", "order:place", true),
             ("order:*", "orders", false),
             ("order:place", "order:place", true),
@@ -158,12 +158,12 @@ mod tests {
             ("conn*", "connect", false),
             ("disconnect", "disconnect", true),
         ] {
-            assert_eq!(wants(wanted, event), expected, "{wanted} {event}");
+            assert_eq!(wants(pattern, event), expected, "{pattern} {event}");
         }
     }
 
     #[test]
-    fn what_never_happens_is_warned_of() {
+    fn warns_about_events_that_never_fire() {
         let text = "[[hooks]]\nurl = 'https://a/'\nsecret = '0123456789abcdef'
                     events = ['subscribe:trades', 'subscribe:trade', 'snapshot:*', 'connection']";
         let config = Config::read(text, &BTreeMap::new()).unwrap();
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hook_that_cannot_be_is_refused() {
+    fn invalid_hooks_are_rejected() {
         let good = "url = 'https://app.example/hook'\nevents = ['connect']
                     secret = '0123456789abcdef'\n";
         let read = |text: &str| {
@@ -182,14 +182,14 @@ mod tests {
         };
         let config = read(&format!("[[hooks]]\n{good}")).unwrap();
         assert_eq!(config.hooks[0].timeout, Duration::from_secs(3));
-        for (more, what) in [
+        for (more, message) in [
             ("namespace = '/b'", "hooks.namespace = \"/b\": is not among"),
             ("timeout = '0s'", "hooks.timeout"),
             ("secret_file = '/nowhere'", "hooks.secret_file"),
             ("url2 = ''", "hooks.url2: unknown"),
         ] {
             let error = read(&format!("[[hooks]]\n{good}{more}")).unwrap_err();
-            assert!(error.to_string().contains(what), "{error}");
+            assert!(error.to_string().contains(message), "{error}");
         }
         let bare = read("[[hooks]]\n").unwrap_err().to_string();
         for key in ["hooks.url", "hooks.events", "hooks.secret"] {

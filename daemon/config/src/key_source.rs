@@ -21,8 +21,9 @@ impl KeySource {
     /// Tells a key from a path. A mistyped path must never become a key that can be guessed, so a
     /// secret with a slash counts only with the padding of base64.
     pub(super) fn new(text: &str) -> Self {
-        let is_no_path = |secret: &&str| !secret.contains('/') || secret.ends_with('=');
-        let is_secret = ClusterKey::secrets(text).is_some_and(|all| all.iter().all(is_no_path));
+        let is_not_path = |secret: &&str| !secret.contains('/') || secret.ends_with('=');
+        let is_secret =
+            ClusterKey::split_secrets(text).is_some_and(|all| all.iter().all(is_not_path));
         let is_pem = text.contains("-----") || ClusterKey::from_base64(text).is_some();
         match (is_secret || is_pem) && !Path::new(text).exists() {
             true => Self::Inline(Secret::new(text)),

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use tidings_cluster::address::DEFAULT_PORT;
-use tidings_storage::mongo::session::{DocumentId, FieldPath};
+use tidings_storage::mongo::session::{DocumentIdTemplate, FieldPath};
 use toml::Value;
 
 use super::defaults::host_name;
-use super::source::Raw;
-use super::value_type::{self, WrongValue};
+use super::source::RawSetting;
+use super::value_type::{self, InvalidValue};
 use super::{
     AdminUiMode, AuthMode, ClientIpHeader, Config, KeySource, LogFormat, Origin, Secret, Stream,
     Transports, Url,
@@ -22,13 +22,13 @@ const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 
 /// A setting of a `T`.
-pub(super) struct Key<T: 'static> {
+pub(super) struct ConfigKey<T: 'static> {
     pub(super) name: &'static str,
     /// What it is for, in one or two sentences.
-    pub(super) why: &'static str,
+    pub(super) help: &'static str,
     /// What is allowed, as the end of "must be …".
     pub(super) allowed: &'static str,
-    pub(super) set: fn(&mut T, Raw<'_>) -> Result<(), WrongValue>,
+    pub(super) set: fn(&mut T, RawSetting<'_>) -> Result<(), InvalidValue>,
     pub(super) show: fn(&T) -> Value,
     /// Whether two have different values, also where they are shown alike, as secrets are.
     pub(super) differs: fn(&T, &T) -> bool,
@@ -39,8 +39,8 @@ pub(super) struct Key<T: 'static> {
 /// A table of the file that holds plain settings.
 pub(super) struct Section {
     pub(super) name: &'static str,
-    pub(super) why: &'static str,
-    pub(super) keys: &'static [Key<Config>],
+    pub(super) help: &'static str,
+    pub(super) keys: &'static [ConfigKey<Config>],
 }
 
 /// Declares tables of settings:
@@ -70,7 +70,7 @@ macro_rules! settings {
         impl $table {
             const SECTION: Section = Section {
                 name: stringify!($section),
-                why: concat!($($why),+).trim_ascii_start(),
+                help: concat!($($why),+).trim_ascii_start(),
                 keys: $crate::keys::keys!(($section.) $($settings)*),
             };
         }
@@ -79,7 +79,7 @@ macro_rules! settings {
         $crate::keys::table! { $(#[doc = $why])+ $table { $($settings)* } {} }
 
         impl $table {
-            pub(super) const KEYS: &'static [$crate::keys::Key<Self>] =
+            pub(super) const KEYS: &'static [$crate::keys::ConfigKey<Self>] =
                 $crate::keys::keys!(() $($settings)*);
         }
     };
@@ -134,9 +134,9 @@ macro_rules! key {
     (@) => { false };
     (@ secret) => { true };
     (@ $kind:path, ($($at:tt)*) $name:ident, $why:expr $(, $secret:ident)?) => {
-        $crate::keys::Key {
+        $crate::keys::ConfigKey {
             name: stringify!($name),
-            why: $why,
+            help: $why,
             allowed: $kind.allowed,
             set: |target, raw| {
                 target.$($at)*$name = ($kind.read)(raw)?;
@@ -156,9 +156,9 @@ pub(super) use key;
 /// The two files of `[tls]` stand in an `Option`: naming one of them makes the pair.
 macro_rules! tls_key {
     ($name:ident, $why:literal) => {
-        Key {
+        ConfigKey {
             name: stringify!($name),
-            why: $why,
+            help: $why,
             allowed: value_type::FILE.allowed,
             set: |config, raw| {
                 config.tls.get_or_insert_default().$name = (value_type::FILE.read)(raw)?;
@@ -173,9 +173,9 @@ macro_rules! tls_key {
     };
 }
 
-const TLS: Section = Section {
+const TLS_SECTION: Section = Section {
     name: "tls",
-    why: "The certificate of listen.public, and of listen.private unless that is on loopback. Without one, both speak plain HTTP.",
+    help: "The certificate of listen.public, and of listen.private unless that is on loopback. Without one, both speak plain HTTP.",
     keys: &[
         tls_key!(
             cert,
@@ -189,7 +189,7 @@ const TLS: Section = Section {
 pub(super) const SECTIONS: [Section; 16] = [
     Node::SECTION,
     Listen::SECTION,
-    TLS,
+    TLS_SECTION,
     Acme::SECTION,
     Http::SECTION,
     Auth::SECTION,
@@ -212,7 +212,7 @@ settings! {
         name: String = host_name(), HOST_NAME;
         /// Holds the store (sessions, users, history) and the socket that `tidings user` and its like talk to. Where
         /// there is no such folder, ordinary users have ~/.local/share/tidings instead.
-        data_dir: PathBuf = PathBuf::from("/var/lib/tidings"), FOLDER;
+        data_dir: PathBuf = PathBuf::from("/var/lib/tidings"), DIR;
         /// Threads that carry connections, at most 64; 0 is one per core.
         shards: usize = 0, COUNT;
     }
@@ -231,7 +231,7 @@ settings! {
         /// Where Socket.IO lives on the public listener; the clients' default is the same.
         path: String = "/socket.io/".into(), URL_PATH;
         /// An installed socket.io-client/dist folder, to be served as /socket.io/socket.io.js and so on.
-        client_dir: Option<PathBuf> = None, OPTIONAL_FOLDER;
+        client_dir: Option<PathBuf> = None, OPTIONAL_DIR;
         /// Permits API keys to travel in the clear: listen.private beyond loopback without [tls], and listen.redis
         /// beyond loopback.
         insecure_private: bool = false, BOOLEAN;
@@ -316,7 +316,7 @@ settings! {
         /// is closed.
         outbox: usize = MIB, SIZE;
         /// The head of an HTTP request.
-        header: usize = 16 * KIB, HEADER;
+        header: usize = 16 * KIB, HEADER_SIZE;
         /// The body of a request to the API; of the NDJSON stream, one line.
         api_body: usize = 10_000_000, SIZE;
         /// Attempts to log in from one address.
@@ -428,7 +428,7 @@ settings! {
         user_field: FieldPath = FieldPath::parse("userId").expect("it is one name"), FIELD_PATH;
         /// What the _id of a session's document is made of: connect-mongo's transformId. {sid} is the session id,
         /// {sha256} its SHA-256 in hexadecimal.
-        document_id: DocumentId = DocumentId::parse("{sid}").expect("it has the session id once"), DOCUMENT_ID;
+        document_id: DocumentIdTemplate = DocumentIdTemplate::parse("{sid}").expect("it has the session id once"), DOCUMENT_ID;
         /// What the application encrypts sessions with, if it does: connect-mongo's crypto.secret, or the secret of
         /// its Web Crypto adapter. Better given in the environment, or by secret_file, than written here.
         secret: Option<Secret> = None, OPTIONAL_PASSPHRASE, secret;

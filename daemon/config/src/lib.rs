@@ -66,21 +66,21 @@ pub use keys::{
     Acme, AdminUi, Auth, Cluster, Drain, Engine, Http, Limits, Link, Listen, Log, MongoDb, Node,
     Recovery, SharedSession,
 };
-pub use load::{FILE_VARIABLE, data_dir, environment};
+pub use load::{CONFIG_FILE_VAR, data_dir, environment};
 pub use origin::Origin;
 pub use param::{CharSet, CharSetError, Param};
 pub use problem::{ConfigError, Problem};
-pub use reload::Change;
+pub use reload::ReloadPlan;
 pub use room::{RoomTemplate, RoomTemplateError, USER_VARIABLE};
 pub use secret::Secret;
-pub use snapshot::{Condition, Order, Snapshot, Term};
+pub use snapshot::{Condition, FilterValue, Snapshot, SortField};
 pub use source::Source;
 pub use stored::Stored;
 pub use streams::Stream;
 pub use summary::describe;
 pub use url::Url;
 
-pub use tidings_base::tls::Tls;
+pub use tidings_base::tls::TlsPaths;
 use tidings_base::{passwords, protocol, tls};
 
 /// Everything an operator can decide about one node.
@@ -91,7 +91,7 @@ pub struct Config {
     /// Where it listens.
     pub listen: Listen,
     /// The certificate it shows; without one the listeners speak plain HTTP.
-    pub tls: Option<Tls>,
+    pub tls: Option<TlsPaths>,
     /// How to get one from a CA instead.
     pub acme: Acme,
     /// Whom it trusts about where a request came from.
@@ -137,21 +137,21 @@ impl Acme {
     pub fn hmac_key(&self) -> Option<Vec<u8>> {
         let key = self.eab_hmac_key.as_ref()?;
         // Some CAs write it in one alphabet and some in the other, with padding or without.
-        let letters = key.expose().chars().filter(|it| !it.is_whitespace());
-        let key: String = letters
+        let chars = key.expose().chars().filter(|it| !it.is_whitespace());
+        let key: String = chars
             .map(|letter| match letter {
                 '+' => '-',
                 '/' => '_',
                 letter => letter,
             })
             .collect();
-        let key = HMAC_KEY.decode(key).ok();
+        let key = LENIENT_BASE64.decode(key).ok();
         key.filter(|key| !key.is_empty())
     }
 }
 
 /// Takes what other clients of ACME take, too: bits behind the last byte may be anything.
-const HMAC_KEY: GeneralPurpose = GeneralPurpose::new(
+const LENIENT_BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::URL_SAFE,
     GeneralPurposeConfig::new()
         .with_decode_padding_mode(DecodePaddingMode::Indifferent)
@@ -175,8 +175,9 @@ impl Limits {
     /// Engine.IO handshakes per minute from an address that is held to a limit.
     pub fn connections_per_ip(&self) -> u32 {
         /// A household's, with some reloads of a page.
-        const BY_DEFAULT: u32 = 10;
-        self.connections_per_minute_per_ip.unwrap_or(BY_DEFAULT)
+        const DEFAULT_CONNECTIONS_PER_IP: u32 = 10;
+        self.connections_per_minute_per_ip
+            .unwrap_or(DEFAULT_CONNECTIONS_PER_IP)
     }
 }
 
@@ -271,7 +272,7 @@ pub struct Channel {
     /// Least time between two values of a conflated room; zero for the other classes.
     pub interval: Duration,
     /// What recoverable rooms of the channel keep, where that is not what all keep.
-    pub keeps: Keeps,
+    pub retention: Retention,
     /// A rule for each parameter that the client supplies; none is missing.
     pub params: BTreeMap<String, Param>,
     /// Whether its members are told who comes and goes.
@@ -286,7 +287,7 @@ pub struct Channel {
 
 /// What recoverable rooms of a channel keep; what is not said is as in [`Recovery`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Keeps {
+pub struct Retention {
     /// How long an event is kept.
     pub window: Option<Duration>,
     /// Events per room.
@@ -308,7 +309,7 @@ pub enum Class {
 
 impl Config {
     /// Whether in linked namespaces the backend alone lets clients in.
-    pub fn backend_decides(&self) -> bool {
+    pub fn linked_server_authenticates(&self) -> bool {
         match self.auth.mode {
             AuthMode::Backend => true,
             AuthMode::Auto => !self.names_namespaces,
@@ -318,7 +319,7 @@ impl Config {
 
     /// Whether nothing is said of who the main namespace is for: it is the gateway's own, with channels
     /// that nobody asked for, until a Socket.IO server is linked.
-    pub fn gives_way(&self) -> bool {
+    pub fn yields_to_linked_server(&self) -> bool {
         let is_used = !self.hooks.is_empty() || !self.mongodb.streams.is_empty();
         !self.names_namespaces && !is_used && self.has_profile
     }

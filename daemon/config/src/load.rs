@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use tidings_base::text_file;
 
-use super::channels::Draft;
-use super::keys::Key;
-use super::problem::{ConfigError, Problem, Problems, unknown};
-use super::source::{Raw, Source};
+use super::channels::ChannelBuilder;
+use super::keys::ConfigKey;
+use super::problem::{ConfigError, Problem, Problems, unknown_key_message};
+use super::source::{RawSetting, Source};
 use super::{Config, Url, check, defaults};
 
 mod credentials;
@@ -21,7 +21,7 @@ mod suspicious;
 #[cfg(test)]
 mod tests;
 
-pub use env::FILE_VARIABLE;
+pub use env::CONFIG_FILE_VAR;
 
 impl Config {
     /// Reads the file, or the one that `TIDINGS_CONFIG` names, and lays the environment over it.
@@ -32,7 +32,7 @@ impl Config {
         env: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self, ConfigError> {
         let env: BTreeMap<String, String> = env.into_iter().collect();
-        let named = env.get(FILE_VARIABLE).filter(|path| !path.is_empty());
+        let named = env.get(CONFIG_FILE_VAR).filter(|path| !path.is_empty());
         let text = match file.map(Path::to_owned).or(named.map(PathBuf::from)) {
             Some(path) => {
                 let text = text_file::read(&path);
@@ -47,17 +47,17 @@ impl Config {
     pub(super) fn read(text: &str, env: &BTreeMap<String, String>) -> Result<Self, ConfigError> {
         let table = text.parse().map_err(|error| syntax_error(text, &error))?;
         let mut loader = Loader::new();
-        loader.config.node.data_dir = usual_folder(env);
-        loader.file(&table);
-        if let Some(folder) = env.get(credentials::FOLDER_VARIABLE) {
-            loader.credentials(Path::new(folder));
+        loader.config.node.data_dir = default_data_dir(env);
+        loader.apply_file(&table);
+        if let Some(dir) = env.get(credentials::CREDENTIALS_DIR_VAR) {
+            loader.apply_credentials(Path::new(dir));
         }
         // What a channel has of itself follows from other settings.
-        let is_of_channel = |name: &str| name.starts_with(env::CHANNELS);
+        let is_channel_variable = |name: &str| name.starts_with(env::CHANNELS_ENV_PREFIX);
         let (channels, others): (Vec<_>, Vec<_>) =
-            env.iter().partition(|(name, _)| is_of_channel(name));
+            env.iter().partition(|(name, _)| is_channel_variable(name));
         for (name, value) in others.into_iter().chain(channels) {
-            loader.variable(name, value);
+            loader.apply_env_var(name, value);
         }
         loader.finish()
     }
@@ -75,37 +75,37 @@ pub fn data_dir(
         let text = env.get(name).filter(|text| !text.is_empty());
         text.map(PathBuf::from)
     };
-    let folder = named("TIDINGS_NODE__DATA_DIR");
-    let file = file.map(Path::to_owned).or_else(|| named(FILE_VARIABLE));
-    let (None, Some(file)) = (&folder, file) else {
-        return Some(folder.unwrap_or_else(|| usual_folder(&env)));
+    let dir = named("TIDINGS_NODE__DATA_DIR");
+    let file = file.map(Path::to_owned).or_else(|| named(CONFIG_FILE_VAR));
+    let (None, Some(file)) = (&dir, file) else {
+        return Some(dir.unwrap_or_else(|| default_data_dir(&env)));
     };
     let text = text_file::read(&file).ok()?;
-    let is_said = |line: &&str| line.contains(KEY) && !line.trim_start().starts_with('#');
-    let folder = match (text.parse::<toml::Table>(), text.lines().find(is_said)) {
+    let mentions_key = |line: &&str| line.contains(KEY) && !line.trim_start().starts_with('#');
+    let dir = match (text.parse::<toml::Table>(), text.lines().find(mentions_key)) {
         (Ok(table), _) => table.get("node").and_then(|node| node.get(KEY)).cloned(),
         // Half edited, but this line may be whole.
         (Err(_), Some(line)) => {
             let table: toml::Table = line.parse().ok()?;
-            let folder = table.get(KEY).or_else(|| table.get("node")?.get(KEY));
-            Some(folder?.clone())
+            let dir = table.get(KEY).or_else(|| table.get("node")?.get(KEY));
+            Some(dir?.clone())
         }
         (Err(_), None) => None,
     };
-    let folder = folder.as_ref().and_then(toml::Value::as_str);
-    let folder = folder.map(PathBuf::from);
-    Some(folder.unwrap_or_else(|| usual_folder(&env)))
+    let dir = dir.as_ref().and_then(toml::Value::as_str);
+    let dir = dir.map(PathBuf::from);
+    Some(dir.unwrap_or_else(|| default_data_dir(&env)))
 }
 
 /// Where data is if nobody says.
-fn usual_folder(env: &BTreeMap<String, String>) -> PathBuf {
+fn default_data_dir(env: &BTreeMap<String, String>) -> PathBuf {
     let service = Config::default().node.data_dir;
-    let own = own_folder(env).filter(|_| !rustix::process::geteuid().is_root());
-    own.map_or(service.clone(), |own| begun(own, service))
+    let own = user_data_dir(env).filter(|_| !rustix::process::geteuid().is_root());
+    own.map_or(service.clone(), |own| choose_data_dir(own, service))
 }
 
 /// The service's folder or, where there is none, an ordinary user's own. Whoever has begun in his own stays there.
-fn begun(own: PathBuf, service: PathBuf) -> PathBuf {
+fn choose_data_dir(own: PathBuf, service: PathBuf) -> PathBuf {
     match own.exists() || !service.exists() {
         true => own,
         false => service,
@@ -113,7 +113,7 @@ fn begun(own: PathBuf, service: PathBuf) -> PathBuf {
 }
 
 /// As the XDG Base Directory Specification has it: a path that is not absolute does not count.
-fn own_folder(env: &BTreeMap<String, String>) -> Option<PathBuf> {
+fn user_data_dir(env: &BTreeMap<String, String>) -> Option<PathBuf> {
     let path = |name| {
         env.get(name)
             .map(PathBuf::from)
@@ -138,8 +138,11 @@ fn syntax_error(text: &str, error: &toml::de::Error) -> ConfigError {
         .count();
     let mut message = error.message().replace('\n', ", ");
     // Copied from a web page, it looks like a space.
-    let written = text.lines().nth(line - 1).unwrap_or_default();
-    if let Some(c) = written.chars().find(|c| c.is_whitespace() && !c.is_ascii()) {
+    let line_text = text.lines().nth(line - 1).unwrap_or_default();
+    if let Some(c) = line_text
+        .chars()
+        .find(|c| c.is_whitespace() && !c.is_ascii())
+    {
         let code = u32::from(c);
         message += &format!("; the line has a space of another kind (U+{code:04X})");
     }
@@ -149,9 +152,9 @@ fn syntax_error(text: &str, error: &toml::de::Error) -> ConfigError {
 /// A configuration in the making: the defaults, changed by each setting in turn.
 struct Loader {
     config: Config,
-    channels: BTreeMap<String, Draft>,
+    channels: BTreeMap<String, ChannelBuilder>,
     /// Whether the channels are still those of the profile.
-    is_profile: bool,
+    uses_default_channels: bool,
     problems: Problems,
 }
 
@@ -165,7 +168,7 @@ impl Loader {
         Self {
             channels: channels.collect(),
             config,
-            is_profile: true,
+            uses_default_channels: true,
             problems: Problems::default(),
         }
     }
@@ -174,40 +177,45 @@ impl Loader {
     fn finish(mut self) -> Result<Config, ConfigError> {
         let problems = &mut self.problems;
         let channels = self.channels.into_iter().map(|(name, draft)| {
-            let channel = draft.finish(&name, problems);
+            let channel = draft.build(&name, problems);
             (name, channel)
         });
         self.config.channels = channels.collect();
         self.config.has_profile = self.config.channels == defaults::trading_profile();
         let mut linked = self.config.namespaces.iter().filter(|it| it.linked);
-        if self.is_profile && linked.any(|it| it.matches(defaults::MAIN_NAMESPACE)) {
+        if self.uses_default_channels && linked.any(|it| it.matches(defaults::MAIN_NAMESPACE)) {
             // Its server answers all events, as it did before it was linked.
             self.config.channels.clear();
         }
-        secrets::read_files(&mut self.config, &mut self.problems);
-        if self.is_profile && self.config.mongodb.uri.is_some() && self.config.mongodb.snapshots {
+        secrets::read_secret_files(&mut self.config, &mut self.problems);
+        if self.uses_default_channels
+            && self.config.mongodb.uri.is_some()
+            && self.config.mongodb.snapshots
+        {
             let join_watchlists = self.config.mongodb.join_watchlists;
-            defaults::add_profile_data(&mut self.config.channels, join_watchlists);
+            defaults::add_profile_mongodb_defaults(&mut self.config.channels, join_watchlists);
         }
-        self.config.tls.take_if(|tls| *tls == super::Tls::default());
-        check::refuse_conflicts(&self.config, &mut self.problems);
-        self.config.remarks = self.problems.take_remarks();
+        self.config
+            .tls
+            .take_if(|tls| *tls == super::TlsPaths::default());
+        check::check_conflicts(&self.config, &mut self.problems);
+        self.config.remarks = self.problems.take_warnings();
         self.problems.into_result()?;
         Ok(self.config)
     }
 }
 
 /// Where a setting stands, and who wrote it.
-struct Place<'a> {
+struct Location<'a> {
     /// The path of its table, empty at the top.
     table: &'a str,
     name: &'a str,
     source: Source,
     /// Names that may stand there too, but are read elsewhere.
-    beside: &'static [&'static str],
+    sibling_keys: &'static [&'static str],
 }
 
-impl Place<'_> {
+impl Location<'_> {
     fn key(&self) -> String {
         match self.table {
             "" => self.name.to_owned(),
@@ -215,12 +223,12 @@ impl Place<'_> {
         }
     }
 
-    fn problem(self, value: Option<String>, what: String) -> Problem {
+    fn problem(self, value: Option<String>, message: String) -> Problem {
         Problem {
             key: self.key(),
             value,
             source: Some(self.source),
-            what,
+            message,
         }
     }
 }
@@ -228,24 +236,30 @@ impl Place<'_> {
 /// Reads one value into `target`, if `keys` has its name.
 fn assign<T>(
     target: &mut T,
-    keys: &[Key<T>],
-    place: Place<'_>,
-    raw: Raw<'_>,
+    keys: &[ConfigKey<T>],
+    location: Location<'_>,
+    raw: RawSetting<'_>,
     problems: &mut Problems,
 ) {
-    let Some(key) = keys.iter().find(|key| key.name == place.name) else {
+    let Some(key) = keys.iter().find(|key| key.name == location.name) else {
         let known = keys.iter().map(|key| key.name);
-        let what = unknown(place.name, known.chain(place.beside.iter().copied()));
-        return problems.add(place.problem(None, what));
+        let message = unknown_key_message(
+            location.name,
+            known.chain(location.sibling_keys.iter().copied()),
+        );
+        return problems.add(location.problem(None, message));
     };
-    if let Some(what) = suspicious::check(key, &place, raw, problems) {
-        return problems.add(place.problem(None, what));
+    if let Some(message) = suspicious::check(key, &location, raw, problems) {
+        return problems.add(location.problem(None, message));
     }
-    let Err(refusal) = (key.set)(target, raw) else {
+    let Err(invalid) = (key.set)(target, raw) else {
         let months = raw.text().filter(|_| key.allowed.contains("duration"));
         if let Some(text) = months.filter(|text| text.contains('M')) {
-            let what = "`M` stands for months; minutes are `m`";
-            problems.remark(format!("{}.{} = {text:?}: {what}", place.table, place.name));
+            let message = "`M` stands for months; minutes are `m`";
+            problems.warn(format!(
+                "{}.{} = {text:?}: {message}",
+                location.table, location.name
+            ));
         }
         return;
     };
@@ -254,9 +268,9 @@ fn assign<T>(
         Some(text) if text.contains("://") => format!("{:?}", Url::new(text)),
         _ => raw.to_string(),
     };
-    let what = match refusal.0.filter(|detail| !detail.contains("PRIVATE KEY")) {
+    let message = match invalid.0.filter(|detail| !detail.contains("PRIVATE KEY")) {
         Some(detail) => format!("must be {} ({detail})", key.allowed),
         None => format!("must be {}", key.allowed),
     };
-    problems.add(place.problem(Some(value), what));
+    problems.add(location.problem(Some(value), message));
 }

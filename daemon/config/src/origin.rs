@@ -17,14 +17,14 @@ impl Origin {
         if text == "*" {
             return Some(Self::Any);
         }
-        normalised(text).map(Self::Exact)
+        normalize(text).map(Self::Exact)
     }
 
     /// Whether a request with this `Origin` header is from here.
     pub fn matches(&self, header: &str) -> bool {
         match self {
             Self::Any => true,
-            Self::Exact(origin) => normalised(header).as_deref() == Some(origin),
+            Self::Exact(origin) => normalize(header).as_deref() == Some(origin),
         }
     }
 }
@@ -40,33 +40,33 @@ impl fmt::Display for Origin {
 
 /// What pages say that a program loads from disk, as Electron and Cordova do; a browser says `null`
 /// for sandboxed frames, too.
-const PAGES_FROM_DISK: [&str; 2] = ["null", "file://"];
+const LOCAL_FILE_ORIGINS: [&str; 2] = ["null", "file://"];
 
-fn normalised(text: &str) -> Option<String> {
+fn normalize(text: &str) -> Option<String> {
     let text = text.to_ascii_lowercase();
-    if PAGES_FROM_DISK.contains(&&*text) {
+    if LOCAL_FILE_ORIGINS.contains(&&*text) {
         return Some(text);
     }
     let (scheme, authority) = text.split_once("://")?;
     let uri: hyper::http::uri::Authority = authority.parse().ok()?;
-    let legal_scheme = scheme.starts_with(|c: char| c.is_ascii_lowercase())
+    let is_valid_scheme = scheme.starts_with(|c: char| c.is_ascii_lowercase())
         && scheme
             .bytes()
             .all(|b| b.is_ascii_alphanumeric() || b"+-.".contains(&b));
     let has_user = authority.contains('@');
-    let port_is_legal = authority
+    let is_valid_port = authority
         .rsplit_once(':')
         .is_none_or(|(_, port)| port.ends_with(']') || port.parse::<u16>().is_ok());
-    if !legal_scheme || has_user || !port_is_legal || uri.host().is_empty() {
+    if !is_valid_scheme || has_user || !is_valid_port || uri.host().is_empty() {
         return None;
     }
-    let usual = match scheme {
+    let default_port = match scheme {
         "http" | "ws" => Some(80),
         "https" | "wss" => Some(443),
         _ => None,
     };
     Some(match uri.port_u16() {
-        Some(port) if Some(port) != usual => format!("{scheme}://{}:{port}", uri.host()),
+        Some(port) if Some(port) != default_port => format!("{scheme}://{}:{port}", uri.host()),
         _ => format!("{scheme}://{}", uri.host()),
     })
 }
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_origin_has_one_form() {
+    fn origins_are_normalized() {
         for (text, form) in [
             ("https://App.Example", "https://app.example"),
             ("https://app.example:443", "https://app.example"),
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_origin_is_refused() {
+    fn invalid_origins_are_rejected() {
         for text in [
             "",
             "app.example",

@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// How many characters a parameter may have unless its channel says otherwise.
-const DEFAULT_MAX: usize = 64;
+const DEFAULT_MAX_LEN: usize = 64;
 
 /// The characters a parameter may have unless its channel says otherwise.
 const DEFAULT_CHARS: &str = "A-Za-z0-9_.@:=^/-";
@@ -41,7 +41,7 @@ impl Default for Param {
     fn default() -> Self {
         Self {
             chars: CharSet::parse(DEFAULT_CHARS).expect("the default character set is legal"),
-            max_len: DEFAULT_MAX,
+            max_len: DEFAULT_MAX_LEN,
             upper: false,
         }
     }
@@ -65,10 +65,10 @@ pub enum CharSetError {
     Empty,
     /// It names something that may not stand in a room name.
     #[error("has the control character {0:?}")]
-    Control(char),
+    ControlChar(char),
     /// A range whose end comes before its start.
     #[error("has the range {0}-{1}, which runs backwards")]
-    Backwards(char, char),
+    ReversedRange(char, char),
 }
 
 impl CharSet {
@@ -81,21 +81,21 @@ impl CharSet {
             return Err(CharSetError::Empty);
         }
         if let Some(c) = spec.chars().find(|c| c.is_control()) {
-            return Err(CharSetError::Control(c));
+            return Err(CharSetError::ControlChar(c));
         }
-        let spelled: Vec<char> = match spec {
+        let chars: Vec<char> = match spec {
             Self::ANY => vec![' ', '-', char::MAX],
             _ => spec.chars().collect(),
         };
         let mut ranges = Vec::new();
-        let mut rest = &spelled[..];
+        let mut rest = &chars[..];
         while let [first, tail @ ..] = rest {
             let (last, tail) = match tail {
                 ['-', last, tail @ ..] => (last, tail),
                 _ => (first, tail),
             };
             if last < first {
-                return Err(CharSetError::Backwards(*first, *last));
+                return Err(CharSetError::ReversedRange(*first, *last));
             }
             ranges.push((*first, *last));
             rest = tail;
@@ -151,12 +151,12 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_no_set() {
+    fn rejects_invalid_char_sets() {
         assert_eq!(CharSet::parse(""), Err(CharSetError::Empty));
-        assert_eq!(CharSet::parse("a\n"), Err(CharSetError::Control('\n')));
+        assert_eq!(CharSet::parse("a\n"), Err(CharSetError::ControlChar('\n')));
         assert_eq!(
             CharSet::parse("z-a"),
-            Err(CharSetError::Backwards('z', 'a'))
+            Err(CharSetError::ReversedRange('z', 'a'))
         );
     }
 
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn any_text_is_what_people_call_their_rooms() {
+    fn any_text_accepts_unicode_but_not_control_characters() {
         let names = ["my room", "général", "日本語", "🎲", "a:b/c"];
         for chars in [CharSet::ANY, " -\u{10ffff}"] {
             let chars = CharSet::parse(chars).unwrap();

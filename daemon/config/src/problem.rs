@@ -12,7 +12,7 @@ use super::source::Source;
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file cannot be read.
-    #[error("cannot read the configuration file {}: {error}", shown(path))]
+    #[error("cannot read the configuration file {}: {error}", display_path(path))]
     Read {
         /// The file that was asked for.
         path: PathBuf,
@@ -28,12 +28,12 @@ pub enum ConfigError {
         message: String,
     },
     /// Some settings are wrong; all that could be found are here.
-    #[error("{}", listed(.0))]
+    #[error("{}", format_problems(.0))]
     Problems(Vec<Problem>),
 }
 
 /// A path, unless it is the text of a file, which has secrets.
-fn shown(path: &Path) -> String {
+fn display_path(path: &Path) -> String {
     let text = path.display().to_string();
     match text.contains(['=', '\n']) {
         true => redact_path(path),
@@ -41,7 +41,7 @@ fn shown(path: &Path) -> String {
     }
 }
 
-fn listed(problems: &[Problem]) -> String {
+fn format_problems(problems: &[Problem]) -> String {
     let lines: Vec<_> = problems
         .iter()
         .map(|problem| format!("  {problem}"))
@@ -68,7 +68,7 @@ pub struct Problem {
     /// Where it was found; nothing if it stands nowhere or the problem lies in a combination.
     pub source: Option<Source>,
     /// What is wrong with it and what is allowed.
-    pub what: String,
+    pub message: String,
 }
 
 impl fmt::Display for Problem {
@@ -82,70 +82,73 @@ impl fmt::Display for Problem {
             Some(Source::Credential(name)) => write!(f, " (from the credential {name})")?,
             Some(Source::File) | None => {}
         }
-        write!(f, ": {}", self.what)
+        write!(f, ": {}", self.message)
     }
 }
 
 /// The problems found so far, and what is allowed and yet looks odd.
 #[derive(Default)]
 pub(super) struct Problems {
-    found: Vec<Problem>,
-    remarks: Vec<String>,
+    errors: Vec<Problem>,
+    warnings: Vec<String>,
 }
 
 impl Problems {
     pub(super) fn add(&mut self, problem: Problem) {
-        self.found.push(problem);
+        self.errors.push(problem);
     }
 
     /// Notes what a setting may not have been meant to say.
-    pub(super) fn remark(&mut self, text: String) {
-        self.remarks.push(text);
+    pub(super) fn warn(&mut self, text: String) {
+        self.warnings.push(text);
     }
 
     /// What was noted so far.
-    pub(super) fn take_remarks(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.remarks)
+    pub(super) fn take_warnings(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.warnings)
     }
 
     /// Adds what is wrong with `key` given the `others`, unless one of them is wrong by itself:
     /// its default then stands in for it, and would be blamed.
-    pub(super) fn conflict(
+    pub(super) fn add_conflict(
         &mut self,
         key: &str,
         value: impl Into<String>,
         others: &[&str],
-        what: impl Into<String>,
+        message: impl Into<String>,
     ) {
-        if self.concerns(key) || others.iter().any(|other| self.concerns(other)) {
+        if self.has_problem_for(key) || others.iter().any(|other| self.has_problem_for(other)) {
             return;
         }
         self.add(Problem {
             key: key.to_owned(),
             value: Some(value.into()),
             source: None,
-            what: what.into(),
+            message: message.into(),
         });
     }
 
     /// Whether a problem with this key is known.
-    pub(super) fn concerns(&self, key: &str) -> bool {
-        self.found.iter().any(|problem| problem.key == key)
+    pub(super) fn has_problem_for(&self, key: &str) -> bool {
+        self.errors.iter().any(|problem| problem.key == key)
     }
 
     pub(super) fn into_result(self) -> Result<(), ConfigError> {
-        if self.found.is_empty() {
+        if self.errors.is_empty() {
             Ok(())
         } else {
-            Err(ConfigError::Problems(self.found))
+            Err(ConfigError::Problems(self.errors))
         }
     }
 }
 
 /// The sentence about a name that nobody knows: the nearest known one, and all of them.
-pub(super) fn unknown<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> String {
+pub(super) fn unknown_key_message<'a>(
+    name: &str,
+    known: impl IntoIterator<Item = &'a str>,
+) -> String {
     let known: Vec<_> = known.into_iter().collect();
-    let hint = match nearest(name, known.iter().copied()) {
+    let hint = match closest_match(name, known.iter().copied()) {
         Some(other) => format!("; did you mean {other}?"),
         None => ";".to_owned(),
     };
@@ -153,16 +156,19 @@ pub(super) fn unknown<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) 
 }
 
 /// The known name that was probably meant.
-pub(super) fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+pub(super) fn closest_match<'a>(
+    name: &str,
+    known: impl IntoIterator<Item = &'a str>,
+) -> Option<&'a str> {
     let ranked = known
         .into_iter()
-        .map(|other| (distance(name, other), other));
-    let (distance, other) = ranked.min()?;
-    (distance <= 1 + name.len() / 4).then_some(other)
+        .map(|other| (edit_distance(name, other), other));
+    let (edits, other) = ranked.min()?;
+    (edits <= 1 + name.len() / 4).then_some(other)
 }
 
 /// Insertions, deletions and replacements that turn one text into the other (Levenshtein).
-fn distance(left: &str, right: &str) -> usize {
+fn edit_distance(left: &str, right: &str) -> usize {
     let mut row: Vec<usize> = (0..=right.len()).collect();
     for (l, a) in left.bytes().enumerate() {
         let mut diagonal = row[0];
@@ -181,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_edits() {
+    fn computes_edit_distance() {
         for (left, right, edits) in [
             ("", "", 0),
             ("a", "", 1),
@@ -190,20 +196,20 @@ mod tests {
             ("pubilc", "public", 2),
             ("kitten", "sitting", 3),
         ] {
-            assert_eq!(distance(left, right), edits, "{left} {right}");
-            assert_eq!(distance(right, left), edits, "{right} {left}");
+            assert_eq!(edit_distance(left, right), edits, "{left} {right}");
+            assert_eq!(edit_distance(right, left), edits, "{right} {left}");
         }
     }
 
     #[test]
-    fn suggests_only_what_is_near() {
+    fn suggests_only_close_matches() {
         let known = ["public", "private"];
         assert_eq!(
-            unknown("pubic", known),
+            unknown_key_message("pubic", known),
             "unknown; did you mean public? known here: public, private"
         );
         assert_eq!(
-            unknown("colour", known),
+            unknown_key_message("colour", known),
             "unknown; known here: public, private"
         );
     }

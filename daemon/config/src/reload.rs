@@ -10,38 +10,38 @@ use super::{Channel, Class, Config, ConfigError, Limits, check};
 
 /// A running configuration and what is to become of it.
 #[derive(Debug)]
-pub struct Change {
+pub struct ReloadPlan {
     /// What the node is to go by: legal as a whole.
     pub config: Config,
     /// The changed settings that it takes over, as `section.key` or `channels.NAME`.
     pub applied: Vec<String>,
     /// The changed settings that need a restart, and stay as they are.
-    pub restart: Vec<String>,
+    pub needs_restart: Vec<String>,
 }
 
-impl Change {
+impl ReloadPlan {
     /// What becomes of `running` where the operator now wants `wanted`. Refused if what can be taken
     /// over does not go together with what cannot.
-    pub fn between(running: &Config, wanted: &Config) -> Result<Self, ConfigError> {
+    pub fn between(running: &Config, requested: &Config) -> Result<Self, ConfigError> {
         let mut config = running.clone();
-        config.http = wanted.http.clone();
-        config.auth.secrets.clone_from(&wanted.auth.secrets);
-        config.auth.api_key.clone_from(&wanted.auth.api_key);
+        config.http = requested.http.clone();
+        config.auth.secrets.clone_from(&requested.auth.secrets);
+        config.auth.api_key.clone_from(&requested.auth.api_key);
         config.limits = Limits {
             events_per_second_per_socket: running.limits.events_per_second_per_socket,
             payload: running.limits.payload,
             outbox: running.limits.outbox,
             header: running.limits.header,
             api_body: running.limits.api_body,
-            ..wanted.limits.clone()
+            ..requested.limits.clone()
         };
         // Listeners that speak plain HTTP go on to, and the other way round.
-        if running.tls.is_some() && wanted.tls.is_some() {
-            config.tls.clone_from(&wanted.tls);
+        if running.tls.is_some() && requested.tls.is_some() {
+            config.tls.clone_from(&requested.tls);
         }
-        for name in changed_channels(running, wanted) {
-            let (old, new) = (running.channels.get(&name), wanted.channels.get(&name));
-            if keeps_rooms(old, new) {
+        for name in changed_channels(running, requested) {
+            let (old, new) = (running.channels.get(&name), requested.channels.get(&name));
+            if preserves_room_guarantees(old, new) {
                 match new {
                     Some(new) => {
                         let mut new = new.clone();
@@ -57,18 +57,18 @@ impl Change {
             }
         }
         let mut problems = Problems::default();
-        check::refuse_conflicts(&config, &mut problems);
+        check::check_conflicts(&config, &mut problems);
         problems.into_result()?;
         Ok(Self {
-            applied: differences(running, &config),
-            restart: differences(&config, wanted),
+            applied: changed_settings(running, &config),
+            needs_restart: changed_settings(&config, requested),
             config,
         })
     }
 
     /// Channels that are new, and whose rooms promise more than all rooms do that no channel names: no
     /// such room may have members.
-    pub fn new_rooms<'a>(
+    pub fn new_channels_requiring_empty_rooms<'a>(
         &'a self,
         running: &Config,
     ) -> impl Iterator<Item = (&'a str, &'a Channel)> {
@@ -87,7 +87,7 @@ impl Change {
 }
 
 /// Whether each room that has members promises the same after the change.
-fn keeps_rooms(old: Option<&Channel>, new: Option<&Channel>) -> bool {
+fn preserves_room_guarantees(old: Option<&Channel>, new: Option<&Channel>) -> bool {
     match (old, new) {
         (Some(old), Some(new)) => {
             old.class == new.class
@@ -113,7 +113,7 @@ fn changed_channels(one: &Config, other: &Config) -> Vec<String> {
 }
 
 /// The settings that differ.
-fn differences(one: &Config, other: &Config) -> Vec<String> {
+fn changed_settings(one: &Config, other: &Config) -> Vec<String> {
     let mut names = Vec::new();
     for section in &SECTIONS {
         for key in section.keys {
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     /// Settings that a running node takes over, beside channels.
-    const RELOADED: [(&str, &[&str]); 4] = [
+    const RELOADABLE_SETTINGS: [(&str, &[&str]); 4] = [
         ("tls", &["cert", "key"]),
         (
             "http",
@@ -176,13 +176,13 @@ mod tests {
     }
 
     fn change(old: &str, new: &str) -> (Vec<String>, Vec<String>) {
-        let change = Change::between(&config(old), &config(new)).unwrap();
-        (change.applied, change.restart)
+        let change = ReloadPlan::between(&config(old), &config(new)).unwrap();
+        (change.applied, change.needs_restart)
     }
 
     #[test]
-    fn takes_over_every_setting_that_it_says_it_does_and_names_the_others() {
-        let wanted = "
+    fn applies_reloadable_settings_and_lists_the_rest() {
+        let requested = "
             [node]\nname = 'other'
             [http]\norigins = ['https://a.example']\ntrusted_proxies = ['10.0.0.1']
             client_ip_header = 'X-Real-IP'
@@ -193,11 +193,13 @@ proxy_protocol = true
             logins_per_minute_per_user = 1\nabuse_windows = 1\npayload = 1000
             [log]\nlevel = 'debug'
             [[namespaces]]\nname = '/'\n[[namespaces]]\nname = '/more'";
-        let (applied, restart) = change("[node]\nname = 'one'", wanted);
-        let said = RELOADED.iter().filter(|(section, _)| *section != "tls");
-        let said =
-            said.flat_map(|(section, keys)| keys.iter().map(move |key| format!("{section}.{key}")));
-        assert_eq!(applied, said.collect::<Vec<_>>());
+        let (applied, restart) = change("[node]\nname = 'one'", requested);
+        let reloadable = RELOADABLE_SETTINGS
+            .iter()
+            .filter(|(section, _)| *section != "tls");
+        let reloadable = reloadable
+            .flat_map(|(section, keys)| keys.iter().map(move |key| format!("{section}.{key}")));
+        assert_eq!(applied, reloadable.collect::<Vec<_>>());
         let others = [
             "node.name",
             "auth.session_ttl",
@@ -209,7 +211,7 @@ proxy_protocol = true
     }
 
     #[test]
-    fn takes_over_another_certificate_but_neither_the_first_nor_the_loss_of_the_last() {
+    fn certificate_reloads_but_toggling_tls_needs_restart() {
         let file = |name: &str| Path::new(env!("CARGO_MANIFEST_DIR")).join(name);
         let of = |cert: &str| {
             let (cert, key) = (file(cert), file("Cargo.toml"));
@@ -224,7 +226,7 @@ proxy_protocol = true
     }
 
     #[test]
-    fn no_room_comes_to_promise_something_else() {
+    fn changing_room_guarantees_needs_restart() {
         let old = "[channels.a]\nrooms = ['a:{user}']\nclass = 'recoverable'
                    [channels.b]\nrooms = ['b']\nclass = 'live'
                    [node]\nname = 'n'";
@@ -239,7 +241,7 @@ proxy_protocol = true
         let b = "[channels.b]\nrooms = ['b']\nclass = 'live'\n";
         let c = "[channels.c]\nrooms = ['c']\nclass = 'conflated'\n";
         let live = a.replace("recoverable", "live");
-        let elsewhere = b.replace("'b'", "'e'");
+        let renamed_room = b.replace("'b'", "'e'");
         assert_eq!(applied(&format!("{a}{b}{c}")), (names(&["c"]), vec![]));
         assert_eq!(applied(a), (names(&["b"]), vec![]));
         assert_eq!(
@@ -248,18 +250,21 @@ proxy_protocol = true
         );
         assert_eq!(applied(b), (vec![], names(&["a"])));
         assert_eq!(applied(&format!("{live}{b}")), (vec![], names(&["a"])));
-        assert_eq!(applied(&format!("{a}{elsewhere}")), (vec![], names(&["b"])));
+        assert_eq!(
+            applied(&format!("{a}{renamed_room}")),
+            (vec![], names(&["b"]))
+        );
     }
 
     #[test]
-    fn a_secret_counts_as_changed_though_it_looks_the_same() {
+    fn changed_secret_is_detected_despite_redaction() {
         let text = |key| format!("[acme]\neab_hmac_key = '{key}'");
         let change = change(&text("0123456789abcdef"), &text("fedcba9876543210"));
         assert_eq!(change, (vec![], vec!["acme.eab_hmac_key".to_owned()]));
     }
 
     #[test]
-    fn what_is_of_mongodb_needs_a_restart_but_for_the_snapshots_that_it_can_answer() {
+    fn mongodb_settings_need_restart_except_snapshots() {
         let names = |names: &[&str]| names.iter().map(|it| (*it).to_owned()).collect::<Vec<_>>();
         let node = "[node]\nname = 'n'\n";
         let one = format!("{node}[mongodb]\nuri = 'mongodb://u:one@db/app'\n");
@@ -297,22 +302,22 @@ proxy_protocol = true
     }
 
     #[test]
-    fn what_does_not_go_together_is_refused_as_a_whole() {
+    fn inconsistent_reload_is_rejected() {
         let old = "[node]\nname = 'n'";
         let new = "[node]\nname = 'n'\n[[namespaces]]\nname = '/'\n[[namespaces]]\nname = '/b'
                    [channels.b]\nrooms = ['b']\nclass = 'live'\nnamespace = '/b'";
-        let refused = Change::between(&config(old), &config(new)).unwrap_err();
-        let said = refused.to_string();
-        assert!(said.contains("channels.b.namespace"), "{said}");
+        let refused = ReloadPlan::between(&config(old), &config(new)).unwrap_err();
+        let message = refused.to_string();
+        assert!(message.contains("channels.b.namespace"), "{message}");
     }
 
     #[test]
-    fn the_manual_lists_what_is_reloaded() {
+    fn manual_lists_reloadable_settings() {
         let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/configuration.md");
         let manual = std::fs::read_to_string(manual).unwrap();
         let chapter = manual.split("\n## Reloading\n").nth(1).expect("a chapter");
         let chapter = chapter.split("\n## ").next().unwrap();
-        for (section, keys) in &RELOADED {
+        for (section, keys) in &RELOADABLE_SETTINGS {
             let keys: Vec<_> = keys.iter().map(|key| format!("`{key}`")).collect();
             let row = format!("| `[{section}]` | {} |", keys.join(", "));
             assert!(chapter.contains(&row), "needs {row}");

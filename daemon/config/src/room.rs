@@ -27,42 +27,42 @@ pub enum RoomTemplateError {
     Empty,
     /// A brace without its partner.
     #[error("has a brace without its partner")]
-    Brace,
+    UnmatchedBrace,
     /// A variable whose name is not a word.
     #[error("variable {0:?} must be a letter followed by letters, digits or `_`")]
-    Name(String),
+    InvalidName(String),
     /// The same variable twice.
     #[error("names variable {0:?} twice")]
-    Twice(String),
+    DuplicateVariable(String),
     /// Two variables in a row: where one ends cannot be told.
     #[error("needs text between two variables")]
-    Adjacent,
+    AdjacentVariables,
 }
 
 impl RoomTemplate {
     /// Reads a template.
     pub fn parse(source: &str) -> Result<Self, RoomTemplateError> {
-        Self::read(source, is_word)
+        Self::parse_with(source, is_identifier)
     }
 
     /// Reads one whose variables may be paths, as in `trades:{owner.id}`.
     pub(super) fn parse_paths(source: &str) -> Result<Self, RoomTemplateError> {
-        Self::read(source, super::snapshot::is_field)
+        Self::parse_with(source, super::snapshot::is_field_path)
     }
 
-    fn read(source: &str, is_name: fn(&str) -> bool) -> Result<Self, RoomTemplateError> {
+    fn parse_with(source: &str, is_name: fn(&str) -> bool) -> Result<Self, RoomTemplateError> {
         let mut segments = Vec::new();
         let mut rest = source;
         while !rest.is_empty() {
             let (segment, tail) = match rest.strip_prefix('{') {
-                Some(inner) => variable(inner, is_name)?,
+                Some(inner) => parse_variable(inner, is_name)?,
                 None => text(rest)?,
             };
             if let Segment::Variable(name) = &segment {
                 match segments.last() {
-                    Some(Segment::Variable(_)) => return Err(RoomTemplateError::Adjacent),
+                    Some(Segment::Variable(_)) => return Err(RoomTemplateError::AdjacentVariables),
                     _ if segments.contains(&segment) => {
-                        return Err(RoomTemplateError::Twice(name.clone()));
+                        return Err(RoomTemplateError::DuplicateVariable(name.clone()));
                     }
                     _ => {}
                 }
@@ -116,7 +116,7 @@ impl RoomTemplate {
 
     /// Whether some room matches both templates.
     pub fn overlaps(&self, other: &Self) -> bool {
-        overlap(&self.symbols(), &other.symbols())
+        patterns_overlap(&self.symbols(), &other.symbols())
     }
 
     fn symbols(&self) -> Vec<Symbol> {
@@ -124,7 +124,7 @@ impl RoomTemplate {
         for segment in &self.segments {
             match segment {
                 Segment::Text(text) => symbols.extend(text.chars().map(Symbol::Char)),
-                Segment::Variable(_) => symbols.extend([Symbol::One, Symbol::Any]),
+                Segment::Variable(_) => symbols.extend([Symbol::AnyChar, Symbol::AnyString]),
             }
         }
         symbols
@@ -143,15 +143,20 @@ impl fmt::Debug for RoomTemplate {
     }
 }
 
-fn is_word(name: &str) -> bool {
+fn is_identifier(name: &str) -> bool {
     name.starts_with(|c: char| c.is_ascii_alphabetic())
         && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_')
 }
 
-fn variable(inner: &str, is_name: fn(&str) -> bool) -> Result<(Segment, &str), RoomTemplateError> {
-    let (name, tail) = inner.split_once('}').ok_or(RoomTemplateError::Brace)?;
+fn parse_variable(
+    inner: &str,
+    is_name: fn(&str) -> bool,
+) -> Result<(Segment, &str), RoomTemplateError> {
+    let (name, tail) = inner
+        .split_once('}')
+        .ok_or(RoomTemplateError::UnmatchedBrace)?;
     if !is_name(name) {
-        return Err(RoomTemplateError::Name(name.to_owned()));
+        return Err(RoomTemplateError::InvalidName(name.to_owned()));
     }
     Ok((Segment::Variable(name.to_owned()), tail))
 }
@@ -159,7 +164,7 @@ fn variable(inner: &str, is_name: fn(&str) -> bool) -> Result<(Segment, &str), R
 fn text(rest: &str) -> Result<(Segment, &str), RoomTemplateError> {
     let (text, tail) = rest.split_at(rest.find('{').unwrap_or(rest.len()));
     if text.contains('}') {
-        return Err(RoomTemplateError::Brace);
+        return Err(RoomTemplateError::UnmatchedBrace);
     }
     Ok((Segment::Text(text.to_owned()), tail))
 }
@@ -185,27 +190,27 @@ enum Symbol {
     /// This character.
     Char(char),
     /// Any one character.
-    One,
+    AnyChar,
     /// Any characters, or none.
-    Any,
+    AnyString,
 }
 
 /// Walks both templates at once; some room matches both if both ends can be reached together.
-fn overlap(left: &[Symbol], right: &[Symbol]) -> bool {
-    let mut seen = HashSet::new();
-    let mut open = vec![(0, 0)];
-    while let Some((l, r)) = open.pop() {
-        if !seen.insert((l, r)) {
+fn patterns_overlap(left: &[Symbol], right: &[Symbol]) -> bool {
+    let mut visited = HashSet::new();
+    let mut stack = vec![(0, 0)];
+    while let Some((l, r)) = stack.pop() {
+        if !visited.insert((l, r)) {
             continue;
         }
         match (left.get(l), right.get(r)) {
             (None, None) => return true,
-            (Some(Symbol::Any), Some(_)) => open.extend([(l + 1, r), (l, r + 1)]),
-            (Some(_), Some(Symbol::Any)) => open.extend([(l, r + 1), (l + 1, r)]),
-            (Some(Symbol::Any), None) => open.push((l + 1, r)),
-            (None, Some(Symbol::Any)) => open.push((l, r + 1)),
+            (Some(Symbol::AnyString), Some(_)) => stack.extend([(l + 1, r), (l, r + 1)]),
+            (Some(_), Some(Symbol::AnyString)) => stack.extend([(l, r + 1), (l + 1, r)]),
+            (Some(Symbol::AnyString), None) => stack.push((l + 1, r)),
+            (None, Some(Symbol::AnyString)) => stack.push((l, r + 1)),
             (Some(Symbol::Char(a)), Some(Symbol::Char(b))) if a != b => {}
-            (Some(_), Some(_)) => open.push((l + 1, r + 1)),
+            (Some(_), Some(_)) => stack.push((l + 1, r + 1)),
             (None, Some(_)) | (Some(_), None) => {}
         }
     }
@@ -251,24 +256,26 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_no_template() {
-        use RoomTemplateError::{Adjacent, Brace, Empty, Name, Twice};
+    fn rejects_invalid_templates() {
+        use RoomTemplateError::{
+            AdjacentVariables, DuplicateVariable, Empty, InvalidName, UnmatchedBrace,
+        };
         for (source, error) in [
             ("", Empty),
-            ("a{b", Brace),
-            ("a}b", Brace),
-            ("a{}", Name("".into())),
-            ("a{1b}", Name("1b".into())),
-            ("a{b c}", Name("b c".into())),
-            ("{a}{b}", Adjacent),
-            ("{a}:{a}", Twice("a".into())),
+            ("a{b", UnmatchedBrace),
+            ("a}b", UnmatchedBrace),
+            ("a{}", InvalidName("".into())),
+            ("a{1b}", InvalidName("1b".into())),
+            ("a{b c}", InvalidName("b c".into())),
+            ("{a}{b}", AdjacentVariables),
+            ("{a}:{a}", DuplicateVariable("a".into())),
         ] {
             assert_eq!(RoomTemplate::parse(source), Err(error), "{source}");
         }
     }
 
     #[test]
-    fn finds_rooms_in_common() {
+    fn detects_overlapping_templates() {
         for (left, right, expected) in [
             ("quote:{symbol}", "quote:{user}", true),
             ("quote:{symbol}", "portfolio:{user}", false),
@@ -288,7 +295,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn matches_what_it_expands_to(
+        fn template_matches_its_own_expansion(
             source in "[ab:]{0,3}(\\{x\\}[ab:]{1,3})?(\\{y\\})?",
             value in "[ab:]{1,4}",
         ) {
@@ -299,7 +306,7 @@ mod tests {
         }
 
         #[test]
-        fn overlaps_where_a_room_matches_both(
+        fn templates_overlap_if_a_room_matches_both(
             left in "[ab]{0,2}(\\{x\\}[ab]{1,2}){0,1}(\\{y\\})?",
             right in "[ab]{0,2}(\\{x\\}[ab]{1,2}){0,1}(\\{y\\})?",
             room in "[ab]{1,6}",

@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prints_as_stars() {
+    fn display_and_debug_are_redacted() {
         let secret = Secret::new("correct horse battery");
         assert_eq!(
             format!("{secret} {secret:?} {:#?}", Some(&secret)),

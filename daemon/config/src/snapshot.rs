@@ -2,31 +2,31 @@
 
 use std::fmt;
 
-use tidings_storage::mongo::FindValue;
+use tidings_storage::mongo::FieldValue;
 
-use super::channels::Draft;
+use super::channels::ChannelBuilder;
 use super::keys::settings;
 use super::problem::{Problem, Problems};
 use super::value_type;
 use super::{RoomTemplate, USER_VARIABLE};
 
 /// Documents in a snapshot unless its channel says otherwise.
-const LIMIT: usize = 100;
+const DEFAULT_LIMIT: usize = 100;
 
 settings! {
     /// What a subscription is answered with.
     Snapshot {
         /// The collection in which the documents are.
-        collection: String = String::new(), NAMED_COLLECTION;
+        collection: String = String::new(), REQUIRED_COLLECTION;
         /// What they must be like. {user} and the channel's other variables stand for values, never for
         /// operators. A value matches a text, or the ObjectId or whole number that is written so.
         filter: Vec<Condition> = Vec::new(), CONDITIONS;
         /// The fields that clients get; all of them, _id too, if none is named.
         fields: Vec<String> = Vec::new(), FIELDS;
         /// Their order. Of more documents than the limit the first are given.
-        sort: Vec<Order> = Vec::new(), SORT;
+        sort: Vec<SortField> = Vec::new(), SORT;
         /// The most documents.
-        limit: usize = LIMIT, POSITIVE;
+        limit: usize = DEFAULT_LIMIT, POSITIVE;
         /// Whether the snapshot is the first document, or null, and not a list.
         single: bool = false, BOOLEAN;
     }
@@ -39,12 +39,12 @@ pub struct Condition {
     /// The field, by its path.
     pub field: String,
     /// The value.
-    pub value: Term,
+    pub value: FilterValue,
 }
 
 /// The value of a [`Condition`].
 #[derive(Clone, Debug, PartialEq)]
-pub enum Term {
+pub enum FilterValue {
     /// A text with variables, which also matches the ObjectId or whole number that it spells.
     Untyped(RoomTemplate),
     /// A text with variables; a text in any case.
@@ -59,16 +59,16 @@ pub enum Term {
 
 /// A field to sort by: `-createdAt` descends.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Order {
+pub struct SortField {
     /// The field, by its path.
     pub field: String,
     /// Whether large values come first.
-    pub descends: bool,
+    pub descending: bool,
 }
 
 impl Snapshot {
     /// The documents of the subscriber in a collection that names users by `userId`.
-    pub(super) fn of_user(collection: &str) -> Self {
+    pub(super) fn for_user(collection: &str) -> Self {
         let filter = Condition::parse("userId={user}").expect("the profile's filter is legal");
         Self {
             collection: collection.into(),
@@ -78,11 +78,11 @@ impl Snapshot {
     }
 
     /// Reports what cannot be, given the rooms of its channel.
-    pub(super) fn check(&self, name: &str, draft: &Draft, problems: &mut Problems) {
+    pub(super) fn check(&self, name: &str, draft: &ChannelBuilder, problems: &mut Problems) {
         let table = format!("channels.{name}.snapshot");
         if self.collection.is_empty() {
-            let what = format!("must be {}", value_type::NAMED_COLLECTION.allowed);
-            problems.conflict(&format!("{table}.collection"), "\"\"", &[], what);
+            let message = format!("must be {}", value_type::REQUIRED_COLLECTION.allowed);
+            problems.add_conflict(&format!("{table}.collection"), "\"\"", &[], message);
         }
         let known = draft.client_variables();
         for condition in &self.filter {
@@ -94,7 +94,7 @@ impl Snapshot {
                     key: format!("{table}.filter"),
                     value: Some(format!("{:?}", condition.source)),
                     source: None,
-                    what: format!("{{{variable}}} is no variable of the channel's rooms"),
+                    message: format!("{{{variable}}} is no variable of the channel's rooms"),
                 });
             }
         }
@@ -109,16 +109,16 @@ impl Condition {
             Some((field, kind)) => (field, Some(kind)),
             None => (left, None),
         };
-        if !is_field(field) {
+        if !is_field_path(field) {
             return Err("has no field before =, or one with $".to_owned());
         }
         let template = || RoomTemplate::parse(right).map_err(|error| format!("value {error}"));
         let value = match kind {
-            None => Term::Untyped(template()?),
-            Some("string") => Term::Text(template()?),
-            Some("objectId") => Term::ObjectId(template()?),
-            Some("int") => Term::Int(right.parse().map_err(|_| "value is no whole number")?),
-            Some("bool") => Term::Bool(
+            None => FilterValue::Untyped(template()?),
+            Some("string") => FilterValue::Text(template()?),
+            Some("objectId") => FilterValue::ObjectId(template()?),
+            Some("int") => FilterValue::Int(right.parse().map_err(|_| "value is no whole number")?),
+            Some("bool") => FilterValue::Bool(
                 right
                     .parse()
                     .map_err(|_| "value is neither true nor false")?,
@@ -133,35 +133,35 @@ impl Condition {
     }
 
     /// The field and its value, given the values of the variables.
-    pub fn expand(&self, variable: impl Fn(&str) -> String) -> (String, FindValue) {
+    pub fn expand(&self, variable: impl Fn(&str) -> String) -> (String, FieldValue) {
         let value = match &self.value {
-            Term::Untyped(template) => FindValue::Untyped(template.expand(variable)),
-            Term::Text(template) => FindValue::Text(template.expand(variable)),
-            Term::ObjectId(template) => FindValue::ObjectId(template.expand(variable)),
-            Term::Int(number) => FindValue::Int(*number),
-            Term::Bool(truth) => FindValue::Bool(*truth),
+            FilterValue::Untyped(template) => FieldValue::Untyped(template.expand(variable)),
+            FilterValue::Text(template) => FieldValue::String(template.expand(variable)),
+            FilterValue::ObjectId(template) => FieldValue::ObjectId(template.expand(variable)),
+            FilterValue::Int(number) => FieldValue::Int(*number),
+            FilterValue::Bool(truth) => FieldValue::Bool(*truth),
         };
         (self.field.clone(), value)
     }
 
     /// The types that the field can match with, as MongoDB's `$type` names them.
-    pub fn types(&self) -> &'static [&'static str] {
+    pub fn bson_types(&self) -> &'static [&'static str] {
         match self.value {
-            Term::Untyped(_) => &["string", "objectId", "number"],
-            Term::Text(_) => &["string"],
-            Term::ObjectId(_) => &["objectId"],
-            Term::Int(_) => &["number"],
-            Term::Bool(_) => &["bool"],
+            FilterValue::Untyped(_) => &["string", "objectId", "number"],
+            FilterValue::Text(_) => &["string"],
+            FilterValue::ObjectId(_) => &["objectId"],
+            FilterValue::Int(_) => &["number"],
+            FilterValue::Bool(_) => &["bool"],
         }
     }
 
     /// The variables in the value.
     pub fn variables(&self) -> impl Iterator<Item = &str> {
         let template = match &self.value {
-            Term::Untyped(template) | Term::Text(template) | Term::ObjectId(template) => {
-                Some(template)
-            }
-            Term::Int(_) | Term::Bool(_) => None,
+            FilterValue::Untyped(template)
+            | FilterValue::Text(template)
+            | FilterValue::ObjectId(template) => Some(template),
+            FilterValue::Int(_) | FilterValue::Bool(_) => None,
         };
         template.into_iter().flat_map(RoomTemplate::variables)
     }
@@ -179,28 +179,30 @@ impl fmt::Debug for Condition {
     }
 }
 
-impl Order {
+impl SortField {
     /// Reads a field's name, with `-` before it if large values come first.
     pub(super) fn parse(source: &str) -> Option<Self> {
         let field = source.strip_prefix('-').unwrap_or(source);
-        is_field(field).then(|| Self {
+        is_field_path(field).then(|| Self {
             field: field.to_owned(),
-            descends: field != source,
+            descending: field != source,
         })
     }
 }
 
-impl fmt::Display for Order {
+impl fmt::Display for SortField {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.descends { "-" } else { "" })?;
+        f.write_str(if self.descending { "-" } else { "" })?;
         f.write_str(&self.field)
     }
 }
 
 /// Whether a text is a field's path: nothing that MongoDB could take for an operator.
-pub(super) fn is_field(path: &str) -> bool {
-    let is_step = |step: &str| !step.is_empty() && !step.starts_with('$');
-    path.len() <= 255 && path.split('.').all(is_step) && path.chars().all(|c| c.is_ascii_graphic())
+pub(super) fn is_field_path(path: &str) -> bool {
+    let is_segment = |step: &str| !step.is_empty() && !step.starts_with('$');
+    path.len() <= 255
+        && path.split('.').all(is_segment)
+        && path.chars().all(|c| c.is_ascii_graphic())
 }
 
 #[cfg(test)]
@@ -208,19 +210,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn conditions_have_a_field_and_a_value_of_a_kind() {
+    fn parses_field_and_typed_value() {
         let value = |source: &str| Condition::parse(source).map(|read| (read.field, read.value));
         let template = |text: &str| RoomTemplate::parse(text).unwrap();
         for (source, field, expected) in [
-            ("userId={user}", "userId", Term::Untyped(template("{user}"))),
-            ("a.b:string=x={c}", "a.b", Term::Text(template("x={c}"))),
+            (
+                "userId={user}",
+                "userId",
+                FilterValue::Untyped(template("{user}")),
+            ),
+            (
+                "a.b:string=x={c}",
+                "a.b",
+                FilterValue::Text(template("x={c}")),
+            ),
             (
                 "owner:objectId={user}",
                 "owner",
-                Term::ObjectId(template("{user}")),
+                FilterValue::ObjectId(template("{user}")),
             ),
-            ("n:int=-5", "n", Term::Int(-5)),
-            ("open:bool=true", "open", Term::Bool(true)),
+            ("n:int=-5", "n", FilterValue::Int(-5)),
+            ("open:bool=true", "open", FilterValue::Bool(true)),
         ] {
             assert_eq!(value(source), Ok((field.to_owned(), expected)), "{source}");
         }

@@ -21,12 +21,12 @@ pub enum Source {
 /// The file must use TOML's own types. The environment knows only text, which therefore also
 /// stands for numbers and truth values, and for a list with commas between its items.
 #[derive(Clone, Copy)]
-pub(super) enum Raw<'a> {
+pub(super) enum RawSetting<'a> {
     File(&'a Value),
     Env(&'a str),
 }
 
-impl<'a> Raw<'a> {
+impl<'a> RawSetting<'a> {
     pub(super) fn text(self) -> Option<&'a str> {
         match self {
             Self::File(value) => value.as_str(),
@@ -83,7 +83,7 @@ fn is_toml_array(text: &str) -> bool {
 }
 
 /// As it would stand in a configuration file.
-impl fmt::Display for Raw<'_> {
+impl fmt::Display for RawSetting<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::File(value) => write!(f, "{value}"),
@@ -97,22 +97,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_environment_writes_lists_in_two_ways() {
+    fn environment_lists_may_be_comma_separated_or_toml() {
         for text in ["a, b", "a,b,", r#"["a", "b"]"#, r#" ["a","b"]"#] {
-            assert_eq!(Raw::Env(text).list().unwrap(), ["a", "b"], "{text}");
+            assert_eq!(RawSetting::Env(text).list().unwrap(), ["a", "b"], "{text}");
         }
-        assert!(Raw::Env("").list().unwrap().is_empty());
-        assert!(Raw::Env("[1]").list().is_none());
-        assert!(Raw::Env("[\"a\"").list().is_none());
+        assert!(RawSetting::Env("").list().unwrap().is_empty());
+        assert!(RawSetting::Env("[1]").list().is_none());
+        assert!(RawSetting::Env("[\"a\"").list().is_none());
     }
 
     #[test]
-    fn the_file_uses_its_own_types() {
+    fn file_values_are_not_coerced() {
         let number = Value::String("5".into());
-        assert_eq!(Raw::File(&number).integer(), None);
-        assert_eq!(Raw::Env("5").integer(), Some(5));
-        assert_eq!(Raw::File(&number).list(), None);
-        assert_eq!(Raw::Env("true").boolean(), Some(true));
-        assert_eq!(Raw::Env("yes").boolean(), None);
+        assert_eq!(RawSetting::File(&number).integer(), None);
+        assert_eq!(RawSetting::Env("5").integer(), Some(5));
+        assert_eq!(RawSetting::File(&number).list(), None);
+        assert_eq!(RawSetting::Env("true").boolean(), Some(true));
+        assert_eq!(RawSetting::Env("yes").boolean(), None);
     }
 }

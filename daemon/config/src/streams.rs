@@ -12,7 +12,7 @@ settings! {
         /// Tells it from others, in MongoDB too: under another name it begins anew.
         name: String = String::new(), STREAM_NAME;
         /// The collection whose changes are read.
-        collection: String = String::new(), NAMED_COLLECTION;
+        collection: String = String::new(), REQUIRED_COLLECTION;
         /// Which changes. Of an update the document is sent as it is when the update is read.
         operations: Vec<String> = vec!["insert".into()], OPERATIONS;
         /// What the document must be like after the change; without variables.
@@ -34,13 +34,13 @@ pub(super) fn check(config: &Config, problems: &mut Problems) {
     for (at, stream) in streams.iter().enumerate() {
         let mut missing = |key: &str, allowed: &str| {
             let key = format!("mongodb.streams.{key}");
-            problems.conflict(&key, "\"\"", &[], format!("must be {allowed}"));
+            problems.add_conflict(&key, "\"\"", &[], format!("must be {allowed}"));
         };
         if stream.name.is_empty() {
             missing("name", value_type::STREAM_NAME.allowed);
         }
         if stream.collection.is_empty() {
-            missing("collection", value_type::NAMED_COLLECTION.allowed);
+            missing("collection", value_type::REQUIRED_COLLECTION.allowed);
         }
         if stream.event.is_empty() {
             missing("event", value_type::EVENT_NAME.allowed);
@@ -48,32 +48,32 @@ pub(super) fn check(config: &Config, problems: &mut Problems) {
         if stream.room.is_none() {
             missing("room", value_type::OPTIONAL_ROOM.allowed);
         }
-        let shown = |text: &str| format!("{text:?}");
+        let quoted = |text: &str| format!("{text:?}");
         if streams[..at].iter().any(|other| other.name == stream.name) {
-            let what = "is the name of two streams";
-            problems.conflict("mongodb.streams.name", shown(&stream.name), &[], what);
+            let message = "is the name of two streams";
+            problems.add_conflict("mongodb.streams.name", quoted(&stream.name), &[], message);
         }
         let mut known = config.namespaces.iter();
         if !known.any(|namespace| namespace.name == stream.namespace) {
             let key = "mongodb.streams.namespace";
-            let what = "is not among [[namespaces]]";
+            let message = "is not among [[namespaces]]";
             let others = ["namespaces", "namespaces.name"];
-            problems.conflict(key, shown(&stream.namespace), &others, what);
+            problems.add_conflict(key, quoted(&stream.namespace), &others, message);
         }
         let mut filter = stream.filter.iter();
         if let Some(condition) = filter.find(|it| it.variables().next().is_some()) {
-            let what = "has a variable: a stream is read for nobody in particular";
-            let value = shown(&condition.to_string());
-            problems.conflict("mongodb.streams.filter", value, &[], what);
+            let message = "has a variable: a stream is read for nobody in particular";
+            let value = quoted(&condition.to_string());
+            problems.add_conflict("mongodb.streams.filter", value, &[], message);
         }
         if let Some(field) = stream.fields.iter().find(|field| field.contains('.')) {
-            let what = "is no field of the document itself";
-            problems.conflict("mongodb.streams.fields", shown(field), &[], what);
+            let message = "is no field of the document itself";
+            problems.add_conflict("mongodb.streams.fields", quoted(field), &[], message);
         }
     }
     if !streams.is_empty() && config.mongodb.uri.is_none() {
-        let what = "of no use without mongodb.uri";
+        let message = "of no use without mongodb.uri";
         let others = ["mongodb.uri", "mongodb.uri_file"];
-        problems.conflict("mongodb.streams", "[…]", &others, what);
+        problems.add_conflict("mongodb.streams", "[…]", &others, message);
     }
 }

@@ -2,46 +2,50 @@
 
 use std::fmt::Write;
 
-use super::value_type::units::{duration_text, size_text};
+use super::value_type::units::{format_duration, format_size};
 use super::{
     AdminUiMode, AuthMode, Channel, Class, ClientIpHeader, Condition, Config, RoomTemplate,
 };
 
 /// The width of the column of subjects.
-const SUBJECTS: usize = 13;
+const LABEL_WIDTH: usize = 13;
 
 /// Says what a node would do, then what may surprise. Secrets are counted, never shown.
 pub fn describe(config: &Config) -> String {
-    let mut out = Out(String::new());
-    out.subject("node", &node(config));
-    out.subject("public", &public(config));
-    out.subject("private", &private(config));
-    out.subject("clients", &[who(config), from_where(config)]);
-    out.subject("limits", &limits(config));
-    out.subject("connections", &engine(config));
-    out.subject("namespaces", &namespaces(config));
-    out.subject("channels", &channels(config));
-    out.subject("hooks", &hooks(config));
-    out.subject("recovery", &[recovery(config)]);
-    out.subject("cluster", &cluster(config));
-    out.subject("mongodb", &mongodb(config));
-    out.subject("admin UI", &[admin_ui(config)]);
-    out.subject("drain", &[drain(config)]);
-    out.subject("log", &[log(config)]);
+    let mut out = SummaryWriter(String::new());
+    out.section("node", &node(config));
+    out.section("public", &public(config));
+    out.section("private", &private(config));
+    out.section(
+        "clients",
+        &[authentication(config), origins_and_proxies(config)],
+    );
+    out.section("limits", &limits(config));
+    out.section("connections", &engine(config));
+    out.section("namespaces", &namespaces(config));
+    out.section("channels", &channels(config));
+    out.section("hooks", &hooks(config));
+    out.section("recovery", &[recovery(config)]);
+    out.section("cluster", &cluster(config));
+    out.section("mongodb", &mongodb(config));
+    out.section("admin UI", &[admin_ui(config)]);
+    out.section("drain", &[drain(config)]);
+    out.section("log", &[log(config)]);
     for warning in config.warnings() {
-        out.subject("WARNING", &[warning]);
+        out.section("WARNING", &[warning]);
     }
     out.0
 }
 
-struct Out(String);
+struct SummaryWriter(String);
 
-impl Out {
+impl SummaryWriter {
     /// The subject stands before the first line only.
-    fn subject(&mut self, subject: &str, lines: &[String]) {
+    fn section(&mut self, section: &str, lines: &[String]) {
         for (at, line) in lines.iter().enumerate() {
-            let subject = if at == 0 { subject } else { "" };
-            writeln!(self.0, "{subject:SUBJECTS$}{line}").expect("text can always be written to");
+            let section = if at == 0 { section } else { "" };
+            writeln!(self.0, "{section:LABEL_WIDTH$}{line}")
+                .expect("text can always be written to");
         }
     }
 }
@@ -66,7 +70,7 @@ fn cluster(config: &Config) -> Vec<String> {
     let address = cluster.address().map(|address| address.to_string());
     let address = address.or_else(|| cluster.advertise.clone());
     let address = address.unwrap_or_else(|| "an address that is found at the start".to_owned());
-    let seeds = match joined(&cluster.seeds) {
+    let seeds = match comma_separated(&cluster.seeds) {
         list if list.is_empty() => "others come to it".to_owned(),
         list => format!("begins with {list}"),
     };
@@ -74,15 +78,15 @@ fn cluster(config: &Config) -> Vec<String> {
         format!("{:?}, reached at {address} (UDP); {seeds}", cluster.name),
         format!(
             "key {key}, at most {} wait for one node",
-            size_text(cluster.queue).unwrap_or_else(|| format!("{} bytes", cluster.queue))
+            format_size(cluster.queue).unwrap_or_else(|| format!("{} bytes", cluster.queue))
         ),
     ]
 }
 
 fn hooks(config: &Config) -> Vec<String> {
     let hooks = config.hooks.iter().map(|hook| {
-        let events = joined(&hook.events);
-        let timeout = duration_text(hook.timeout);
+        let events = comma_separated(&hook.events);
+        let timeout = format_duration(hook.timeout);
         format!(
             "{} hears of {events}, and answers within {timeout}",
             hook.url
@@ -104,7 +108,7 @@ fn mongodb(config: &Config) -> Vec<String> {
         "" => "no sessions are shared".to_owned(),
         name => format!("sessions in {name}"),
     };
-    let timeout = duration_text(mongodb.timeout);
+    let timeout = format_duration(mongodb.timeout);
     let mut lines = vec![format!(
         "{database}; {sessions}; an operation may take {timeout}"
     )];
@@ -123,7 +127,7 @@ fn mongodb(config: &Config) -> Vec<String> {
 }
 
 fn public(config: &Config) -> Vec<String> {
-    let scheme = if config.speaks_tls() { "https" } else { "http" };
+    let scheme = if config.uses_tls() { "https" } else { "http" };
     let listen = &config.listen;
     let mut lines = vec![format!(
         "{scheme}://{}{} for Socket.IO clients",
@@ -136,16 +140,16 @@ fn public(config: &Config) -> Vec<String> {
         lines.push(format!("certificate {cert}, key {key}"));
     }
     if !config.acme.domains.is_empty() {
-        let (domains, directory) = (joined(&config.acme.domains), &config.acme.directory);
+        let (domains, directory) = (
+            comma_separated(&config.acme.domains),
+            &config.acme.directory,
+        );
         lines.push(format!(
             "certificate for {domains} from {directory}, which connects to port 443"
         ));
     }
-    if let Some(folder) = &listen.client_dir {
-        lines.push(format!(
-            "serves the browser client from {}",
-            folder.display()
-        ));
+    if let Some(dir) = &listen.client_dir {
+        lines.push(format!("serves the browser client from {}", dir.display()));
     }
     lines
 }
@@ -172,7 +176,7 @@ fn private(config: &Config) -> Vec<String> {
     lines.into_iter().chain(redis).collect()
 }
 
-fn who(config: &Config) -> String {
+fn authentication(config: &Config) -> String {
     let auth = &config.auth;
     let secret = match auth.secrets.len() {
         _ if auth.mode == AuthMode::None => return "anyone may connect, as any user".to_owned(),
@@ -181,23 +185,23 @@ fn who(config: &Config) -> String {
         count => format!("signed with the first of {count} secrets (***)"),
     };
     let has_linked = config.namespaces.iter().any(|namespace| namespace.linked);
-    let linked = match has_linked && config.backend_decides() {
+    let linked = match has_linked && config.linked_server_authenticates() {
         true => "in linked namespaces whom the server lets in, in others ",
         false => "",
     };
     format!(
         "{linked}clients with a session, sent in `auth` or the cookie {} ({secret}); a login lasts {}",
         auth.cookie,
-        duration_text(auth.session_ttl)
+        format_duration(auth.session_ttl)
     )
 }
 
-fn from_where(config: &Config) -> String {
-    let pages = match joined(&config.http.origins) {
+fn origins_and_proxies(config: &Config) -> String {
+    let pages = match comma_separated(&config.http.origins) {
         list if list.is_empty() => "pages of the same host".to_owned(),
         list => format!("pages of the same host and of {list}"),
     };
-    match joined(&config.http.trusted_proxies) {
+    match comma_separated(&config.http.trusted_proxies) {
         list if list.is_empty() => format!("{pages}; forwarding headers are ignored"),
         list => match &config.http.client_ip_header {
             ClientIpHeader::Auto => {
@@ -215,11 +219,11 @@ fn limits(config: &Config) -> Vec<String> {
     let mut lines = vec![
         format!(
             "{} events a minute per user",
-            count(limits.events_per_minute_per_user)
+            format_limit(limits.events_per_minute_per_user)
         ),
         format!(
             "{} connections a minute per address{}",
-            count(limits.connections_per_ip()),
+            format_limit(limits.connections_per_ip()),
             match limits.connections_per_minute_per_ip {
                 Some(_) => "",
                 None => ", any number where Socket.IO servers are linked",
@@ -227,21 +231,24 @@ fn limits(config: &Config) -> Vec<String> {
         ),
         format!(
             "{} subscriptions per user",
-            count(limits.subscriptions_per_user)
+            format_limit(limits.subscriptions_per_user)
         ),
-        format!("{} connections on this node", count(limits.connections)),
+        format!(
+            "{} connections on this node",
+            format_limit(limits.connections)
+        ),
         format!(
             "{} logins a minute per address, {} per user",
-            count(limits.logins_per_minute_per_ip),
-            count(limits.logins_per_minute_per_user)
+            format_limit(limits.logins_per_minute_per_ip),
+            format_limit(limits.logins_per_minute_per_user)
         ),
         format!(
             "{} in a packet, {} waiting for a slow reader, {} in a request's head, {} in an API \
              request",
-            bytes(limits.payload),
-            bytes(limits.outbox),
-            bytes(limits.header),
-            bytes(limits.api_body)
+            format_bytes(limits.payload),
+            format_bytes(limits.outbox),
+            format_bytes(limits.header),
+            format_bytes(limits.api_body)
         ),
     ];
     if limits.abuse_windows > 0 && limits.events_per_minute_per_user > 0 {
@@ -264,12 +271,12 @@ fn engine(config: &Config) -> [String; 2] {
     [
         format!(
             "over {transports}; closed after {} without a CONNECT",
-            duration_text(config.auth.connect_timeout)
+            format_duration(config.auth.connect_timeout)
         ),
         format!(
             "a ping every {}, gone after {} without an answer",
-            duration_text(engine.ping_interval),
-            duration_text(engine.ping_timeout)
+            format_duration(engine.ping_interval),
+            format_duration(engine.ping_timeout)
         ),
     ]
 }
@@ -283,7 +290,7 @@ fn namespaces(config: &Config) -> [String; 1] {
             false => namespace.name.clone(),
         })
         .collect();
-    let until = match config.gives_way() {
+    let until = match config.yields_to_linked_server() {
         true => ", until a Socket.IO server is linked: then all are its",
         false => "",
     };
@@ -298,15 +305,15 @@ fn channels(config: &Config) -> Vec<String> {
         .channels
         .iter()
         .flat_map(|(name, channel)| {
-            let data = channel_data(name, channel).into_iter();
+            let data = channel_mongodb_lines(name, channel).into_iter();
             std::iter::once(channel_line(name, channel)).chain(data)
         })
         .collect()
 }
 
 /// What a channel has of MongoDB.
-fn channel_data(name: &str, channel: &Channel) -> Vec<String> {
-    let of = |collection: &str, filter: &[Condition]| match joined(filter) {
+fn channel_mongodb_lines(name: &str, channel: &Channel) -> Vec<String> {
+    let of = |collection: &str, filter: &[Condition]| match comma_separated(filter) {
         list if list.is_empty() => collection.to_owned(),
         list => format!("{collection} with {list}"),
     };
@@ -348,7 +355,7 @@ fn channel_line(name: &str, channel: &Channel) -> String {
         Class::Conflated => {
             format!(
                 "conflated, one value every {}",
-                duration_text(channel.interval)
+                format_duration(channel.interval)
             )
         }
         Class::Recoverable => "recoverable".to_owned(),
@@ -359,7 +366,7 @@ fn channel_line(name: &str, channel: &Channel) -> String {
     };
     format!(
         "{event:32} joins {}{namespace}: {class}",
-        joined(&channel.rooms)
+        comma_separated(&channel.rooms)
     )
 }
 
@@ -370,9 +377,9 @@ fn recovery(config: &Config) -> String {
     }
     format!(
         "clients may be away for {}; {} events per room, {} in all",
-        duration_text(recovery.window),
+        format_duration(recovery.window),
         recovery.entries_per_room,
-        bytes(recovery.memory)
+        format_bytes(recovery.memory)
     )
 }
 
@@ -396,8 +403,8 @@ fn admin_ui(config: &Config) -> String {
 fn drain(config: &Config) -> String {
     format!(
         "on SIGTERM clients move within {}, exit within {}",
-        duration_text(config.drain.spread),
-        duration_text(config.drain.deadline)
+        format_duration(config.drain.spread),
+        format_duration(config.drain.deadline)
     )
 }
 
@@ -412,7 +419,7 @@ fn log(config: &Config) -> String {
     )
 }
 
-fn count(limit: impl TryInto<u64>) -> String {
+fn format_limit(limit: impl TryInto<u64>) -> String {
     match limit.try_into() {
         Ok(0) => "any number of".to_owned(),
         Ok(limit) => limit.to_string(),
@@ -420,11 +427,11 @@ fn count(limit: impl TryInto<u64>) -> String {
     }
 }
 
-fn bytes(size: usize) -> String {
-    size_text(size).unwrap_or_else(|| format!("{size} bytes"))
+fn format_bytes(size: usize) -> String {
+    format_size(size).unwrap_or_else(|| format!("{size} bytes"))
 }
 
-fn joined<T: ToString>(items: &[T]) -> String {
+fn comma_separated<T: ToString>(items: &[T]) -> String {
     items
         .iter()
         .map(T::to_string)
@@ -436,10 +443,10 @@ fn joined<T: ToString>(items: &[T]) -> String {
 mod tests {
     use std::time::Duration;
 
-    use super::super::{Secret, Tls, Transports};
+    use super::super::{Secret, TlsPaths, Transports};
     use super::*;
 
-    fn assert_says(config: &Config, parts: &[&str]) {
+    fn assert_summary_contains(config: &Config, parts: &[&str]) {
         let text = describe(config);
         for part in parts {
             assert!(text.contains(part), "no {part:?} in:\n{text}");
@@ -447,8 +454,8 @@ mod tests {
     }
 
     #[test]
-    fn says_what_the_defaults_do() {
-        assert_says(
+    fn summarizes_defaults() {
+        assert_summary_contains(
             &Config::default(),
             &[
                 "public       http://0.0.0.0:8080/socket.io/ for Socket.IO clients\n",
@@ -468,11 +475,11 @@ mod tests {
     }
 
     #[test]
-    fn says_what_comes_of_mongodb() {
+    fn summarizes_snapshots_and_streams() {
         let text = "[mongodb]\nuri = 'mongodb://db/app'\n[[mongodb.streams]]\nname = 's'
             collection = 'c'\nevent = 'e'\nroom = 'r:{userId}'\noperations = ['insert', 'update']";
         let config = Config::read(text, &Default::default()).unwrap();
-        assert_says(
+        assert_summary_contains(
             &config,
             &[
                 "  is answered with the first document of portfolios with userId={user}\n",
@@ -484,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn says_what_is_off() {
+    fn summarizes_disabled_features() {
         let mut config = Config::default();
         config.limits.events_per_minute_per_user = 0;
         config.limits.connections = 0;
@@ -495,7 +502,7 @@ mod tests {
         };
         config.auth.mode = AuthMode::None;
         config.channels.clear();
-        assert_says(
+        assert_summary_contains(
             &config,
             &[
                 "any number of events a minute per user",
@@ -510,8 +517,8 @@ mod tests {
     }
 
     #[test]
-    fn says_whom_it_trusts_but_no_secret() {
-        let tls = Tls {
+    fn summarizes_tls_and_proxies_without_secrets() {
+        let tls = TlsPaths {
             cert: "/etc/tidings/cert.pem".into(),
             key: "key.pem".into(),
         };
@@ -525,7 +532,7 @@ mod tests {
             .into();
         config.auth.api_key = Some(Secret::new("key of keys to all"));
         config.http.trusted_proxies = vec!["10.0.0.0/8".parse().unwrap()];
-        assert_says(
+        assert_summary_contains(
             &config,
             &[
                 "https://0.0.0.0:8080/socket.io/",

@@ -3,10 +3,10 @@
 use std::fmt;
 
 /// What stands in the place of a secret.
-const HIDDEN: &str = "***";
+const REDACTED: &str = "***";
 
 /// Words that name a secret, in a query's parameter or in a part of a path.
-const TELLING: [&str; 8] = [
+const SECRET_KEYWORDS: [&str; 8] = [
     "token", "secret", "pass", "pwd", "key", "auth", "sig", "cred",
 ];
 
@@ -41,15 +41,16 @@ impl fmt::Display for Url {
         let mut parts = rest.split('/');
         let host = parts.next().unwrap_or_default();
         match host.rsplit_once('@') {
-            Some((_, host)) => write!(f, "{HIDDEN}@{host}")?,
+            Some((_, host)) => write!(f, "{REDACTED}@{host}")?,
             None => f.write_str(host)?,
         }
-        let mut is_named = false;
+        let mut follows_keyword = false;
         for part in parts {
-            let is_harmless = reads_as_words(part) && !is_named && !names_more(part);
-            let shown = if is_harmless { part } else { HIDDEN };
-            write!(f, "/{shown}")?;
-            is_named = ["token", "secret", "key"].contains(&&*part.to_ascii_lowercase());
+            let is_harmless =
+                looks_like_words(part) && !follows_keyword && !contains_secret_keyword(part);
+            let displayed = if is_harmless { part } else { REDACTED };
+            write!(f, "/{displayed}")?;
+            follows_keyword = ["token", "secret", "key"].contains(&&*part.to_ascii_lowercase());
         }
         let Some(query) = query else {
             return Ok(());
@@ -57,11 +58,11 @@ impl fmt::Display for Url {
         for (at, pair) in query.split('&').enumerate() {
             f.write_str(if at == 0 { "?" } else { "&" })?;
             match pair.split_once('=') {
-                Some((name, value)) if reads_as_words(value) && !names_secret(name) => {
+                Some((name, value)) if looks_like_words(value) && !is_secret_param_name(name) => {
                     write!(f, "{name}={value}")?;
                 }
-                Some((name, _)) if reads_as_words(name) => write!(f, "{name}={HIDDEN}")?,
-                _ => f.write_str(HIDDEN)?,
+                Some((name, _)) if looks_like_words(name) => write!(f, "{name}={REDACTED}")?,
+                _ => f.write_str(REDACTED)?,
             }
         }
         Ok(())
@@ -76,33 +77,37 @@ impl fmt::Debug for Url {
 
 /// Whether a text consists of words and small numbers, as what people name things by does; what is made
 /// at random has digits among its letters, or is longer.
-fn reads_as_words(text: &str) -> bool {
+fn looks_like_words(text: &str) -> bool {
     /// The longest word.
-    const LETTERS: usize = 16;
+    const MAX_WORD_LETTERS: usize = 16;
     /// The longest number, such as a date; behind a word it is shorter.
-    const DIGITS: (usize, usize) = (8, 4);
+    const MAX_DIGITS: (usize, usize) = (8, 4);
     /// What has no more characters is no secret.
-    const SHORT: usize = 3;
-    let mut words = text.split(|letter: char| !letter.is_ascii_alphanumeric());
+    const MAX_HARMLESS_LEN: usize = 3;
+    let mut words = text.split(|c: char| !c.is_ascii_alphanumeric());
     words.all(|word| {
-        let digits = word.trim_start_matches(|letter: char| letter.is_ascii_alphabetic());
+        let digits = word.trim_start_matches(|c: char| c.is_ascii_alphabetic());
         let letters = word.len() - digits.len();
-        let most = if letters == 0 { DIGITS.0 } else { DIGITS.1 };
-        let is_word = letters <= LETTERS
-            && digits.len() <= most
+        let max_digits = if letters == 0 {
+            MAX_DIGITS.0
+        } else {
+            MAX_DIGITS.1
+        };
+        let is_word = letters <= MAX_WORD_LETTERS
+            && digits.len() <= max_digits
             && digits.bytes().all(|byte| byte.is_ascii_digit());
-        is_word || word.len() <= SHORT
+        is_word || word.len() <= MAX_HARMLESS_LEN
     })
 }
 
 /// Whether a parameter of a query holds a secret, by its name.
-fn names_secret(name: &str) -> bool {
+fn is_secret_param_name(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
-    TELLING.iter().any(|word| name.contains(word)) || ["k", "code"].contains(&&*name)
+    SECRET_KEYWORDS.iter().any(|word| name.contains(word)) || ["k", "code"].contains(&&*name)
 }
 
 /// Whether a part of a path is a secret that says so, as in `my-secret-word`.
-fn names_more(part: &str) -> bool {
+fn contains_secret_keyword(part: &str) -> bool {
     let part = part.to_ascii_lowercase();
     let mut words = ["token", "secret", "passw"].into_iter();
     words.any(|word| part.len() > word.len() && part.contains(word))
@@ -113,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_has_no_secret_is_shown_as_it_is() {
+    fn url_without_secrets_is_unchanged() {
         for url in [
             "",
             "http://127.0.0.1:3000/tidings",
@@ -131,8 +136,8 @@ mod tests {
     }
 
     #[test]
-    fn secrets_are_hidden_wherever_they_stand() {
-        for (url, shown) in [
+    fn secrets_are_redacted_in_userinfo_path_and_query() {
+        for (url, displayed) in [
             ("https://ann:word@a.example/b", "https://***@a.example/b"),
             ("https://word@a.example", "https://***@a.example"),
             (
@@ -165,21 +170,21 @@ mod tests {
             ("https://a/token/swordfish/b", "https://a/token/***/b"),
         ] {
             let url = Url::new(url);
-            assert_eq!(url.to_string(), shown);
-            assert_eq!(format!("{url:?}"), format!("{shown:?}"));
+            assert_eq!(url.to_string(), displayed);
+            assert_eq!(format!("{url:?}"), format!("{displayed:?}"));
         }
     }
 
     proptest::proptest! {
         #[test]
-        fn any_text_can_be_shown(text: String) {
+        fn display_never_panics(text: String) {
             let _ = Url::new(text).to_string();
         }
 
         #[test]
-        fn what_is_random_is_hidden(token in "[0-9a-f]{32}") {
-            let shown = Url::new(format!("https://a/b/{token}?c={token}")).to_string();
-            proptest::prop_assert!(!shown.contains(&token), "{}", shown);
+        fn random_tokens_are_redacted(token in "[0-9a-f]{32}") {
+            let displayed = Url::new(format!("https://a/b/{token}?c={token}")).to_string();
+            proptest::prop_assert!(!displayed.contains(&token), "{}", displayed);
         }
     }
 }

@@ -14,13 +14,13 @@ use std::time::Duration;
 
 use toml::Value;
 
-use super::{AdminUiMode, AuthMode, KeySource, LogFormat, Secret, source::Raw};
+use super::{AdminUiMode, AuthMode, KeySource, LogFormat, Secret, source::RawSetting};
 use crate::passwords;
 
 /// A kind of lists whose items are read one by one.
 macro_rules! list {
     ($allowed:expr, $read:expr $(,)?) => {
-        $crate::value_type::Kind {
+        $crate::value_type::ValueType {
             allowed: $allowed,
             read: |raw| $crate::value_type::each(raw, $read),
             show: |value| $crate::value_type::show_list(value),
@@ -31,14 +31,14 @@ macro_rules! list {
 /// A kind of visible texts that pass a test.
 macro_rules! such {
     ($allowed:expr, $is_one:expr $(,)?) => {
-        $crate::value_type::Kind::text($allowed, |raw| $crate::value_type::such(raw, $is_one))
+        $crate::value_type::ValueType::text($allowed, |raw| $crate::value_type::such(raw, $is_one))
     };
 }
 
 /// A kind of what may be there or not, for which "" stands.
 macro_rules! optional {
     ($allowed:expr, $read:expr $(,)?) => {
-        $crate::value_type::Kind {
+        $crate::value_type::ValueType {
             allowed: $allowed,
             read: |raw| $crate::value_type::unless_empty(raw, $read),
             show: $crate::value_type::show_optional,
@@ -53,8 +53,8 @@ mod web;
 
 pub(super) use channel::{CASE, CHARS, CLASS, EVENT_NAME, EVENTS, NAMESPACE, ROOMS};
 pub(super) use mongo::{
-    COLLECTION, CONDITIONS, DATABASE, DOCUMENT_ID, FIELD, FIELD_PATH, FIELDS, NAMED_COLLECTION,
-    OPERATIONS, OPTIONAL_PASSPHRASE, OPTIONAL_ROOM, OPTIONAL_URI, SORT, STREAM_NAME,
+    COLLECTION, CONDITIONS, DATABASE, DOCUMENT_ID, FIELD, FIELD_PATH, FIELDS, OPERATIONS,
+    OPTIONAL_PASSPHRASE, OPTIONAL_ROOM, OPTIONAL_URI, REQUIRED_COLLECTION, SORT, STREAM_NAME,
     TOP_LEVEL_FIELDS,
 };
 pub(super) use web::{
@@ -63,16 +63,19 @@ pub(super) use web::{
 };
 
 /// A kind of value.
-pub(super) struct Kind<T> {
+pub(super) struct ValueType<T> {
     /// What is allowed, as the end of "must be …".
     pub(super) allowed: &'static str,
-    pub(super) read: fn(Raw<'_>) -> Result<T, WrongValue>,
+    pub(super) read: fn(RawSetting<'_>) -> Result<T, InvalidValue>,
     pub(super) show: fn(&T) -> Value,
 }
 
-impl<T: Display> Kind<T> {
+impl<T: Display> ValueType<T> {
     /// One whose values are shown as texts.
-    const fn text(allowed: &'static str, read: fn(Raw<'_>) -> Result<T, WrongValue>) -> Self {
+    const fn text(
+        allowed: &'static str,
+        read: fn(RawSetting<'_>) -> Result<T, InvalidValue>,
+    ) -> Self {
         Self {
             allowed,
             read,
@@ -83,11 +86,11 @@ impl<T: Display> Kind<T> {
 
 /// A value is not of its kind; sometimes there is more to say about why.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct WrongValue(pub(super) Option<String>);
+pub(super) struct InvalidValue(pub(super) Option<String>);
 
-const SHORTEST_SECRET: usize = 16;
+const MIN_SECRET_CHARS: usize = 16;
 
-impl<T: Copy + TryFrom<i64> + TryInto<i64>> Kind<T> {
+impl<T: Copy + TryFrom<i64> + TryInto<i64>> ValueType<T> {
     const fn number(allowed: &'static str) -> Self {
         Self {
             allowed,
@@ -97,13 +100,13 @@ impl<T: Copy + TryFrom<i64> + TryInto<i64>> Kind<T> {
     }
 }
 
-pub(super) const COUNT: Kind<usize> = Kind::number("a whole number, 0 or more");
+pub(super) const COUNT: ValueType<usize> = ValueType::number("a whole number, 0 or more");
 
-pub(super) const LIMIT: Kind<u32> = Kind::number("a whole number, 0 for no limit");
+pub(super) const LIMIT: ValueType<u32> = ValueType::number("a whole number, 0 for no limit");
 
-pub(super) const CONNECTIONS: Kind<usize> = Kind::number(LIMIT.allowed);
+pub(super) const CONNECTIONS: ValueType<usize> = ValueType::number(LIMIT.allowed);
 
-pub(super) const LIMIT_OR_AUTO: Kind<Option<u32>> = Kind {
+pub(super) const LIMIT_OR_AUTO: ValueType<Option<u32>> = ValueType {
     allowed: "\"auto\", or a whole number, 0 for no limit",
     read: |raw| match raw.text() {
         Some("auto") => Ok(None),
@@ -115,101 +118,98 @@ pub(super) const LIMIT_OR_AUTO: Kind<Option<u32>> = Kind {
     },
 };
 
-pub(super) const POSITIVE: Kind<usize> = Kind {
+pub(super) const POSITIVE: ValueType<usize> = ValueType {
     allowed: "a whole number above 0",
     read: positive,
     show: show_number,
 };
 
-pub(super) const SIZE: Kind<usize> = Kind {
+pub(super) const SIZE: ValueType<usize> = ValueType {
     allowed: "a size above 0 such as \"1MB\" (1,000,000) or \"1MiB\" (1,048,576), or bytes",
     read: size,
     show: show_size,
 };
 
 /// hyper needs 8 KiB to read a head.
-pub(super) const HEADER: Kind<usize> = Kind {
+pub(super) const HEADER_SIZE: ValueType<usize> = ValueType {
     allowed: "a size from \"8KiB\" to \"1MiB\", or bytes",
     read: |raw| {
         let size = size(raw)?;
         Some(size)
             .filter(|size| (8 << 10..=1 << 20).contains(size))
-            .ok_or_default()
+            .or_invalid()
     },
     show: show_size,
 };
 
-pub(super) const DURATION: Kind<Duration> = Kind {
+pub(super) const DURATION: ValueType<Duration> = ValueType {
     allowed: "a duration above 0, such as \"25s\", \"250ms\" or \"2m\"",
-    read: |raw| {
-        duration(raw)
-            .filter(|value| !value.is_zero())
-            .ok_or_default()
-    },
+    read: |raw| duration(raw).filter(|value| !value.is_zero()).or_invalid(),
     show: show_duration,
 };
 
-pub(super) const DURATION_OR_OFF: Kind<Duration> = Kind {
+pub(super) const DURATION_OR_OFF: ValueType<Duration> = ValueType {
     allowed: "a duration such as \"120s\", \"250ms\" or \"2m\", or \"0s\" for none",
-    read: |raw| duration(raw).ok_or_default(),
+    read: |raw| duration(raw).or_invalid(),
     show: show_duration,
 };
 
-pub(super) const BOOLEAN: Kind<bool> = Kind {
+pub(super) const BOOLEAN: ValueType<bool> = ValueType {
     allowed: "true or false",
-    read: |raw| raw.boolean().ok_or_default(),
+    read: |raw| raw.boolean().or_invalid(),
     show: |value| Value::Boolean(*value),
 };
 
-pub(super) const LOG_LEVEL: Kind<String> = such!(
+pub(super) const LOG_LEVEL: ValueType<String> = such!(
     "off, error, warn, info, debug or trace, or directives such as \
               \"info,tidings::shard=debug\"",
     is_log_filter
 );
 
-pub(super) const OPTIONAL_NAME: Kind<String> = Kind::text(
+pub(super) const OPTIONAL_NAME: ValueType<String> = ValueType::text(
     "1 to 255 visible characters, or \"\" for none",
     |raw| match raw.text() {
         Some("") => Ok(String::new()),
-        _ => named(raw),
+        _ => parse_name(raw),
     },
 );
 
-pub(super) const NAME: Kind<String> = Kind::text("1 to 255 visible characters", named);
+pub(super) const NAME: ValueType<String> =
+    ValueType::text("1 to 255 visible characters", parse_name);
 
-pub(super) const FOLDER: Kind<PathBuf> = Kind {
+pub(super) const DIR: ValueType<PathBuf> = ValueType {
     allowed: "a folder's path",
     read: |raw| {
         raw.text()
             .filter(|text| !text.is_empty())
             .map(PathBuf::from)
-            .ok_or_default()
+            .or_invalid()
     },
     show: |value| Value::String(value.display().to_string()),
 };
 
-pub(super) const FILE: Kind<PathBuf> = Kind {
+pub(super) const FILE: ValueType<PathBuf> = ValueType {
     allowed: "the path of a PEM file, or \"\" for none",
     read: |raw| Ok(optional_path(raw)?.unwrap_or_default()),
     show: |value| Value::String(value.display().to_string()),
 };
 
-pub(super) const OPTIONAL_FOLDER: Kind<Option<PathBuf>> = Kind {
+pub(super) const OPTIONAL_DIR: ValueType<Option<PathBuf>> = ValueType {
     allowed: "a folder's path, or \"\" for none",
     read: optional_path,
     show: show_optional_path,
 };
 
-pub(super) const OPTIONAL_FILE: Kind<Option<PathBuf>> = Kind {
+pub(super) const OPTIONAL_FILE: ValueType<Option<PathBuf>> = ValueType {
     allowed: "a file's path, or \"\" for none",
     read: optional_path,
     show: show_optional_path,
 };
 
-fn optional_path(raw: Raw<'_>) -> Result<Option<PathBuf>, WrongValue> {
-    let text = raw.text().ok_or_default()?;
+fn optional_path(raw: RawSetting<'_>) -> Result<Option<PathBuf>, InvalidValue> {
+    let text = raw.text().or_invalid()?;
     if text.contains("-----BEGIN") {
-        return Err(WrongValue(Some("not the file's text".to_owned())));
+        return Err(InvalidValue(Some("not the file's text".to_owned())));
     }
     Ok((!text.is_empty()).then(|| PathBuf::from(text)))
 }
@@ -219,26 +219,26 @@ fn show_optional_path(path: &Option<PathBuf>) -> Value {
     Value::String(path.map(|path| path.to_string()).unwrap_or_default())
 }
 
-pub(super) const CLUSTER_KEY: Kind<Option<KeySource>> = optional!(
+pub(super) const CLUSTER_KEY: ValueType<Option<KeySource>> = optional!(
     "a key file's path, its text, a secret of 32 or more letters and digits, or \"\" for none",
     |text| Ok(KeySource::new(text))
 );
 
-pub(super) const SECRETS: Kind<Vec<Secret>> = Kind {
+pub(super) const SECRETS: ValueType<Vec<Secret>> = ValueType {
     allowed: "a list of secrets of 16 characters or more",
     read: |raw| {
-        let items = raw.list().ok_or_default()?;
-        items.iter().map(|text| long_enough(text)).collect()
+        let items = raw.list().or_invalid()?;
+        items.iter().map(|text| parse_secret(text)).collect()
     },
     show: |value| show_list(value),
 };
 
-pub(super) const OPTIONAL_SECRET: Kind<Option<Secret>> = optional!(
+pub(super) const OPTIONAL_SECRET: ValueType<Option<Secret>> = optional!(
     "a secret of 16 characters or more, or \"\" for none",
-    long_enough
+    parse_secret
 );
 
-pub(super) const AUTH_MODE: Kind<AuthMode> = Kind {
+pub(super) const AUTH_MODE: ValueType<AuthMode> = ValueType {
     allowed: "\"auto\", \"session\", \"backend\" or \"none\"",
     read: |raw| one_of(raw, &AUTH_MODES),
     show: |value| name_of(value, &AUTH_MODES),
@@ -251,14 +251,14 @@ const AUTH_MODES: [(&str, AuthMode); 4] = [
     ("none", AuthMode::None),
 ];
 
-pub(super) const OPTIONAL_PASSWORD_HASH: Kind<Option<Secret>> = optional!(
+pub(super) const OPTIONAL_PASSWORD_HASH: ValueType<Option<Secret>> = optional!(
     "an argon2id hash that begins with \"$argon2id$v=19$\", or \"\" for none",
-    |text| passwords::is_hash(text)
+    |text| passwords::is_valid_hash(text)
         .then(|| Secret::new(text))
-        .ok_or_default()
+        .or_invalid()
 );
 
-pub(super) const ADMIN_UI_MODE: Kind<AdminUiMode> = Kind {
+pub(super) const ADMIN_UI_MODE: ValueType<AdminUiMode> = ValueType {
     allowed: "\"production\" or \"development\"",
     read: |raw| one_of(raw, &ADMIN_UI_MODES),
     show: |value| name_of(value, &ADMIN_UI_MODES),
@@ -269,7 +269,7 @@ const ADMIN_UI_MODES: [(&str, AdminUiMode); 2] = [
     ("development", AdminUiMode::Development),
 ];
 
-pub(super) const LOG_FORMAT: Kind<LogFormat> = Kind {
+pub(super) const LOG_FORMAT: ValueType<LogFormat> = ValueType {
     allowed: "\"text\" or \"json\"",
     read: |raw| one_of(raw, &LOG_FORMATS),
     show: |value| name_of(value, &LOG_FORMATS),
@@ -277,68 +277,71 @@ pub(super) const LOG_FORMAT: Kind<LogFormat> = Kind {
 
 const LOG_FORMATS: [(&str, LogFormat); 2] = [("text", LogFormat::Text), ("json", LogFormat::Json)];
 
-fn number<T: TryFrom<i64>>(raw: Raw<'_>) -> Result<T, WrongValue> {
+fn number<T: TryFrom<i64>>(raw: RawSetting<'_>) -> Result<T, InvalidValue> {
     raw.integer()
         .and_then(|number| T::try_from(number).ok())
-        .ok_or_default()
+        .or_invalid()
 }
 
-fn positive(raw: Raw<'_>) -> Result<usize, WrongValue> {
-    number(raw).and_then(|number| Some(number).filter(|n| *n > 0).ok_or_default())
+fn positive(raw: RawSetting<'_>) -> Result<usize, InvalidValue> {
+    number(raw).and_then(|number| Some(number).filter(|n| *n > 0).or_invalid())
 }
 
 fn show_number<T: Copy + TryInto<i64>>(value: &T) -> Value {
     Value::Integer((*value).try_into().unwrap_or(i64::MAX))
 }
 
-fn size(raw: Raw<'_>) -> Result<usize, WrongValue> {
+fn size(raw: RawSetting<'_>) -> Result<usize, InvalidValue> {
     if raw.integer().is_some() {
         return positive(raw);
     }
     raw.text()
-        .and_then(units::size)
+        .and_then(units::parse_size)
         .filter(|bytes| *bytes > 0)
-        .ok_or_default()
+        .or_invalid()
 }
 
 fn show_size(bytes: &usize) -> Value {
-    units::size_text(*bytes).map_or_else(|| show_number(bytes), Value::String)
+    units::format_size(*bytes).map_or_else(|| show_number(bytes), Value::String)
 }
 
-fn duration(raw: Raw<'_>) -> Option<Duration> {
-    units::duration(raw.text()?)
+fn duration(raw: RawSetting<'_>) -> Option<Duration> {
+    units::parse_duration(raw.text()?)
 }
 
 fn show_duration(value: &Duration) -> Value {
-    Value::String(units::duration_text(*value))
+    Value::String(units::format_duration(*value))
 }
 
-fn visible(raw: Raw<'_>) -> Option<String> {
+fn printable_ascii(raw: RawSetting<'_>) -> Option<String> {
     let text = raw.text()?;
-    let legal = (1..=255).contains(&text.len()) && text.chars().all(|c| c.is_ascii_graphic());
-    legal.then(|| text.to_owned())
+    let is_printable =
+        (1..=255).contains(&text.len()) && text.chars().all(|c| c.is_ascii_graphic());
+    is_printable.then(|| text.to_owned())
 }
 
-fn such(raw: Raw<'_>, is_one: impl Fn(&str) -> bool) -> Result<String, WrongValue> {
-    visible(raw).filter(|text| is_one(text)).ok_or_default()
+fn such(raw: RawSetting<'_>, is_valid: impl Fn(&str) -> bool) -> Result<String, InvalidValue> {
+    printable_ascii(raw)
+        .filter(|text| is_valid(text))
+        .or_invalid()
 }
 
 fn unless_empty<T>(
-    raw: Raw<'_>,
-    read: impl Fn(&str) -> Result<T, WrongValue>,
-) -> Result<Option<T>, WrongValue> {
-    match raw.text().ok_or_default()? {
+    raw: RawSetting<'_>,
+    read: impl Fn(&str) -> Result<T, InvalidValue>,
+) -> Result<Option<T>, InvalidValue> {
+    match raw.text().or_invalid()? {
         "" => Ok(None),
         text => read(text).map(Some),
     }
 }
 
 /// A name, or which of its characters it may not have.
-fn named(raw: Raw<'_>) -> Result<String, WrongValue> {
-    let odd = |text: &str| text.chars().find(|c| !c.is_ascii_graphic());
-    let odd = raw.text().and_then(odd);
-    let why = odd.map(|c| format!("{c:?} is a space or beyond ASCII"));
-    visible(raw).ok_or(WrongValue(why))
+fn parse_name(raw: RawSetting<'_>) -> Result<String, InvalidValue> {
+    let bad_char = |text: &str| text.chars().find(|c| !c.is_ascii_graphic());
+    let bad_char = raw.text().and_then(bad_char);
+    let reason = bad_char.map(|c| format!("{c:?} is a space or beyond ASCII"));
+    printable_ascii(raw).ok_or(InvalidValue(reason))
 }
 
 fn is_log_filter(text: &str) -> bool {
@@ -350,30 +353,33 @@ fn is_log_filter(text: &str) -> bool {
         })
 }
 
-fn long_enough(text: &str) -> Result<Secret, WrongValue> {
-    let is_long = text.chars().count() >= SHORTEST_SECRET;
-    is_long.then(|| Secret::new(text)).ok_or_default()
+fn parse_secret(text: &str) -> Result<Secret, InvalidValue> {
+    let is_long = text.chars().count() >= MIN_SECRET_CHARS;
+    is_long.then(|| Secret::new(text)).or_invalid()
 }
 
-fn each<T>(raw: Raw<'_>, read: fn(&str) -> Result<T, String>) -> Result<Vec<T>, WrongValue> {
-    let items: Vec<Cow<'_, str>> = raw.list().ok_or_default()?;
+fn each<T>(
+    raw: RawSetting<'_>,
+    read: fn(&str) -> Result<T, String>,
+) -> Result<Vec<T>, InvalidValue> {
+    let items: Vec<Cow<'_, str>> = raw.list().or_invalid()?;
     items
         .iter()
-        .map(|item| read(item).map_err(|why| WrongValue(Some(why))))
+        .map(|item| read(item).map_err(|reason| InvalidValue(Some(reason))))
         .collect()
 }
 
-fn not(text: &str, what: &str) -> String {
-    format!("{text:?} is not {what}")
+fn not_a(text: &str, expected: &str) -> String {
+    format!("{text:?} is not {expected}")
 }
 
-fn one_of<T: Copy>(raw: Raw<'_>, choices: &[(&str, T)]) -> Result<T, WrongValue> {
-    let text = raw.text().ok_or_default()?;
+fn one_of<T: Copy>(raw: RawSetting<'_>, choices: &[(&str, T)]) -> Result<T, InvalidValue> {
+    let text = raw.text().or_invalid()?;
     choices
         .iter()
         .find(|(name, _)| *name == text)
         .map(|(_, value)| *value)
-        .ok_or_default()
+        .or_invalid()
 }
 
 fn name_of<T: PartialEq>(value: &T, choices: &[(&str, T)]) -> Value {
@@ -393,13 +399,13 @@ fn show_list<T: Display>(values: &[T]) -> Value {
     Value::Array(values.iter().map(show_text).collect())
 }
 
-trait OrDefault<T> {
+trait OrInvalid<T> {
     /// The value, or a refusal with nothing to add.
-    fn ok_or_default(self) -> Result<T, WrongValue>;
+    fn or_invalid(self) -> Result<T, InvalidValue>;
 }
 
-impl<T> OrDefault<T> for Option<T> {
-    fn ok_or_default(self) -> Result<T, WrongValue> {
-        self.ok_or_else(WrongValue::default)
+impl<T> OrInvalid<T> for Option<T> {
+    fn or_invalid(self) -> Result<T, InvalidValue> {
+        self.ok_or_else(InvalidValue::default)
     }
 }

@@ -9,8 +9,8 @@ impl Config {
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = self.remarks.clone();
         let exposed = !is_loopback(self.listen.public);
-        let mut warn = |holds: bool, text: &str| {
-            if holds {
+        let mut warn = |condition: bool, text: &str| {
+            if condition {
                 warnings.push(text.to_owned());
             }
         };
@@ -20,7 +20,7 @@ impl Config {
              can be any user",
         );
         warn(
-            exposed && !self.speaks_tls() && self.http.trusted_proxies.is_empty(),
+            exposed && !self.uses_tls() && self.http.trusted_proxies.is_empty(),
             "listen.public speaks plain HTTP to other machines: set [tls] or [acme], or put a proxy with \
              TLS in front and name it in http.trusted_proxies",
         );
@@ -59,13 +59,13 @@ impl Config {
     }
 
     /// Whether the public listener speaks TLS.
-    pub fn speaks_tls(&self) -> bool {
+    pub fn uses_tls(&self) -> bool {
         self.tls.is_some() || !self.acme.domains.is_empty()
     }
 
     /// Whether the private listener speaks TLS too: it does wherever others could listen in.
     pub fn private_uses_tls(&self) -> bool {
-        self.speaks_tls() && !is_loopback(self.listen.private)
+        self.uses_tls() && !is_loopback(self.listen.private)
     }
 
     fn has_class(&self, class: Class) -> bool {
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn warns_of_what_others_could_use() {
+    fn warns_about_insecure_settings() {
         let quiet = || {
             let mut config = Config::default();
             config.listen.public = address("127.0.0.1:8080");
@@ -97,7 +97,7 @@ mod tests {
             change(&mut config);
             config.warnings()
         };
-        let tls = || Some(crate::Tls::default());
+        let tls = || Some(crate::TlsPaths::default());
 
         assert_eq!(quiet().warnings(), [""; 0]);
         assert_eq!(warned(|c| c.auth.mode = AuthMode::None), [""; 0]);
@@ -139,9 +139,9 @@ mod tests {
     }
 
     #[test]
-    fn the_private_listener_has_tls_where_others_could_listen_in() {
+    fn private_listener_uses_tls_unless_on_loopback() {
         let mut config = Config {
-            tls: Some(crate::Tls::default()),
+            tls: Some(crate::TlsPaths::default()),
             ..Config::default()
         };
         assert!(!config.private_uses_tls());

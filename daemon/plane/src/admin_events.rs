@@ -16,55 +16,55 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use tokio::sync::mpsc;
 
-pub(crate) use event::{Named, What, shown_data, shown_event};
-pub use event::{Note, event};
-pub(crate) use token_bucket::Bucket;
-pub use view::Seen;
+pub use event::{AdminEvent, event};
+pub(crate) use event::{AdminEventKind, SocketName, truncated_data, truncated_event};
+pub(crate) use token_bucket::TokenBucket;
+pub use view::AdminSocketView;
 
 /// Sockets that one look shows: pages do not take many more.
-pub const SHOWN: usize = 1000;
+pub const MAX_LISTED_SOCKETS: usize = 1000;
 
 /// Notes that wait; what comes beyond is lost, and looked up anew.
-const WAITING: usize = 4096;
+const QUEUE_CAPACITY: usize = 4096;
 
 /// Where shards leave their notes.
-pub struct Notes {
+pub struct AdminEventQueue {
     /// The namespace of those who look.
     pub namespace: String,
-    notes: mpsc::Sender<Note>,
-    lost: AtomicBool,
+    sender: mpsc::Sender<AdminEvent>,
+    overflowed: AtomicBool,
 }
 
-impl Notes {
+impl AdminEventQueue {
     /// A place for notes, and the way to take them.
-    pub fn new(namespace: String) -> (Self, mpsc::Receiver<Note>) {
-        let (notes, told) = mpsc::channel(WAITING);
-        let lost = AtomicBool::new(false);
-        let notes = Self {
+    pub fn new(namespace: String) -> (Self, mpsc::Receiver<AdminEvent>) {
+        let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
+        let overflowed = AtomicBool::new(false);
+        let sender = Self {
             namespace,
-            notes,
-            lost,
+            sender,
+            overflowed,
         };
-        (notes, told)
+        (sender, receiver)
     }
 
     /// Takes a note of a shard; false if there is no room.
-    pub(crate) fn tell(&self, note: Note) -> bool {
-        self.notes.try_send(note).is_ok()
+    pub(crate) fn try_send(&self, event: AdminEvent) -> bool {
+        self.sender.try_send(event).is_ok()
     }
 
     /// Whether few notes wait, so that more may come than must.
-    pub(crate) fn is_idle(&self) -> bool {
-        self.notes.capacity() > WAITING / 2
+    pub(crate) fn has_spare_capacity(&self) -> bool {
+        self.sender.capacity() > QUEUE_CAPACITY / 2
     }
 
     /// What is shown is not all right any more.
-    pub(crate) fn lose(&self) {
-        self.lost.store(true, Relaxed);
+    pub(crate) fn mark_overflowed(&self) {
+        self.overflowed.store(true, Relaxed);
     }
 
     /// Whether it was so since this was asked last.
-    pub fn take_lost(&self) -> bool {
-        self.lost.swap(false, Relaxed)
+    pub fn take_overflowed(&self) -> bool {
+        self.overflowed.swap(false, Relaxed)
     }
 }

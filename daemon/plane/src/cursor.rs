@@ -19,21 +19,21 @@
 pub mod room;
 pub mod slot;
 
-use slot::{Eid, Offset, Position, SLOTS, SlotNo};
+use slot::{EpochId, Offset, Position, SLOTS, SlotNo};
 
 const VERSION: u8 = b'1';
-const BETWEEN_ENTRIES: char = '~';
-const BETWEEN_PARTS: char = '.';
-const BEFORE_WRITTEN: char = '!';
+const ENTRY_SEPARATOR: char = '~';
+const FIELD_SEPARATOR: char = '.';
+const RECORD_POSITION_PREFIX: char = '!';
 const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const BITS_PER_DIGIT: u32 = 6;
 /// Digits of the largest `u64`.
 const MAX_DIGITS: usize = 11;
 const SLOT_DIGITS: usize = 2;
 /// One entry at its longest: slot, three numbers, two dots and the separator.
-const MAX_ENTRY: usize = SLOT_DIGITS + 3 * MAX_DIGITS + 3;
+const MAX_ENTRY_LEN: usize = SLOT_DIGITS + 3 * MAX_DIGITS + 3;
 /// Nothing longer is looked at: it cannot be a cursor.
-pub const MAX_TEXT: usize = 1 + (SLOTS + 1) * MAX_ENTRY;
+pub const MAX_ENCODED_LEN: usize = 1 + (SLOTS + 1) * MAX_ENTRY_LEN;
 
 /// For each slot that a socket has heard of, up to where everything has been sent to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,14 +41,14 @@ pub struct Cursor {
     /// Rising by slot, at most one per slot; a socket has few.
     entries: Vec<(SlotNo, Position)>,
     /// Where its record was written last, if no entry says as much.
-    written: Option<Position>,
+    record_position: Option<Position>,
 }
 
 /// Why a text is not a cursor. Nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CursorError {
     /// Longer than any cursor.
-    #[error("the offset has {0} bytes, at most {MAX_TEXT} are allowed")]
+    #[error("the offset has {0} bytes, at most {MAX_ENCODED_LEN} are allowed")]
     TooLong(usize),
     /// Not a text that `encode` makes.
     #[error("the offset is not one that this service gave out")]
@@ -60,7 +60,7 @@ impl Cursor {
     pub const fn new() -> Self {
         Self {
             entries: Vec::new(),
-            written: None,
+            record_position: None,
         }
     }
 
@@ -68,7 +68,7 @@ impl Cursor {
     pub fn single(offset: Offset) -> Self {
         Self {
             entries: vec![(offset.slot, offset.position)],
-            written: None,
+            record_position: None,
         }
     }
 
@@ -91,23 +91,26 @@ impl Cursor {
     }
 
     /// Whether it is just this offset.
-    pub fn is(&self, offset: Offset) -> bool {
-        self.entries == [(offset.slot, offset.position)] && self.written.is_none()
+    pub fn is_exactly(&self, offset: Offset) -> bool {
+        self.entries == [(offset.slot, offset.position)] && self.record_position.is_none()
     }
 
     /// The record was written here, in its slot: said unless the slot's entry says as much. One of another epoch
     /// does not, as it may be on a branch without the record.
-    pub fn write(&mut self, slot: SlotNo, written: Option<Position>) {
+    pub fn set_record_position(&mut self, slot: SlotNo, record_position: Option<Position>) {
         let known = self.position(slot);
-        let says = |written: &Position| {
-            known.is_some_and(|known| known.eid == written.eid && known.seq >= written.seq)
+        let is_implied = |record_position: &Position| {
+            known.is_some_and(|known| {
+                known.epoch == record_position.epoch && known.seq >= record_position.seq
+            })
         };
-        self.written = written.filter(|written| !says(written));
+        self.record_position =
+            record_position.filter(|record_position| !is_implied(record_position));
     }
 
     /// Where the record, which is in the slot, was written last when this was sent.
-    pub fn written(&self, slot: SlotNo) -> Option<Position> {
-        self.written.or_else(|| self.position(slot))
+    pub fn record_position(&self, slot: SlotNo) -> Option<Position> {
+        self.record_position.or_else(|| self.position(slot))
     }
 
     /// All positions, rising by slot.
@@ -118,13 +121,13 @@ impl Cursor {
     /// The text for the client.
     pub fn encode(&self) -> String {
         let mut text = String::with_capacity(16 + 8 * self.entries.len());
-        encode(&self.entries, self.written, &mut text);
+        encode(&self.entries, self.record_position, &mut text);
         text
     }
 
     /// Reads a text that a client returned. Accepts exactly what `encode` makes.
     pub fn decode(text: &str) -> Result<Self, CursorError> {
-        if text.len() > MAX_TEXT {
+        if text.len() > MAX_ENCODED_LEN {
             return Err(CursorError::TooLong(text.len()));
         }
         let cursor = parse(text).ok_or(CursorError::Malformed)?;
@@ -149,7 +152,7 @@ impl FromIterator<(SlotNo, Position)> for Cursor {
 impl Offset {
     /// The text of a cursor of this one offset, with a single allocation: made for each emit.
     pub fn encode(&self) -> String {
-        let mut text = String::with_capacity(1 + MAX_ENTRY);
+        let mut text = String::with_capacity(1 + MAX_ENTRY_LEN);
         encode(&[(self.slot, self.position)], None, &mut text);
         text
     }
@@ -157,7 +160,7 @@ impl Offset {
     /// Reads a text of one offset.
     pub fn decode(text: &str) -> Result<Self, CursorError> {
         let cursor = Cursor::decode(text)?;
-        match (&cursor.entries[..], cursor.written) {
+        match (&cursor.entries[..], cursor.record_position) {
             (&[(slot, position)], None) => Ok(Self { slot, position }),
             _ => Err(CursorError::Malformed),
         }
@@ -169,66 +172,66 @@ fn encode(entries: &[(SlotNo, Position)], written: Option<Position>, text: &mut 
     let mut last = None;
     for (slot, position) in entries {
         if last.is_some() {
-            text.push(BETWEEN_ENTRIES);
+            text.push(ENTRY_SEPARATOR);
         }
         text.push(digit(u64::from(*slot) >> BITS_PER_DIGIT));
         text.push(digit(u64::from(*slot)));
-        push_place(*position, last, text);
-        last = Some(position.eid);
+        push_position(*position, last, text);
+        last = Some(position.epoch);
     }
     if let Some(written) = written {
-        text.push(BEFORE_WRITTEN);
-        push_place(written, last, text);
+        text.push(RECORD_POSITION_PREFIX);
+        push_position(written, last, text);
     }
 }
 
-fn push_place(Position { eid, seq }: Position, last: Option<Eid>, text: &mut String) {
+fn push_position(Position { epoch, seq }: Position, last: Option<EpochId>, text: &mut String) {
     push_number(seq, text);
-    if last != Some(eid) {
-        text.push(BETWEEN_PARTS);
-        push_number(eid.counter, text);
-        text.push(BETWEEN_PARTS);
-        push_number(eid.random, text);
+    if last != Some(epoch) {
+        text.push(FIELD_SEPARATOR);
+        push_number(epoch.counter, text);
+        text.push(FIELD_SEPARATOR);
+        push_number(epoch.random, text);
     }
 }
 
 /// Lenient about what has several spellings; the caller compares with the one that `encode` makes.
 fn parse(text: &str) -> Option<Cursor> {
     let body = text.strip_prefix(char::from(VERSION))?;
-    let (entries, written) = match body.split_once(BEFORE_WRITTEN) {
+    let (entries, written) = match body.split_once(RECORD_POSITION_PREFIX) {
         Some((entries, written)) => (entries, Some(written)),
         None => (body, None),
     };
     let mut cursor = Cursor::new();
     let mut last = None;
-    let entries = (!entries.is_empty()).then(|| entries.split(BETWEEN_ENTRIES));
+    let entries = (!entries.is_empty()).then(|| entries.split(ENTRY_SEPARATOR));
     for entry in entries.into_iter().flatten() {
         let (slot, place) = entry.split_at_checked(SLOT_DIGITS)?;
         let slot = SlotNo::try_from(number(slot)?).ok()?;
         if cursor.entries.last().is_some_and(|entry| entry.0 >= slot) {
             return None;
         }
-        let position = parse_place(place, last)?;
+        let position = parse_position(place, last)?;
         cursor.entries.push((slot, position));
-        last = Some(position.eid);
+        last = Some(position.epoch);
     }
     if let Some(written) = written {
-        cursor.written = Some(parse_place(written, last)?);
+        cursor.record_position = Some(parse_position(written, last)?);
     }
     Some(cursor)
 }
 
-fn parse_place(text: &str, last: Option<Eid>) -> Option<Position> {
-    let mut parts = text.split(BETWEEN_PARTS);
+fn parse_position(text: &str, last: Option<EpochId>) -> Option<Position> {
+    let mut parts = text.split(FIELD_SEPARATOR);
     let seq = number(parts.next()?)?;
-    let eid = match parts.next() {
-        Some(counter) => Eid {
+    let epoch = match parts.next() {
+        Some(counter) => EpochId {
             counter: number(counter)?,
             random: number(parts.next()?)?,
         },
         None => last?,
     };
-    parts.next().is_none().then_some(Position { eid, seq })
+    parts.next().is_none().then_some(Position { epoch, seq })
 }
 
 fn digit(value: u64) -> char {
@@ -266,11 +269,11 @@ mod tests {
     use super::*;
     use proptest::prelude::{ProptestConfig, Strategy, any, proptest};
     use proptest::{collection, option, prop_assert, prop_assert_eq};
-    use tidings_bounds::{spoilt, within};
+    use tidings_bounds::{assert_memory_bound, mutated};
 
     fn positions() -> impl Strategy<Value = Position> {
         (0..3_u64, any::<u64>(), any::<u64>()).prop_map(|(counter, random, seq)| Position {
-            eid: Eid {
+            epoch: EpochId {
                 counter,
                 random: if counter == 0 { 7 } else { random },
             },
@@ -280,8 +283,8 @@ mod tests {
 
     fn cursors() -> impl Strategy<Value = Cursor> {
         let entries = collection::btree_map(any::<u8>(), positions(), 0..SLOTS);
-        (entries, option::of(positions())).prop_map(|(entries, written)| Cursor {
-            written,
+        (entries, option::of(positions())).prop_map(|(entries, record_position)| Cursor {
+            record_position,
             ..entries.into_iter().collect()
         })
     }
@@ -290,48 +293,48 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(200))]
 
         #[test]
-        fn what_is_encoded_is_decoded(cursor in cursors()) {
+        fn cursor_round_trips(cursor in cursors()) {
             let text = cursor.encode();
-            prop_assert!(text.len() <= MAX_TEXT);
+            prop_assert!(text.len() <= MAX_ENCODED_LEN);
             prop_assert!(text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.~!".contains(&b)));
             prop_assert_eq!(Cursor::decode(&text), Ok(cursor));
         }
 
         #[test]
-        fn what_is_decoded_is_encoded_alike(text in "1[A-Za-z0-9_.~!-]{0,40}|\\PC{0,40}") {
+        fn only_canonical_encodings_decode(text in "1[A-Za-z0-9_.~!-]{0,40}|\\PC{0,40}") {
             if let Ok(cursor) = Cursor::decode(&text) {
                 prop_assert_eq!(cursor.encode(), text);
             }
         }
 
         #[test]
-        fn whatever_comes_takes_little_memory(
-            text in spoilt(cursors().prop_map(|cursor| cursor.encode().into_bytes())),
+        fn decode_memory_is_bounded(
+            text in mutated(cursors().prop_map(|cursor| cursor.encode().into_bytes())),
         ) {
             let text = String::from_utf8_lossy(&text);
-            within(60, text.as_bytes(), || Cursor::decode(&text).is_ok());
+            assert_memory_bound(60, text.as_bytes(), || Cursor::decode(&text).is_ok());
         }
 
         #[test]
-        fn an_offset_has_the_text_of_its_cursor(slot: u8, position in positions()) {
+        fn offset_encodes_like_a_single_slot_cursor(slot: u8, position in positions()) {
             let offset = Offset { slot, position };
             prop_assert_eq!(offset.encode(), Cursor::single(offset).encode());
             prop_assert_eq!(Offset::decode(&offset.encode()), Ok(offset));
         }
     }
 
-    const EID: Eid = Eid {
+    const EID: EpochId = EpochId {
         counter: 1,
         random: 0xffff_ffff_ffff_ffff,
     };
 
     fn at(counter: u64, seq: u64) -> Position {
-        let eid = Eid { counter, ..EID };
-        Position { eid, seq }
+        let epoch = EpochId { counter, ..EID };
+        Position { epoch, seq }
     }
 
     #[test]
-    fn the_text_is_stable() {
+    fn encoding_is_stable() {
         let mut cursor = Cursor::single(Offset {
             slot: 255,
             position: at(1, 64),
@@ -339,7 +342,7 @@ mod tests {
         assert_eq!(cursor.encode(), "1D_BA.B.P__________");
         cursor.set(2, at(1, 0));
         assert_eq!(cursor.encode(), "1ACA.B.P__________~D_BA");
-        cursor.write(3, Some(at(1, 5)));
+        cursor.set_record_position(3, Some(at(1, 5)));
         assert_eq!(cursor.encode(), "1ACA.B.P__________~D_BA!F");
         assert_eq!(Cursor::new().encode(), "1");
         assert_eq!(
@@ -349,15 +352,15 @@ mod tests {
     }
 
     #[test]
-    fn where_the_record_was_written_is_said_once() {
+    fn record_position_is_omitted_when_implied() {
         let offset = Offset {
             slot: 3,
             position: at(2, 10),
         };
         let mut cursor = Cursor::single(offset);
-        assert_eq!(cursor.written(3), Some(at(2, 10)));
-        assert_eq!(cursor.written(4), None);
-        for (slot, written, is_said) in [
+        assert_eq!(cursor.record_position(3), Some(at(2, 10)));
+        assert_eq!(cursor.record_position(4), None);
+        for (slot, written, is_explicit) in [
             (3, at(2, 10), false),
             (3, at(2, 9), false),
             (3, at(2, 11), true),
@@ -365,15 +368,19 @@ mod tests {
             (3, at(1, 9), true),
             (4, at(1, 1), true),
         ] {
-            cursor.write(slot, Some(written));
-            assert_eq!(cursor.is(offset), !is_said, "{slot} {written:?}");
-            let said = if is_said { written } else { at(2, 10) };
-            assert_eq!(cursor.written(slot), Some(said));
+            cursor.set_record_position(slot, Some(written));
+            assert_eq!(
+                cursor.is_exactly(offset),
+                !is_explicit,
+                "{slot} {written:?}"
+            );
+            let expected = if is_explicit { written } else { at(2, 10) };
+            assert_eq!(cursor.record_position(slot), Some(expected));
         }
     }
 
     #[test]
-    fn a_position_takes_the_place_of_the_one_before() {
+    fn set_replaces_position_even_with_lower_epoch() {
         let mut cursor = Cursor::new();
         cursor.set(3, at(2, 10));
         cursor.set(3, at(1, 4));
@@ -382,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_refused() {
+    fn malformed_cursors_are_rejected() {
         let refused = [
             "",                   // nothing
             "2AAA.B.B",           // another version
@@ -406,7 +413,7 @@ mod tests {
         for text in refused {
             assert_eq!(Cursor::decode(text), Err(CursorError::Malformed), "{text}");
         }
-        let long = "1".repeat(MAX_TEXT + 1);
+        let long = "1".repeat(MAX_ENCODED_LEN + 1);
         assert_eq!(Cursor::decode(&long), Err(CursorError::TooLong(long.len())));
     }
 }

@@ -22,24 +22,24 @@ use crate::{
     },
 };
 
-use length_prefixed::{put_list, take_each, take_list, take_text};
-pub use room::{IllegalRoom, MAX_ROOM, RoomName};
+use length_prefixed::{put_list, take_each, take_list, take_string};
+pub use room::{InvalidRoomName, MAX_ROOM_NAME_BYTES, RoomName};
 
 /// A namespace's number on this node.
 pub type NamespaceId = u32;
 
 /// The room of everybody in a namespace. Clients and backends cannot name it.
-pub const EVERYBODY: &str = "";
+pub const BROADCAST_ROOM: &str = "";
 
 /// How long an emit's id is known: a repeat within it is not sent again.
-pub const IDEMPOTENCY: Duration = Duration::from_secs(120);
+pub const IDEMPOTENCY_WINDOW: Duration = Duration::from_secs(120);
 
 /// What the ids of emits begin with that are changes in a database.
-pub const CHANGE: &str = "change:";
+pub const CHANGE_ID_PREFIX: &str = "change:";
 
 /// Whether an emit's id says that it is a change, which may be emitted by two nodes.
-pub(crate) fn is_change(id: &str) -> bool {
-    id.starts_with(CHANGE)
+pub(crate) fn is_change_id(id: &str) -> bool {
+    id.starts_with(CHANGE_ID_PREFIX)
 }
 
 /// What a room promises to its members.
@@ -100,15 +100,15 @@ pub(crate) enum Delivery {
         /// Where it stands in the history.
         offset: Offset,
         /// The emit's id if that went to many rooms: a socket gets one of their entries.
-        copy: Option<Bytes>,
+        copy_id: Option<Bytes>,
     },
     /// Each member's acknowledgement is collected.
-    Acknowledged(Arc<AckCall>),
+    Acknowledged(Arc<AckRequest>),
 }
 
 /// An emit that waits for acknowledgements.
 #[derive(Debug)]
-pub(crate) struct AckCall {
+pub(crate) struct AckRequest {
     /// The packet id, the same for all receivers.
     pub(crate) id: u64,
     /// Where shards report receivers and answers.
@@ -121,13 +121,13 @@ pub(crate) enum AckReport {
     /// The shard has sent it to these sockets.
     Sent(Vec<Arc<str>>),
     /// A socket answered.
-    Answer(Answer),
+    Acked(ClientAck),
     /// A socket left without an answer.
-    Gone(Arc<str>),
+    Disconnected(Arc<str>),
 }
 
 /// The id of a socket, the JSON array that it answered with, and its attachments.
-pub type Answer = (Arc<str>, String, Vec<Bytes>);
+pub type ClientAck = (Arc<str>, String, Vec<Bytes>);
 
 /// An emit as shards get it.
 #[derive(Debug)]
@@ -136,38 +136,39 @@ pub struct Emit {
     /// At least one; [`EVERYBODY`] for a broadcast.
     pub(crate) rooms: Vec<Arc<str>>,
     pub(crate) except: Vec<Arc<str>>,
-    pub(crate) body: Body,
+    pub(crate) body: EncodedEvent,
     pub(crate) delivery: Delivery,
 }
 
 /// An event encoded once for all its receivers.
 #[derive(Debug)]
-pub(crate) struct Body {
+pub(crate) struct EncodedEvent {
     /// When this node began to send it.
-    since: Instant,
+    started_at: Instant,
     template: EventTemplate,
-    plain: Vec<Frame>,
+    plain_frames: Vec<Frame>,
     /// For clients with a `pid` when the event ends in a string: such a client takes any last
     /// string for its offset, so a `null` follows.
-    guarded: Option<Vec<Frame>>,
+    pid_frames: Option<Vec<Frame>>,
     /// With the single-slot cursor of a recoverable entry.
-    marked: Option<Vec<Frame>>,
+    offset_frames: Option<Vec<Frame>>,
 }
 
-impl Body {
+impl EncodedEvent {
     /// Encodes an event without acknowledgement.
     pub(crate) fn new(namespace: &str, event: &Event, offset: Option<Offset>) -> Self {
         let args: Vec<&str> = event.args.iter().map(|arg| arg.get()).collect();
         let template = EventTemplate::new(namespace, &event.name, &args, &event.attachments);
-        let guarded = template
+        let pid_frames = template
             .ends_in_string()
             .then(|| template.frames(Some("null")));
-        let marked = offset.map(|offset| template.frames(Some(&trailer(&offset.encode()))));
+        let offset_frames =
+            offset.map(|offset| template.frames(Some(&cursor_arg(&offset.encode()))));
         Self {
-            since: Instant::now(),
-            plain: template.frames(None),
-            guarded,
-            marked,
+            started_at: Instant::now(),
+            plain_frames: template.frames(None),
+            pid_frames,
+            offset_frames,
             template,
         }
     }
@@ -179,16 +180,16 @@ impl Body {
         let (name, attachments) = (&event.name, &event.attachments);
         let template = EventTemplate::with_id(namespace, Some(id), name, &args, attachments);
         Self {
-            since: Instant::now(),
-            plain: template.frames(None),
+            started_at: Instant::now(),
+            plain_frames: template.frames(None),
             template,
-            guarded: None,
-            marked: None,
+            pid_frames: None,
+            offset_frames: None,
         }
     }
 
     /// Whether this is what is sent for an event.
-    pub(crate) fn carries(&self, event: &Event) -> bool {
+    pub(crate) fn encodes(&self, event: &Event) -> bool {
         self.event().to_bytes() == event.to_bytes()
     }
 
@@ -203,52 +204,52 @@ impl Body {
     }
 
     /// When this node began to send it: a recoverable event once it is committed.
-    pub(crate) fn since(&self) -> Instant {
-        self.since
+    pub(crate) fn started_at(&self) -> Instant {
+        self.started_at
     }
 
     /// The frames for a client without a `pid`.
-    pub(crate) fn plain(&self) -> &[Frame] {
-        &self.plain
+    pub(crate) fn plain_frames(&self) -> &[Frame] {
+        &self.plain_frames
     }
 
     /// The frames of a live event for a client with a `pid`.
-    pub(crate) fn guarded(&self) -> &[Frame] {
-        self.guarded.as_deref().unwrap_or(&self.plain)
+    pub(crate) fn pid_frames(&self) -> &[Frame] {
+        self.pid_frames.as_deref().unwrap_or(&self.plain_frames)
     }
 
     /// Whether clients with a `pid` get other frames than those without.
-    pub(crate) fn is_guarded(&self) -> bool {
-        self.guarded.is_some()
+    pub(crate) fn has_distinct_pid_frames(&self) -> bool {
+        self.pid_frames.is_some()
     }
 
     /// The frames with the cursor of just this entry.
-    pub(crate) fn marked(&self) -> Option<&[Frame]> {
-        self.marked.as_deref()
+    pub(crate) fn offset_frames(&self) -> Option<&[Frame]> {
+        self.offset_frames.as_deref()
     }
 
     /// The frames with any cursor.
-    pub(crate) fn with_cursor(&self, cursor: &Cursor) -> Vec<Frame> {
-        self.template.frames(Some(&trailer(&cursor.encode())))
+    pub(crate) fn frames_with_cursor(&self, cursor: &Cursor) -> Vec<Frame> {
+        self.template.frames(Some(&cursor_arg(&cursor.encode())))
     }
 }
 
 /// A cursor's text as a JSON argument; it needs no escapes.
-fn trailer(cursor: &str) -> String {
+fn cursor_arg(cursor: &str) -> String {
     format!("\"{cursor}\"")
 }
 
 /// Room names as shards get them.
 pub(crate) fn room_names(rooms: &[String]) -> Vec<Arc<str>> {
     if rooms.is_empty() {
-        return vec![Arc::from(EVERYBODY)];
+        return vec![Arc::from(BROADCAST_ROOM)];
     }
     /// So many are compared faster than hashed.
-    const FEW: usize = 16;
+    const MAX_LINEAR_SEARCH: usize = 16;
     let mut names: Vec<Arc<str>> = Vec::with_capacity(rooms.len());
     let mut seen = HashSet::new();
     for room in rooms {
-        let is_new = match rooms.len() <= FEW {
+        let is_new = match rooms.len() <= MAX_LINEAR_SEARCH {
             true => !names.iter().any(|name| **name == **room),
             false => seen.insert(room),
         };
@@ -262,7 +263,7 @@ pub(crate) fn room_names(rooms: &[String]) -> Vec<Arc<str>> {
 #[cfg(test)]
 impl Event {
     /// One with these arguments.
-    pub(crate) fn of(name: &str, args: &[&str]) -> Self {
+    pub(crate) fn for_test(name: &str, args: &[&str]) -> Self {
         let args = args.iter().map(|arg| (*arg).to_owned());
         Self {
             name: name.to_owned(),
@@ -277,12 +278,12 @@ impl Event {
 #[cfg(test)]
 impl Emit {
     /// One to a room of the main namespace.
-    pub(crate) fn of(event: &Event, room: &str, delivery: Delivery) -> Self {
+    pub(crate) fn for_test(event: &Event, room: &str, delivery: Delivery) -> Self {
         Self {
             namespace: 0,
             rooms: vec![room.into()],
             except: Vec::new(),
-            body: Body::new("/", event, None),
+            body: EncodedEvent::new("/", event, None),
             delivery,
         }
     }
@@ -296,7 +297,7 @@ impl Event {
     /// attachments, each list with its count and each item with its length (32 bits, big-endian).
     pub(crate) fn to_bytes(&self) -> Bytes {
         let mut bytes = Vec::with_capacity(self.stored_len());
-        self.put(&mut bytes);
+        self.write_to(&mut bytes);
         bytes.into()
     }
 
@@ -309,7 +310,7 @@ impl Event {
     }
 
     /// Writes that form behind what there is.
-    pub(crate) fn put(&self, bytes: &mut impl BufMut) {
+    pub(crate) fn write_to(&self, bytes: &mut impl BufMut) {
         bytes.put_u8(STORED_VERSION);
         put_list(bytes, std::iter::once(self.name.as_bytes()));
         put_list(bytes, self.args.iter().map(|arg| arg.get().as_bytes()));
@@ -325,9 +326,9 @@ impl Event {
         }
         // The name is a list of one.
         rest.try_get_u32().ok().filter(|count| *count == 1)?;
-        let arg = |rest: &mut Bytes| RawValue::from_string(take_text(rest)?).ok();
+        let arg = |rest: &mut Bytes| RawValue::from_string(take_string(rest)?).ok();
         Some(Self {
-            name: take_text(&mut rest)?,
+            name: take_string(&mut rest)?,
             args: take_each(&mut rest, arg)?,
             attachments: take_list(&mut rest)?,
         })
@@ -339,22 +340,22 @@ impl Event {
 ///
 /// An attachment may be named more than once, but no client library does so: placeholders beyond a few times
 /// all that is attached stay as they are, or a few bytes would become gigabytes.
-pub fn shown(
+pub fn inline_attachments(
     args: impl IntoIterator<Item = Box<RawValue>>,
     attachments: &[Bytes],
 ) -> Vec<Box<RawValue>> {
-    const TIMES: usize = 4;
+    const MAX_EXPANSION_FACTOR: usize = 4;
     let args = args.into_iter();
     if attachments.is_empty() {
         return args.collect();
     }
-    let mut left = attachments.iter().map(Bytes::len).sum::<usize>() * TIMES;
-    let mut show = |bytes: &Bytes| {
+    let mut left = attachments.iter().map(Bytes::len).sum::<usize>() * MAX_EXPANSION_FACTOR;
+    let mut encode_attachment = |bytes: &Bytes| {
         left = left.checked_sub(bytes.len())?;
         Some(json!({ "base64": BASE64_STANDARD.encode(bytes) }).to_string())
     };
     let args = args.map(|arg| {
-        let text = socket::fill_in(arg.get(), attachments, &mut show);
+        let text = socket::replace_placeholders(arg.get(), attachments, &mut encode_attachment);
         RawValue::from_string(text).expect("it is put together from JSON")
     });
     args.collect()
@@ -363,12 +364,12 @@ pub fn shown(
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{Strategy, any, prop_assert_eq, proptest};
-    use tidings_bounds::{spoilt, within};
+    use tidings_bounds::{assert_memory_bound, mutated};
 
     use super::*;
 
     #[test]
-    fn each_room_counts_once_however_many_there_are() {
+    fn room_names_are_deduplicated() {
         for count in [3, 300] {
             let rooms: Vec<String> = (0..count)
                 .map(|n| format!("r{}", n % (count - 1)))
@@ -384,18 +385,18 @@ mod tests {
     }
 
     #[test]
-    fn an_attachment_that_is_named_twice_is_shown_twice() {
+    fn repeated_placeholder_is_inlined_up_to_a_limit() {
         let arg = || RawValue::from_string(r#"{"_placeholder":true,"num":0}"#.into()).unwrap();
-        let args = shown([arg(), arg()], &[Bytes::from_static(b"one")]);
+        let args = inline_attachments([arg(), arg()], &[Bytes::from_static(b"one")]);
         assert!(args.iter().all(|arg| arg.get() == r#"{"base64":"b25l"}"#));
         let many = (0..9).map(|_| arg());
-        let args = shown(many, &[Bytes::from_static(b"one")]);
+        let args = inline_attachments(many, &[Bytes::from_static(b"one")]);
         assert_eq!(args[8].get(), arg().get());
     }
 
     proptest! {
         #[test]
-        fn stored_events_come_back(
+        fn stored_event_round_trips(
             name in ".{0,20}",
             args in proptest::collection::vec(any::<i64>(), 0..4),
             attachments in proptest::collection::vec(
@@ -415,7 +416,7 @@ mod tests {
         }
 
         #[test]
-        fn an_encoded_event_can_be_had_again(
+        fn event_is_recoverable_from_its_frames(
             name in "[a-z\"é]{1,9}",
             args in proptest::collection::vec(".{0,9}", 0..3),
             attachment in proptest::collection::vec(any::<u8>(), 0..9),
@@ -424,13 +425,13 @@ mod tests {
             let mut args: Vec<_> = args.collect();
             args.push(RawValue::from_string(r#"{"_placeholder":true,"num":0}"#.into()).unwrap());
             let event = Event { name, args, attachments: vec![attachment.into()] };
-            let body = Body::new("/x", &event, None);
+            let body = EncodedEvent::new("/x", &event, None);
             prop_assert_eq!(format!("{:?}", body.event()), format!("{event:?}"));
         }
 
         /// Names of attachments that stand in their place again and again make no gigabytes.
         #[test]
-        fn what_is_shown_takes_little_memory(
+        fn inlining_memory_is_bounded(
             text in tidings_bounds::json(&["_placeholder", "num"]),
             count in 0..3000_usize,
             attachment in proptest::collection::vec(any::<u8>(), 0..3000),
@@ -444,21 +445,21 @@ mod tests {
             let args: Vec<Box<RawValue>> = serde_json::from_str(&args).unwrap();
             let input = [text.as_bytes(), &[0].repeat(count * placeholder.len()), &attachment].concat();
             let attachments = [Bytes::from(attachment)];
-            let shown = within(300, &input, || shown(args, &attachments));
-            let length = shown.iter().map(|arg| arg.get().len()).sum::<usize>();
+            let inlined = assert_memory_bound(300, &input, || inline_attachments(args, &attachments));
+            let length = inlined.iter().map(|arg| arg.get().len()).sum::<usize>();
             assert!(length <= 8 * input.len() + 100, "{length} of {}", input.len());
         }
 
         #[test]
-        fn whatever_comes_takes_little_memory(
-            bytes in spoilt(proptest::collection::vec(any::<i64>(), 0..9).prop_map(|args| {
+        fn decode_memory_is_bounded(
+            bytes in mutated(proptest::collection::vec(any::<i64>(), 0..9).prop_map(|args| {
                 let args = args.iter().map(|arg| serde_json::value::to_raw_value(arg).unwrap());
                 let attachments = vec![Bytes::new(); 3];
                 let event = Event { name: "e".into(), args: args.collect(), attachments };
                 event.to_bytes().into()
             })),
         ) {
-            within(60, &bytes, || Event::from_bytes(&Bytes::copy_from_slice(&bytes)).is_some());
+            assert_memory_bound(60, &bytes, || Event::from_bytes(&Bytes::copy_from_slice(&bytes)).is_some());
         }
 
         #[test]

@@ -15,7 +15,7 @@ use crate::{
     event::{EmitRequest, Event, RoomClass},
     protocol::{
         self,
-        engine::Raw,
+        engine::RawMessage,
         reason::{Reason, Transport},
     },
 };
@@ -30,7 +30,7 @@ pub struct NamespaceRules {
     pub recoverable: bool,
     /// Whether its name is the operator's, of which there are few. What clients make up is forgotten when
     /// they have gone.
-    pub lasts: bool,
+    pub is_static: bool,
 }
 
 /// Decides what clients may do.
@@ -47,22 +47,22 @@ pub trait Handler: Send + Sync + 'static {
     }
 
     /// Whether a client may join a namespace, and as whom.
-    fn connect(&self, request: ConnectRequest) -> BoxFuture<Result<Admission, Refusal>>;
+    fn connect(&self, request: ConnectRequest) -> BoxFuture<Result<Admission, ConnectError>>;
 
     /// The same at once, on the shard's thread, if nothing has to be waited for; else `None`, and
     /// [`Handler::connect`] is asked.
-    fn connect_now(&self, _request: &ConnectRequest) -> Option<Result<Admission, Refusal>> {
+    fn connect_now(&self, _request: &ConnectRequest) -> Option<Result<Admission, ConnectError>> {
         None
     }
 
     /// Whether somebody is asked over each client of a namespace before it comes in.
-    fn asks_first(&self, _namespace: &str) -> bool {
+    fn requires_approval(&self, _namespace: &str) -> bool {
         false
     }
 
     /// A client of such a namespace is on its way in, or back. It waits until [`Effect::Admit`],
     /// [`Effect::Refuse`] or [`Effect::PutOff`] says what becomes of it.
-    fn arrives(&self, _socket: &mut SocketContext<'_>) {}
+    fn approval_requested(&self, _socket: &mut SocketContext<'_>) {}
 
     /// A client has joined; its CONNECT answer goes out before whatever is asked for here.
     fn connected(&self, _socket: &mut SocketContext<'_>) {}
@@ -80,7 +80,7 @@ pub trait Handler: Send + Sync + 'static {
     }
 
     /// A message on the raw Engine.IO endpoint: the answer, if any.
-    fn raw(&self, _message: Raw) -> Option<Raw> {
+    fn raw(&self, _message: RawMessage) -> Option<RawMessage> {
         None
     }
 
@@ -90,17 +90,17 @@ pub trait Handler: Send + Sync + 'static {
     }
 
     /// Whether there are such namespaces.
-    fn expects_backends(&self) -> bool {
+    fn has_linked_namespaces(&self) -> bool {
         false
     }
 
     /// A backend has come. True if it gets namespaces by that which were the handler's own.
-    fn gives_way(&self) -> BoxFuture<bool> {
+    fn yield_to_linked_server(&self) -> BoxFuture<bool> {
         Box::pin(std::future::ready(false))
     }
 
     /// Whether [`Handler::event`] answers an event in a linked namespace. All others go to the backend.
-    fn answers(&self, _namespace: &str, _event: &str) -> bool {
+    fn handles_event(&self, _namespace: &str, _event: &str) -> bool {
         false
     }
 
@@ -125,10 +125,12 @@ pub struct Handshake {
     pub secure: bool,
     /// Whether it goes on after a close frame, and can show why it was closed.
     #[serde(default)]
-    pub hears_why: bool,
+    #[serde(rename = "hears_why")]
+    pub reads_close_frame: bool,
     /// Whether it reads an answer to a poll however many packets it has.
     #[serde(default)]
-    pub reads_all: bool,
+    #[serde(rename = "reads_all")]
+    pub accepts_unlimited_packets: bool,
     /// Its `Cookie` headers.
     pub cookie: Option<String>,
     /// Whether it takes recovery; `?recovery=0` declines.
@@ -165,16 +167,16 @@ pub struct Admission {
 
 /// A client may not come in.
 #[derive(Clone, Debug)]
-pub enum Refusal {
+pub enum ConnectError {
     /// For good: CONNECT_ERROR. The client stays away until it is told otherwise.
-    Final {
+    Permanent {
         /// For people.
         message: String,
         /// `data` of the packet: JSON.
         data: Option<Box<RawValue>>,
     },
     /// For now: the transport closes and the client tries again.
-    Passing(Reason),
+    Transient(Reason),
 }
 
 /// A client's event, taken apart.
@@ -212,16 +214,18 @@ pub struct SocketView<'a> {
 }
 
 /// What is decided on a shard's thread.
-pub type Decision = Box<dyn FnOnce(&mut SocketContext<'_>) + Send>;
+pub type SocketCallback = Box<dyn FnOnce(&mut SocketContext<'_>) + Send>;
 
 /// The way back to a socket, for whoever answers it in their own time.
 #[derive(Clone)]
-pub struct Way(Arc<dyn Fn(Vec<Effect>) -> BoxFuture<()> + Send + Sync>);
+pub struct EffectSender(Arc<dyn Fn(Vec<Effect>) -> BoxFuture<()> + Send + Sync>);
 
-impl Way {
+impl EffectSender {
     /// A way that is gone by calling this.
-    pub(crate) fn new(go: impl Fn(Vec<Effect>) -> BoxFuture<()> + Send + Sync + 'static) -> Self {
-        Self(Arc::new(go))
+    pub(crate) fn new(
+        send_effects: impl Fn(Vec<Effect>) -> BoxFuture<()> + Send + Sync + 'static,
+    ) -> Self {
+        Self(Arc::new(send_effects))
     }
 
     /// Has effects carried out after all that were sent before. Nothing becomes of them if the socket is
@@ -256,26 +260,26 @@ pub enum Effect {
     /// Let a client in that [`Handler::arrives`] was called for.
     Admit,
     /// Refuse such a client for good.
-    Refuse {
+    Reject {
         /// For people.
         message: String,
         /// `data` of the packet: JSON.
         data: Box<RawValue>,
     },
     /// Have it try again.
-    PutOff,
+    Defer,
     /// Give somebody the way back to the socket.
-    Lend(Box<dyn FnOnce(Way) + Send>),
+    WithSender(Box<dyn FnOnce(EffectSender) + Send>),
     /// Emit to rooms, through the node's switchboard.
     Broadcast(EmitRequest),
     /// Work for the control plane; its effects are carried out when it is done.
-    Later(BoxFuture<Vec<Effect>>),
+    Spawn(BoxFuture<Vec<Effect>>),
     /// Decide anew on the shard, as with an event: what was learned meanwhile may ask for anything.
-    Decide(Decision),
+    Callback(SocketCallback),
     /// As `Later`, begun once the joins before it are what an acknowledgement would promise. What
     /// comes through `rooms` from now on is held back until its effects have been carried out: the
     /// client sees all of it after them.
-    Settled {
+    Snapshot {
         /// The rooms that it is about.
         rooms: Vec<Arc<str>>,
         /// What is to be done.
@@ -300,16 +304,16 @@ impl SocketContext<'_> {
     }
 
     /// Answers an event with one argument.
-    pub fn ack(&mut self, id: u64, answer: Box<RawValue>) {
+    pub fn ack(&mut self, id: u64, arg: Box<RawValue>) {
         self.effects.push(Effect::Ack {
             id,
-            args: vec![answer],
+            args: vec![arg],
             attachments: Vec::new(),
         });
     }
 
     /// Asks for anything else.
-    pub fn ask(&mut self, effect: Effect) {
+    pub fn push_effect(&mut self, effect: Effect) {
         self.effects.push(effect);
     }
 }

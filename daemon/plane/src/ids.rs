@@ -12,19 +12,19 @@ use crate::random::{self, fill};
 pub const ANONYMOUS: &str = "anonymous";
 
 /// A name for one client that has not said who it is.
-pub fn stranger() -> Arc<str> {
+pub fn anonymous_user() -> Arc<str> {
     format!("{ANONYMOUS}-{}", random::base62(12)).into()
 }
 
 /// Whether a user's name is such a one.
-pub(crate) fn is_stranger(user: &str) -> bool {
+pub(crate) fn is_anonymous(user: &str) -> bool {
     let rest = user.strip_prefix(ANONYMOUS);
     rest.is_some_and(|rest| rest.starts_with('-'))
 }
 
 /// Makes ids.
 #[derive(Clone, Copy, Debug)]
-pub struct Ids {
+pub struct IdGenerator {
     /// This boot of this node, in ids of connections, which end with it.
     boot: BootTag,
     /// This node, in ids of sockets, which may come back after a restart.
@@ -41,21 +41,21 @@ pub type BootTag = [u8; 5];
 pub(crate) type NameTag = [u8; 3];
 
 /// Bytes before the random part of a connection's id: boot and shard.
-const PLACE_BYTES: usize = size_of::<BootTag>() + 1;
+const LOCATION_BYTES: usize = size_of::<BootTag>() + 1;
 
 /// Characters of a socket's id.
 const SOCKET_ID_LEN: usize = (size_of::<NameTag>() + ID_BYTES) / 3 * 4;
 
 /// Where an Engine.IO session lives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum ConnectionLocation {
     /// On this shard of this node.
-    Here(usize),
+    Local(usize),
     /// On another node, if that still is.
-    There(BootTag),
+    Remote(BootTag),
 }
 
-impl Ids {
+impl IdGenerator {
     /// The ids of one boot of a node. `generation` tells boots apart.
     pub fn new(name: &str, generation: u64) -> Self {
         Self {
@@ -67,26 +67,26 @@ impl Ids {
     /// An Engine.IO session id: names its node and shard, so that any node can carry a request to
     /// it.
     pub(crate) fn connection(self, shard: usize) -> Arc<str> {
-        let mut bytes = [0; PLACE_BYTES + ID_BYTES];
-        bytes[..PLACE_BYTES - 1].copy_from_slice(&self.boot);
-        bytes[PLACE_BYTES - 1] = shard as u8;
-        fill(&mut bytes[PLACE_BYTES..]);
+        let mut bytes = [0; LOCATION_BYTES + ID_BYTES];
+        bytes[..LOCATION_BYTES - 1].copy_from_slice(&self.boot);
+        bytes[LOCATION_BYTES - 1] = shard as u8;
+        fill(&mut bytes[LOCATION_BYTES..]);
         Arc::from(BASE64_URL_SAFE_NO_PAD.encode(bytes))
     }
 
     /// Where an Engine.IO session lives by its id, if this node has so many shards.
-    pub(crate) fn place_of(self, sid: &str, shards: usize) -> Option<Place> {
-        let mut bytes = [0; PLACE_BYTES + ID_BYTES];
+    pub(crate) fn locate(self, sid: &str, shards: usize) -> Option<ConnectionLocation> {
+        let mut bytes = [0; LOCATION_BYTES + ID_BYTES];
         let len = BASE64_URL_SAFE_NO_PAD.decode_slice(sid, &mut bytes).ok()?;
         if len != bytes.len() {
             return None;
         }
         let (boot, rest) = bytes.split_first_chunk()?;
         if *boot != self.boot {
-            return Some(Place::There(*boot));
+            return Some(ConnectionLocation::Remote(*boot));
         }
         let shard = usize::from(rest[0]);
-        (shard < shards).then_some(Place::Here(shard))
+        (shard < shards).then_some(ConnectionLocation::Local(shard))
     }
 
     /// A socket's public id: names its node, so that an emit to it need not go to all.
@@ -99,10 +99,10 @@ impl Ids {
     }
 }
 
-impl Ids {
+impl IdGenerator {
     /// Whether a name can be that of a socket that this node named: an emit to it comes here.
-    pub(crate) fn is_own(self, name: &str) -> bool {
-        socket_home(name) == Some(self.name)
+    pub(crate) fn is_local_socket_id(self, name: &str) -> bool {
+        socket_node_tag(name) == Some(self.name)
     }
 }
 
@@ -127,20 +127,20 @@ pub fn emit() -> String {
 
 /// What tells this boot of a node from others in ids of connections.
 pub(crate) fn boot_tag(name: &str, generation: u64) -> BootTag {
-    let hash = RoomKey::of(format!("{name} {generation}").as_bytes()).0;
+    let hash = RoomKey::from_name(format!("{name} {generation}").as_bytes()).0;
     let [a, b, c, d, e, ..] = hash.to_be_bytes();
     [a, b, c, d, e]
 }
 
 /// What tells a node from others in ids of sockets.
 pub(crate) fn name_tag(name: &str) -> NameTag {
-    let [a, b, c, ..] = RoomKey::of(name.as_bytes()).0.to_be_bytes();
+    let [a, b, c, ..] = RoomKey::from_name(name.as_bytes()).0.to_be_bytes();
     [a, b, c]
 }
 
 /// The node that a name would be at home at if it is a socket's id, which it may be if no room has
 /// it.
-pub(crate) fn socket_home(name: &str) -> Option<NameTag> {
+pub(crate) fn socket_node_tag(name: &str) -> Option<NameTag> {
     if name.len() != SOCKET_ID_LEN {
         return None;
     }
@@ -155,19 +155,19 @@ mod tests {
 
     #[test]
     fn connection_ids_name_their_shard() {
-        let (ids, other) = (Ids::new("a", 1), Ids::new("a", 2));
+        let (ids, other) = (IdGenerator::new("a", 1), IdGenerator::new("a", 2));
         let sid = ids.connection(3);
         assert_eq!(sid.len(), 28);
-        assert_eq!(ids.place_of(&sid, 4), Some(Place::Here(3)));
-        assert_eq!(ids.place_of(&sid, 3), None);
-        assert_eq!(ids.place_of("no such id", 4), None);
-        assert_eq!(ids.place_of(&sid[1..], 4), None);
-        let there = Place::There(boot_tag("a", 1));
-        assert_eq!(other.place_of(&sid, 4), Some(there));
+        assert_eq!(ids.locate(&sid, 4), Some(ConnectionLocation::Local(3)));
+        assert_eq!(ids.locate(&sid, 3), None);
+        assert_eq!(ids.locate("no such id", 4), None);
+        assert_eq!(ids.locate(&sid[1..], 4), None);
+        let there = ConnectionLocation::Remote(boot_tag("a", 1));
+        assert_eq!(other.locate(&sid, 4), Some(there));
     }
 
     #[test]
-    fn a_pid_is_told_from_other_texts() {
+    fn is_pid_rejects_other_strings() {
         assert!(is_pid(&pid()));
         for text in ["", "nobodys", "!AAAAAAAAAAAAAAAAAAA", &"p".repeat(5000)] {
             assert!(!is_pid(text), "{text}");
@@ -176,9 +176,9 @@ mod tests {
 
     #[test]
     fn socket_ids_name_their_node() {
-        let id = Ids::new("a", 1).socket();
-        assert_eq!(socket_home(&id), Some(name_tag("a")));
+        let id = IdGenerator::new("a", 1).socket();
+        assert_eq!(socket_node_tag(&id), Some(name_tag("a")));
         assert_ne!(name_tag("a"), name_tag("b"));
-        assert_eq!(socket_home("portfolio:alice"), None);
+        assert_eq!(socket_node_tag("portfolio:alice"), None);
     }
 }

@@ -11,26 +11,26 @@ mod sync;
 mod table;
 pub mod window;
 
-use crate::rejection_log::{Cause, refused};
-use crate::reloadable::Live;
+use crate::rejection_log::{Cause, log_rejection};
+use crate::reloadable::Reloadable;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
-pub use subscriptions::SubscriptionLimit;
+pub use subscriptions::SubscriptionLimitError;
 use subscriptions::Subscriptions;
-pub use sync::{EXCHANGE_EVERY, Told};
+pub use sync::{CountUpdate, SYNC_INTERVAL};
 use table::{AnyTable, Key, Table};
-use tidings_storage::{Counter, Store, StoreError};
+use tidings_storage::{CounterRow, Store, StoreError};
 use tokio::sync::Notify;
-use window::{SlidingWindow, Verdict};
+use window::{HitResult, SlidingWindow};
 
 /// No user has a longer name, so a longer one is not worth a window of its own.
-const MAX_LOGIN_NAME: usize = 512;
+const MAX_LOGIN_NAME_BYTES: usize = 512;
 
 /// The limits of a node, a window being one minute; 0 turns a limit off.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Rules {
+pub struct LimitRules {
     /// Events from all sockets of one user, in a window.
     pub events_per_user: u32,
     /// Engine.IO handshakes from one address, in a window.
@@ -53,11 +53,11 @@ pub struct RetryAfter(pub Duration);
 /// An event that must not be handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{retry_after}")]
-pub struct EventRefused {
+pub struct EventLimitError {
     /// When the user may send again.
     pub retry_after: RetryAfter,
     /// The user has gone on for so long that its socket is to be disconnected.
-    pub abuse: bool,
+    pub is_abuse: bool,
 }
 
 tidings_base::named! {
@@ -87,28 +87,28 @@ pub struct Limits(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    rules: Live<Rules>,
+    rules: Reloadable<LimitRules>,
     events: Table<Box<str>>,
     /// Refused events, which tell a client that is busy from one that abuses.
-    refused: Table<Box<str>>,
-    handshakes: Table<Net>,
-    login_nets: Table<Net>,
+    rejected_events: Table<Box<str>>,
+    handshakes: Table<IpPrefix>,
+    login_nets: Table<IpPrefix>,
     login_names: Table<Box<str>>,
     subscriptions: Subscriptions,
     /// Whether there are other nodes.
-    is_shared: AtomicBool,
+    is_clustered: AtomicBool,
     /// Notified when there is something to tell them.
-    untold: Arc<Notify>,
+    unsynced: Arc<Notify>,
     /// The last turn in which subscriptions were told again.
-    prolonged: AtomicU64,
+    last_refresh_tick: AtomicU64,
     /// How often each limit held something back, by [`LimitKind::ALL`].
-    held: [AtomicU64; LimitKind::ALL.len()],
+    rejections: [AtomicU64; LimitKind::ALL.len()],
 }
 
 /// What counts as one address: an IPv4 address or an IPv6 /64, which is what one household or one
 /// machine is given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Net {
+pub enum IpPrefix {
     /// An address.
     V4([u8; 4]),
     /// The first half of one.
@@ -117,104 +117,104 @@ pub enum Net {
 
 impl Limits {
     /// Counters that are all at zero.
-    pub fn new(rules: Rules) -> Self {
-        let untold = Arc::new(Notify::new());
+    pub fn new(rules: LimitRules) -> Self {
+        let unsynced = Arc::new(Notify::new());
         Self(Arc::new(Inner {
-            rules: Live::new(rules),
-            events: Table::new(b'e', &untold),
-            refused: Table::new(b'r', &untold),
-            handshakes: Table::new(b'h', &untold),
-            login_nets: Table::new(b'i', &untold),
-            login_names: Table::new(b'u', &untold),
-            subscriptions: Subscriptions::new(&untold),
-            is_shared: AtomicBool::new(false),
-            untold,
-            prolonged: AtomicU64::new(0),
-            held: Default::default(),
+            rules: Reloadable::new(rules),
+            events: Table::new(b'e', &unsynced),
+            rejected_events: Table::new(b'r', &unsynced),
+            handshakes: Table::new(b'h', &unsynced),
+            login_nets: Table::new(b'i', &unsynced),
+            login_names: Table::new(b'u', &unsynced),
+            subscriptions: Subscriptions::new(&unsynced),
+            is_clustered: AtomicBool::new(false),
+            unsynced,
+            last_refresh_tick: AtomicU64::new(0),
+            rejections: Default::default(),
         }))
     }
 
     /// Goes by other rules from here on. What was counted stays.
-    pub fn replace_rules(&self, rules: Rules) {
+    pub fn replace_rules(&self, rules: LimitRules) {
         self.0.rules.replace(rules);
-        self.0.share_subscriptions();
+        self.0.enable_subscription_sync();
     }
 
     /// The rules of now.
-    pub fn rules(&self) -> Rules {
-        **self.0.rules.now()
+    pub fn rules(&self) -> LimitRules {
+        **self.0.rules.load()
     }
 
     /// How often a limit has held something back on this node.
-    pub fn held(&self, limit: LimitKind) -> u64 {
-        self.0.held[limit as usize].load(Relaxed)
+    pub fn rejection_count(&self, limit: LimitKind) -> u64 {
+        self.0.rejections[limit as usize].load(Relaxed)
     }
 
     /// A limit has held something back.
-    pub fn hold(&self, limit: LimitKind) {
-        self.0.held[limit as usize].fetch_add(1, Relaxed);
+    pub fn record_rejection(&self, limit: LimitKind) {
+        self.0.rejections[limit as usize].fetch_add(1, Relaxed);
     }
 
     /// Counts one event of `user`.
-    pub fn event(&self, user: &str, now_ms: u64) -> Result<(), EventRefused> {
+    pub fn check_event(&self, user: &str, now_ms: u64) -> Result<(), EventLimitError> {
         let inner = &*self.0;
-        let rules = **inner.rules.now();
+        let rules = **inner.rules.load();
         let limit = rules.events_per_user;
         hit(&inner.events, user, now_ms, limit).map_err(|retry_after| {
-            self.hold(LimitKind::Events);
-            refused(Cause::Events, || user.to_owned());
+            self.record_rejection(LimitKind::Events);
+            log_rejection(Cause::EventRate, || user.to_owned());
             let threshold = limit.saturating_mul(rules.abuse_windows);
-            EventRefused {
+            EventLimitError {
                 retry_after,
-                abuse: inner.is_abuse(user, now_ms, threshold),
+                is_abuse: inner.is_abuse(user, now_ms, threshold),
             }
         })
     }
 
     /// Counts one Engine.IO handshake from `ip`.
-    pub fn handshake(&self, ip: IpAddr, now_ms: u64) -> Result<(), RetryAfter> {
-        let limit = self.0.rules.now().connections_per_ip;
-        let passed = hit(&self.0.handshakes, &Net::from(ip), now_ms, limit);
-        passed.inspect_err(|_| self.hold(LimitKind::Handshakes))
+    pub fn check_handshake(&self, ip: IpAddr, now_ms: u64) -> Result<(), RetryAfter> {
+        let limit = self.0.rules.load().connections_per_ip;
+        let passed = hit(&self.0.handshakes, &IpPrefix::from(ip), now_ms, limit);
+        passed.inspect_err(|_| self.record_rejection(LimitKind::Handshakes))
     }
 
     /// Takes a handshake back: it turned out to be a recovery, which does not count.
     pub fn refund_handshake(&self, ip: IpAddr, now_ms: u64) {
-        self.0
-            .handshakes
-            .update(&Net::from(ip), |window, _| (window.refund(now_ms), true));
+        self.0.handshakes.update(&IpPrefix::from(ip), |window, _| {
+            (window.refund(now_ms), true)
+        });
     }
 
     /// Counts one attempt to log in as `name` from `ip`, whatever will come of it.
-    pub fn login(&self, ip: IpAddr, name: &str, now_ms: u64) -> Result<(), RetryAfter> {
+    pub fn check_login(&self, ip: IpAddr, name: &str, now_ms: u64) -> Result<(), RetryAfter> {
         let inner = &*self.0;
-        let rules = **inner.rules.now();
+        let rules = **inner.rules.load();
         let passed = hit(
             &inner.login_nets,
-            &Net::from(ip),
+            &IpPrefix::from(ip),
             now_ms,
             rules.logins_per_ip,
         );
         passed.inspect_err(|_| {
-            self.hold(LimitKind::LoginsOfIp);
-            refused(Cause::LoginsOfAddress, || ip.to_string());
+            self.record_rejection(LimitKind::LoginsOfIp);
+            log_rejection(Cause::LoginRatePerIp, || ip.to_string());
         })?;
-        if name.len() > MAX_LOGIN_NAME {
+        if name.len() > MAX_LOGIN_NAME_BYTES {
             return Ok(());
         }
         hit(&inner.login_names, name, now_ms, rules.logins_per_user).inspect_err(|_| {
-            self.hold(LimitKind::LoginsOfUser);
+            self.record_rejection(LimitKind::LoginsOfUser);
             // Not the name: people type their password there.
-            refused(Cause::LoginsOfUser, || format!("from {ip}"));
+            log_rejection(Cause::LoginRatePerUser, || format!("from {ip}"));
         })
     }
 
     /// Takes an attempt back: nobody could say whether the password was right.
     pub fn refund_login(&self, ip: IpAddr, name: &str, now_ms: u64) {
-        let back = |window: &mut SlidingWindow, _: &[_]| (window.refund(now_ms), true);
-        self.0.login_nets.update(&Net::from(ip), back);
-        if name.len() <= MAX_LOGIN_NAME {
-            self.0.login_names.update(name, back);
+        let refund = |window: &mut SlidingWindow, _: &[_]| (window.refund(now_ms), true);
+        self.0.login_nets.update(&IpPrefix::from(ip), refund);
+        if name.len() <= MAX_LOGIN_NAME_BYTES {
+            self.0.login_names.update(name, refund);
         }
     }
 
@@ -225,12 +225,12 @@ impl Limits {
         user: &str,
         room: &str,
         now_ms: u64,
-    ) -> Result<bool, SubscriptionLimit> {
-        let limit = self.0.rules.now().subscriptions_per_user;
+    ) -> Result<bool, SubscriptionLimitError> {
+        let limit = self.0.rules.load().subscriptions_per_user;
         let added = self.0.subscriptions.add(user, room, limit, now_ms);
         added.inspect_err(|_| {
-            self.hold(LimitKind::Subscriptions);
-            refused(Cause::Subscriptions, || user.to_owned());
+            self.record_rejection(LimitKind::Subscriptions);
+            log_rejection(Cause::SubscriptionLimit, || user.to_owned());
         })
     }
 
@@ -254,7 +254,7 @@ impl Limits {
         store
             .save_counters(rows.clone())
             .await
-            .inspect_err(|_| self.keep_changes(&rows))?;
+            .inspect_err(|_| self.requeue_changes(&rows))?;
         Ok(rows.len())
     }
 
@@ -266,7 +266,7 @@ impl Limits {
 
     /// The windows that changed since the last call, to be written at least once a second and on
     /// drain. Also forgets some idle keys, so that every idle key is gone after a few calls.
-    pub fn take_changes(&self, now_ms: u64) -> Vec<Counter> {
+    pub fn take_changes(&self, now_ms: u64) -> Vec<CounterRow> {
         let mut rows = Vec::new();
         for table in self.0.tables() {
             table.take_changes(now_ms, &mut rows);
@@ -275,9 +275,10 @@ impl Limits {
     }
 
     /// Has rows that could not be written handed out again by the next [`Self::take_changes`].
-    pub fn keep_changes(&self, rows: &[Counter]) {
+    pub fn requeue_changes(&self, rows: &[CounterRow]) {
         for (key, ..) in rows {
-            self.0.on_table(key, |table, name| table.mark_changed(name));
+            self.0
+                .with_table(key, |table, name| table.mark_changed(name));
         }
     }
 
@@ -291,7 +292,7 @@ impl Limits {
             !window.is_idle(now_ms)
                 && self
                     .0
-                    .on_table(key, |table, name| table.insert_stored(name, &window))
+                    .with_table(key, |table, name| table.insert_stored(name, &window))
         });
         restored.count()
     }
@@ -300,16 +301,16 @@ impl Limits {
 impl Inner {
     fn is_abuse(&self, user: &str, now_ms: u64, threshold: u32) -> bool {
         threshold > 0
-            && self.refused.update(user, |window, others| {
-                match window.hit_beside(others, now_ms, threshold) {
-                    Verdict::Allowed { remaining } => (remaining == 0, true),
-                    Verdict::Refused { .. } => (true, false),
+            && self.rejected_events.update(user, |window, others| {
+                match window.hit_with_remote(others, now_ms, threshold) {
+                    HitResult::Allowed { remaining } => (remaining == 0, true),
+                    HitResult::Rejected { .. } => (true, false),
                 }
             })
     }
 
     /// Runs `act` on the table that a stored key belongs to, with the key as that table spells it.
-    fn on_table(&self, key: &[u8], act: impl FnOnce(&dyn AnyTable, &[u8]) -> bool) -> bool {
+    fn with_table(&self, key: &[u8], act: impl FnOnce(&dyn AnyTable, &[u8]) -> bool) -> bool {
         let Some((&kind, name)) = key.split_first() else {
             return false;
         };
@@ -321,7 +322,7 @@ impl Inner {
     fn tables(&self) -> [&dyn AnyTable; 5] {
         [
             &self.events,
-            &self.refused,
+            &self.rejected_events,
             &self.handshakes,
             &self.login_nets,
             &self.login_names,
@@ -336,7 +337,7 @@ impl RetryAfter {
     }
 }
 
-impl From<IpAddr> for Net {
+impl From<IpAddr> for IpPrefix {
     fn from(ip: IpAddr) -> Self {
         match ip.to_canonical() {
             IpAddr::V4(ip) => Self::V4(ip.octets()),
@@ -348,10 +349,10 @@ impl From<IpAddr> for Net {
     }
 }
 
-impl Key for Net {
+impl Key for IpPrefix {
     type Borrowed = Self;
 
-    fn own(borrowed: &Self) -> Self {
+    fn from_borrowed(borrowed: &Self) -> Self {
         *borrowed
     }
 
@@ -371,7 +372,7 @@ impl Key for Net {
 impl Key for Box<str> {
     type Borrowed = str;
 
-    fn own(borrowed: &str) -> Self {
+    fn from_borrowed(borrowed: &str) -> Self {
         borrowed.into()
     }
 
@@ -394,9 +395,9 @@ fn hit<K: Key>(
         return Ok(());
     }
     table.update(key, |window, others| {
-        match window.hit_beside(others, now_ms, limit) {
-            Verdict::Allowed { .. } => (Ok(()), true),
-            Verdict::Refused { retry_after } => (Err(RetryAfter(retry_after)), false),
+        match window.hit_with_remote(others, now_ms, limit) {
+            HitResult::Allowed { .. } => (Ok(()), true),
+            HitResult::Rejected { retry_after } => (Err(RetryAfter(retry_after)), false),
         }
     })
 }

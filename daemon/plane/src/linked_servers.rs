@@ -33,32 +33,32 @@ use crate::{
     histogram::Histogram,
     locks::{lock, read, write},
 };
-use message::{ClientNumber, Opened, Packet, ToBackend};
-use queue::Queue;
-use retained_data::Parted;
-use selector::Wanted;
-use verdict::{Verdict, Verdicts};
+use message::{ClientNumber, ConnectionInfo, Packet, ToServer};
+use queue::MessageQueue;
+use retained_data::RetainedData;
+use selector::ServerSelector;
+use verdict::{PendingVerdicts, Verdict};
 
 /// What clients of backends are held to.
 #[derive(Clone, Copy, Debug)]
-pub struct Rules {
+pub struct LinkSettings {
     /// How long a client waits for a backend.
-    pub patience: Duration,
+    pub wait_timeout: Duration,
     /// Bytes of clients' packets that may wait for one before these are not read on.
-    pub queue: usize,
+    pub max_queue_bytes: usize,
     /// Events in a second from one socket; 0 for no limit.
-    pub events: u32,
+    pub events_per_second: u32,
 }
 
 /// Paths of backends that are remembered at most.
-const PATHS: usize = 64;
+const MAX_PATHS: usize = 64;
 
 /// Words that a backend may have before it and still be given clients of others.
-const BUSY: usize = 1000;
+const BUSY_QUEUE_LEN: usize = 1000;
 
 /// Who a backend is.
 #[derive(Clone, Debug, Default)]
-pub struct About {
+pub struct ServerInfo {
     /// Tells it from all others, also at other nodes.
     pub id: Arc<str>,
     /// For people.
@@ -68,66 +68,66 @@ pub struct About {
     /// The path that its clients use, without a slash at the end.
     pub path: Option<Arc<str>>,
     /// Whether its clients go on with another when it is gone. Else they are closed, and come again.
-    pub survive: bool,
+    pub supports_failover: bool,
 }
 
 /// A backend did not say whether a client may connect.
 #[derive(Debug)]
-pub struct Silent;
+pub struct NoVerdictError;
 
 /// One backend, for as long as it is linked, and until its clients are another's.
-pub struct Backend {
+pub struct LinkedServer {
     /// Tells it from all others that this node has had.
     pub number: u64,
     /// Who it is.
-    pub about: About,
+    pub info: ServerInfo,
     /// Connections that it has.
     clients: AtomicUsize,
     /// Whether it takes any.
-    takes: AtomicBool,
+    accepts_clients: AtomicBool,
     /// Whether it is asked before they connect.
-    judges: AtomicBool,
-    verdicts: Verdicts,
-    queue: Mutex<Queue>,
+    vets_clients: AtomicBool,
+    pending_verdicts: PendingVerdicts,
+    queue: Mutex<MessageQueue>,
     /// Notified when something waits.
-    waits: Notify,
+    has_messages: Notify,
     /// Since when it is there no more.
-    lost: OnceLock<Instant>,
+    lost_at: OnceLock<Instant>,
     /// From when something was said to it until it had dealt with that.
-    pub took: Histogram,
+    pub latency: Histogram,
 }
 
 /// All of them.
-pub struct Backends {
+pub struct LinkedServers {
     /// What their clients are held to.
-    pub rules: Rules,
+    pub settings: LinkSettings,
     /// Those that take clients.
-    linked: RwLock<Vec<Arc<Backend>>>,
+    linked: RwLock<Vec<Arc<LinkedServer>>>,
     /// Those that were lost and may still have some; the first has those that found none.
-    lost: Mutex<Vec<Arc<Backend>>>,
-    nobody: Arc<Backend>,
+    lost: Mutex<Vec<Arc<LinkedServer>>>,
+    placeholder: Arc<LinkedServer>,
     /// Where clients of those that there were may ask for them.
     paths: RwLock<BTreeSet<Arc<str>>>,
-    parted: Mutex<Parted>,
-    numbers: AtomicU64,
-    clients: AtomicU64,
+    retained_data: Mutex<RetainedData>,
+    next_server_number: AtomicU64,
+    next_client_number: AtomicU64,
     /// Notified when one has come or gone.
     pub changed: Notify,
 }
 
-impl Backend {
-    fn new(number: u64, about: About) -> Arc<Self> {
+impl LinkedServer {
+    fn new(number: u64, info: ServerInfo) -> Arc<Self> {
         Arc::new(Self {
             number,
-            about,
+            info,
             clients: AtomicUsize::new(0),
-            takes: AtomicBool::new(false),
-            judges: AtomicBool::new(false),
-            verdicts: Verdicts::default(),
+            accepts_clients: AtomicBool::new(false),
+            vets_clients: AtomicBool::new(false),
+            pending_verdicts: PendingVerdicts::default(),
             queue: Mutex::default(),
-            waits: Notify::new(),
-            lost: OnceLock::new(),
-            took: Histogram::default(),
+            has_messages: Notify::new(),
+            lost_at: OnceLock::new(),
+            latency: Histogram::default(),
         })
     }
 
@@ -137,251 +137,263 @@ impl Backend {
     }
 
     /// Bytes of clients' packets that it has not dealt with.
-    pub fn waiting(&self) -> usize {
+    pub fn queued_bytes(&self) -> usize {
         self.queue().bytes()
     }
 
     /// Since when it is there no more.
     pub(crate) fn lost_since(&self) -> Option<Instant> {
-        self.lost.get().copied()
+        self.lost_at.get().copied()
     }
 
     /// It has one client more.
-    pub(crate) fn took_over(&self) {
+    pub(crate) fn add_client(&self) {
         self.clients.fetch_add(1, Relaxed);
     }
 
     /// It has one client less.
-    pub(crate) fn gave_up(&self) {
+    pub(crate) fn remove_client(&self) {
         self.clients.fetch_sub(1, Relaxed);
     }
 
     /// Says something to it. Never waits.
-    pub fn say(&self, word: ToBackend) {
-        self.queue().push(Arc::new(word), Instant::now());
-        self.waits.notify_one();
+    pub fn send(&self, message: ToServer) {
+        self.queue().push(Arc::new(message), Instant::now());
+        self.has_messages.notify_one();
     }
 
     /// Says again what another has not dealt with.
-    pub(crate) fn repeat(&self, word: Arc<ToBackend>) {
-        self.queue().push(word, Instant::now());
-        self.waits.notify_one();
+    pub(crate) fn resend(&self, message: Arc<ToServer>) {
+        self.queue().push(message, Instant::now());
+        self.has_messages.notify_one();
     }
 
     /// Says to it what a client sent. False if that has to wait before it says more, as `limit` bytes
     /// wait for the backend, or too large a part of that from this client.
-    pub(crate) fn pass(&self, client: ClientNumber, packet: Packet, limit: usize) -> bool {
+    pub(crate) fn forward_packet(
+        &self,
+        client: ClientNumber,
+        packet: Packet,
+        limit: usize,
+    ) -> bool {
         let mut queue = self.queue();
-        let word = ToBackend::Packet(client, packet);
-        queue.push(Arc::new(word), Instant::now());
-        let has_room = queue.has_room_for(client, limit);
+        let message = ToServer::Packet(client, packet);
+        queue.push(Arc::new(message), Instant::now());
+        let has_space = queue.check_capacity(client, limit);
         drop(queue);
-        self.waits.notify_one();
-        has_room
+        self.has_messages.notify_one();
+        has_space
     }
 
     /// What waits for it, once something does. To be called by one at a time; cancel-safe.
-    pub async fn next(&self) -> Vec<Arc<ToBackend>> {
+    pub async fn next_batch(&self) -> Vec<Arc<ToServer>> {
         loop {
-            let words = self.queue().take();
-            if !words.is_empty() {
-                return words;
+            let messages = self.queue().take_unsent();
+            if !messages.is_empty() {
+                return messages;
             }
-            self.waits.notified().await;
+            self.has_messages.notified().await;
         }
     }
 
     /// It has dealt with so many of the words that it was given, in their order. Returns the clients that
     /// had to wait, and may say more again.
-    pub fn dealt_with(&self, count: u64, limit: usize) -> Vec<ClientNumber> {
+    pub fn acknowledge(&self, count: u64, limit: usize) -> Vec<ClientNumber> {
         let now = Instant::now();
         let mut queue = self.queue();
-        for since in queue.end(count) {
-            self.took.took(now.saturating_duration_since(since));
+        for since in queue.acknowledge(count) {
+            self.latency.record(now.saturating_duration_since(since));
         }
-        queue.have_room(limit)
+        queue.take_resumable(limit)
     }
 
     /// Takes what it has not dealt with of some clients.
-    pub(crate) fn leave_behind(
+    pub(crate) fn take_unacked(
         &self,
-        is_one: impl Fn(ClientNumber) -> bool,
-    ) -> Vec<Arc<ToBackend>> {
+        is_selected: impl Fn(ClientNumber) -> bool,
+    ) -> Vec<Arc<ToServer>> {
         self.queue()
-            .remove(|word| word.client().is_some_and(&is_one))
+            .remove(|message| message.client().is_some_and(&is_selected))
     }
 
     /// It is asked from here on before clients connect.
-    pub fn judge(&self) {
-        self.judges.store(true, Relaxed);
+    pub fn enable_vetting(&self) {
+        self.vets_clients.store(true, Relaxed);
     }
 
     /// It has answered such a question.
-    pub fn decide(&self, question: u64, verdict: Verdict) {
-        self.verdicts.answer(question, verdict);
+    pub fn resolve_verdict(&self, request_id: u64, verdict: Verdict) {
+        self.pending_verdicts.resolve(request_id, verdict);
     }
 
     /// Whether its clients stay when it is gone.
-    pub(crate) fn is_outlived(&self) -> bool {
-        self.about.survive || self.number == 0
+    pub(crate) fn supports_failover(&self) -> bool {
+        self.info.supports_failover || self.number == 0
     }
 
     /// Forgets what is older than that: nobody waits for it any more.
-    fn forget(&self, before: Instant) {
-        self.queue().forget(before);
+    fn drop_older_than(&self, before: Instant) {
+        self.queue().drop_older_than(before);
     }
 
-    fn queue(&self) -> MutexGuard<'_, Queue> {
+    fn queue(&self) -> MutexGuard<'_, MessageQueue> {
         lock(&self.queue)
     }
 }
 
-impl Backends {
+impl LinkedServers {
     /// None yet.
-    pub fn new(rules: Rules) -> Self {
-        let nobody = Backend::new(0, About::default());
-        let _ = nobody.lost.set(Instant::now());
+    pub fn new(settings: LinkSettings) -> Self {
+        let placeholder = LinkedServer::new(0, ServerInfo::default());
+        let _ = placeholder.lost_at.set(Instant::now());
         Self {
-            rules,
+            settings,
             linked: RwLock::default(),
-            lost: Mutex::new(vec![nobody.clone()]),
-            nobody,
+            lost: Mutex::new(vec![placeholder.clone()]),
+            placeholder,
             paths: RwLock::default(),
-            parted: Mutex::default(),
-            numbers: AtomicU64::new(1),
-            clients: AtomicU64::new(1),
+            retained_data: Mutex::default(),
+            next_server_number: AtomicU64::new(1),
+            next_client_number: AtomicU64::new(1),
             changed: Notify::new(),
         }
     }
 
     /// One has come. It is given clients from `take` on.
-    pub fn join(&self, about: About) -> Arc<Backend> {
-        if let Some(path) = &about.path {
+    pub fn register(&self, info: ServerInfo) -> Arc<LinkedServer> {
+        if let Some(path) = &info.path {
             let mut paths = write(&self.paths);
-            if paths.len() < PATHS {
+            if paths.len() < MAX_PATHS {
                 paths.insert(path.clone());
             }
         }
-        let backend = Backend::new(self.numbers.fetch_add(1, Relaxed), about);
-        write(&self.linked).push(backend.clone());
-        backend
+        let server = LinkedServer::new(self.next_server_number.fetch_add(1, Relaxed), info);
+        write(&self.linked).push(server.clone());
+        server
     }
 
     /// A backend takes clients from here on.
-    pub fn take(&self, backend: &Backend) {
-        backend.takes.store(true, Relaxed);
+    pub fn mark_accepting(&self, server: &LinkedServer) {
+        server.accepts_clients.store(true, Relaxed);
         self.changed.notify_one();
     }
 
     /// Whether clients of some backend use this path.
-    pub fn are_at(&self, path: &str) -> bool {
-        read(&self.paths).contains(selector::plain(path))
+    pub fn serves_path(&self, path: &str) -> bool {
+        read(&self.paths).contains(selector::trim_trailing_slash(path))
     }
 
     /// One has gone: others get its clients.
-    pub fn lose(&self, backend: &Arc<Backend>) {
-        let _ = backend.lost.set(Instant::now());
-        backend.verdicts.give_up();
-        if !backend.is_outlived() {
-            backend.queue().remove(|_| true);
+    pub fn mark_lost(&self, server: &Arc<LinkedServer>) {
+        let _ = server.lost_at.set(Instant::now());
+        server.pending_verdicts.cancel_all();
+        if !server.supports_failover() {
+            server.queue().remove(|_| true);
         }
-        write(&self.linked).retain(|other| !Arc::ptr_eq(other, backend));
-        self.lost().push(backend.clone());
+        write(&self.linked).retain(|other| !Arc::ptr_eq(other, server));
+        self.lost().push(server.clone());
         self.changed.notify_one();
     }
 
     /// Those that are there.
-    pub fn linked(&self) -> Vec<Arc<Backend>> {
+    pub fn linked(&self) -> Vec<Arc<LinkedServer>> {
         read(&self.linked).clone()
     }
 
     /// Clients that wait for one.
-    pub fn waiting(&self) -> usize {
-        self.lost().iter().map(|backend| backend.clients()).sum()
+    pub fn waiting_clients(&self) -> usize {
+        self.lost().iter().map(|server| server.clients()).sum()
     }
 
     /// The one that a client is for, if it is there.
-    pub(crate) fn find(&self, wanted: Wanted<'_>) -> Option<Arc<Backend>> {
-        wanted.choose(&self.takers()).cloned()
+    pub(crate) fn find(&self, selector: ServerSelector<'_>) -> Option<Arc<LinkedServer>> {
+        selector.choose(&self.accepting()).cloned()
     }
 
     /// The same; nobody, if there is none.
-    pub(crate) fn choose(&self, wanted: Wanted<'_>) -> Arc<Backend> {
-        self.find(wanted).unwrap_or_else(|| self.nobody.clone())
+    pub(crate) fn find_or_placeholder(&self, selector: ServerSelector<'_>) -> Arc<LinkedServer> {
+        self.find(selector)
+            .unwrap_or_else(|| self.placeholder.clone())
     }
 
     /// Asks the backend of a client that is about to connect whether it may, if that wants to be asked:
     /// the backend, and what it says. An error if it does not answer.
-    pub async fn ask_about(
+    pub async fn request_verdict(
         &self,
-        client: &Opened,
-    ) -> Result<Option<(Arc<Backend>, Verdict)>, Silent> {
-        if selector::is_marked(&client.handshake) {
+        client: &ConnectionInfo,
+    ) -> Result<Option<(Arc<LinkedServer>, Verdict)>, NoVerdictError> {
+        if selector::has_request_token(&client.handshake) {
             return Ok(None);
         }
-        let backend = self.find(Wanted::by(&client.handshake));
-        let Some(backend) = backend.filter(|it| it.judges.load(Relaxed)) else {
+        let server = self.find(ServerSelector::from_handshake(&client.handshake));
+        let Some(server) = server.filter(|it| it.vets_clients.load(Relaxed)) else {
             return Ok(None);
         };
-        let (question, answer) = backend.verdicts.ask();
-        backend.say(ToBackend::Arrives(question, client.clone()));
-        let verdict = tokio::time::timeout(self.rules.patience, answer).await;
-        let verdict = verdict.map_err(|_| Silent)?.map_err(|_| Silent)?;
-        Ok(Some((backend, verdict)))
+        let (request_id, verdict_rx) = server.pending_verdicts.register();
+        server.send(ToServer::VerdictRequest(request_id, client.clone()));
+        let verdict = tokio::time::timeout(self.settings.wait_timeout, verdict_rx).await;
+        let verdict = verdict
+            .map_err(|_| NoVerdictError)?
+            .map_err(|_| NoVerdictError)?;
+        Ok(Some((server, verdict)))
     }
 
     /// Whether any of them wants to be asked.
-    pub fn are_judging(&self) -> bool {
-        self.takers().iter().any(|it| it.judges.load(Relaxed))
+    pub fn any_vets_clients(&self) -> bool {
+        self.accepting()
+            .iter()
+            .any(|it| it.vets_clients.load(Relaxed))
     }
 
     /// Those that take clients.
-    fn takers(&self) -> Vec<Arc<Backend>> {
+    fn accepting(&self) -> Vec<Arc<LinkedServer>> {
         let linked = read(&self.linked);
-        let takers = linked.iter().filter(|it| it.takes.load(Relaxed));
-        takers.cloned().collect()
+        let accepting = linked.iter().filter(|it| it.accepts_clients.load(Relaxed));
+        accepting.cloned().collect()
     }
 
     /// Whether one of them has much to do before it can have more clients.
-    pub(crate) fn are_busy(&self) -> bool {
-        self.takers().iter().any(|it| it.queue().len() > BUSY)
+    pub(crate) fn any_busy(&self) -> bool {
+        self.accepting()
+            .iter()
+            .any(|it| it.queue().len() > BUSY_QUEUE_LEN)
     }
 
     /// A name for a client of this shard.
-    pub(crate) fn name_client(&self, shard: usize) -> ClientNumber {
-        message::client(self.clients.fetch_add(1, Relaxed), shard)
+    pub(crate) fn allocate_client_number(&self, shard: usize) -> ClientNumber {
+        message::client(self.next_client_number.fetch_add(1, Relaxed), shard)
     }
 
     /// Those whose clients another is to get, if there is one; forgets what nobody waits for.
-    pub(crate) fn left_behind(&self) -> Vec<Arc<Backend>> {
-        let old = Instant::now().checked_sub(self.rules.patience);
+    pub(crate) fn pending_failovers(&self) -> Vec<Arc<LinkedServer>> {
+        let cutoff = Instant::now().checked_sub(self.settings.wait_timeout);
         let mut lost = self.lost();
-        if let Some(old) = old {
+        if let Some(cutoff) = cutoff {
             // What waited for one that hung is still waited for.
-            let lost = lost.iter().filter(|it| it.lost_since() < Some(old));
-            lost.for_each(|backend| backend.forget(old));
+            let lost = lost.iter().filter(|it| it.lost_since() < Some(cutoff));
+            lost.for_each(|server| server.drop_older_than(cutoff));
         }
-        let is_over = |backend: &Arc<Backend>| {
-            backend.clients() == 0 && (!backend.is_outlived() || backend.queue().is_empty())
+        let is_drained = |server: &Arc<LinkedServer>| {
+            server.clients() == 0 && (!server.supports_failover() || server.queue().is_empty())
         };
-        lost.retain(|backend| Arc::ptr_eq(backend, &self.nobody) || !is_over(backend));
-        let has_heirs = !self.takers().is_empty();
-        let left = lost.iter().filter(|it| !is_over(it));
-        let left = left.filter(|it| has_heirs || !it.is_outlived());
+        lost.retain(|server| Arc::ptr_eq(server, &self.placeholder) || !is_drained(server));
+        let has_successors = !self.accepting().is_empty();
+        let left = lost.iter().filter(|it| !is_drained(it));
+        let left = left.filter(|it| has_successors || !it.supports_failover());
         left.cloned().collect()
     }
 
     /// A client is gone and may come back to what a backend kept with it.
-    pub(crate) fn part(&self, id: Arc<str>, data: Option<Bytes>) {
-        lock(&self.parted).leave(id, data);
+    pub(crate) fn retain_data(&self, id: Arc<str>, data: Option<Bytes>) {
+        lock(&self.retained_data).insert(id, data);
     }
 
     /// What a backend kept with a client that is back; `None` if nobody knows.
-    pub(crate) fn meet_again(&self, id: &str) -> Option<Option<Bytes>> {
-        lock(&self.parted).come_back(id)
+    pub(crate) fn take_retained_data(&self, id: &str) -> Option<Option<Bytes>> {
+        lock(&self.retained_data).remove(id)
     }
 
-    fn lost(&self) -> MutexGuard<'_, Vec<Arc<Backend>>> {
+    fn lost(&self) -> MutexGuard<'_, Vec<Arc<LinkedServer>>> {
         lock(&self.lost)
     }
 }

@@ -33,42 +33,42 @@ use crate::{
     cursor::room,
     ids::{BootTag, NameTag, boot_tag, name_tag},
 };
-use first_members::Firsts;
-use recent_commits::JustKept;
+use first_members::FirstMemberQueue;
+use recent_commits::RecentCommits;
 
 /// How long a client waits for the peers to know of its rooms. They answer within milliseconds; one
 /// that does not is dead or cut off, and gossip finds that out within twice this.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
+pub(crate) const INTEREST_ACK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The other nodes.
 #[derive(Default)]
 pub struct Peers {
     /// Set once at start, if the node is one of several.
     cluster: OnceLock<Cluster>,
-    live: RwLock<Live>,
-    pub(crate) firsts: Firsts,
-    just_kept: Mutex<JustKept>,
+    live: RwLock<LivePeers>,
+    pub(crate) first_members: FirstMemberQueue,
+    recent_commits: Mutex<RecentCommits>,
     /// Notified when the peers know of more joins.
-    heard: Notify,
+    interest_acked: Notify,
     /// Clients that were answered although a peer did not know of their rooms yet.
-    unknown: AtomicU64,
+    barrier_timeouts: AtomicU64,
 }
 
 /// The live peers, by what ids say of them.
 #[derive(Default)]
-struct Live {
+struct LivePeers {
     by_boot: HashMap<BootTag, Arc<str>>,
-    by_name: HashMap<Arc<str>, Known>,
+    by_name: HashMap<Arc<str>, LivePeer>,
 }
 
 /// A live peer.
-struct Known {
+struct LivePeer {
     generation: u64,
     /// Cancelled when it is one no more: its links say so much later.
     gone: CancellationToken,
 }
 
-impl Drop for Known {
+impl Drop for LivePeer {
     fn drop(&mut self) {
         self.gone.cancel();
     }
@@ -92,96 +92,101 @@ impl Peers {
     }
 
     /// This node's first member came to a room; returns the number to wait for.
-    pub(crate) fn joined(&self, namespace: &str, room: &str) -> u64 {
+    pub(crate) fn announce_interest(&self, namespace: &str, room: &str) -> u64 {
         self.cluster()
             .map_or(0, |cluster| cluster.join(room_key(namespace, room)))
     }
 
     /// A room is about to have members; returns the number to wait for. Until then it is announced for as
     /// long as one that was left.
-    pub(crate) fn expect(&self, namespace: &str, room: &str) -> u64 {
-        let announced = self.joined(namespace, room);
-        self.left(namespace, room);
-        announced
+    pub(crate) fn preannounce_interest(&self, namespace: &str, room: &str) -> u64 {
+        let interest_seq = self.announce_interest(namespace, room);
+        self.withdraw_interest(namespace, room);
+        interest_seq
     }
 
     /// This node's last member left a room.
-    pub(crate) fn left(&self, namespace: &str, room: &str) {
+    pub(crate) fn withdraw_interest(&self, namespace: &str, room: &str) {
         if let Some(cluster) = self.cluster() {
             cluster.leave(room_key(namespace, room));
         }
     }
 
     /// Whether every ready peer knows of the join of that number.
-    pub(crate) fn is_known(&self, announced: u64) -> bool {
+    pub(crate) fn is_interest_acked(&self, interest_seq: u64) -> bool {
         match self.cluster() {
-            Some(cluster) => announced <= cluster.floor(),
+            Some(cluster) => interest_seq <= cluster.ack_watermark(),
             None => true,
         }
     }
 
     /// Waits until the peers know of every join of this node so far: what is emitted anywhere from
     /// then on arrives. Bounded, as a peer may be about to die.
-    pub(crate) async fn all_known(&self) {
+    pub(crate) async fn wait_for_all_interest_acks(&self) {
         let Some(cluster) = self.cluster() else {
             return;
         };
-        self.know(cluster.seq(), PATIENCE).await;
+        self.wait_for_interest_ack(cluster.interest_seq(), INTEREST_ACK_TIMEOUT)
+            .await;
     }
 
     /// Waits until every ready peer knows of the join of that number; says whether it does.
-    pub(crate) async fn know(&self, announced: u64, patience: Duration) -> bool {
-        let known = async {
+    pub(crate) async fn wait_for_interest_ack(&self, interest_seq: u64, limit: Duration) -> bool {
+        let acked = async {
             loop {
-                let heard = self.heard.notified();
-                if self.is_known(announced) {
+                let notified = self.interest_acked.notified();
+                if self.is_interest_acked(interest_seq) {
                     return;
                 }
-                heard.await;
+                notified.await;
             }
         };
-        timeout(patience, known).await.is_ok()
+        timeout(limit, acked).await.is_ok()
     }
 
     /// The peers know of more joins.
-    pub(crate) fn heard(&self) {
-        self.heard.notify_waiters();
+    pub(crate) fn interest_acked(&self) {
+        self.interest_acked.notify_waiters();
     }
 
     /// A client was answered although a peer did not know of its rooms.
-    pub(crate) fn count_unknown(&self) {
-        self.unknown.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn record_barrier_timeout(&self) {
+        self.barrier_timeouts.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Clients that were answered although a peer did not know of their rooms.
-    pub fn unknown(&self) -> u64 {
-        self.unknown.load(Ordering::Relaxed)
+    pub fn barrier_timeouts(&self) -> u64 {
+        self.barrier_timeouts.load(Ordering::Relaxed)
     }
 
     /// Whether a peer has members of a room.
-    pub(crate) fn is_wanted(&self, namespace: &str, room: &str) -> bool {
-        self.listening_to(namespace, room) != 0
+    pub(crate) fn has_remote_members(&self, namespace: &str, room: &str) -> bool {
+        self.interested_in_room(namespace, room) != 0
     }
 
     /// The peer that holds the connections of a boot.
-    pub(crate) fn holder(&self, boot: BootTag) -> Option<Arc<str>> {
+    pub(crate) fn peer_by_boot_tag(&self, boot: BootTag) -> Option<Arc<str>> {
         self.live().by_boot.get(&boot).cloned()
     }
 
     /// The live peers that a socket's id may name.
-    fn homes(&self, tag: NameTag) -> Vec<Arc<str>> {
+    fn peers_by_name_tag(&self, tag: NameTag) -> Vec<Arc<str>> {
         let live = self.live();
         let named = live.by_name.keys().filter(|name| name_tag(name) == tag);
         named.cloned().collect()
     }
 
     /// Does something for a peer for as long as that is there.
-    pub(crate) async fn during<T>(&self, peer: &Peer, work: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn run_while_alive<T>(
+        &self,
+        peer: &Peer,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
         let gone = {
             let live = self.live();
-            let known = live.by_name.get(&peer.name);
-            let known = known.filter(|known| known.generation == peer.generation);
-            known.map(|known| known.gone.clone())
+            let entry = live.by_name.get(&peer.name);
+            let entry = entry.filter(|entry| entry.generation == peer.generation);
+            entry.map(|entry| entry.gone.clone())
         };
         let Some(gone) = gone else {
             // Its link came first.
@@ -191,26 +196,26 @@ impl Peers {
     }
 
     /// A peer is there.
-    pub(crate) fn up(&self, peer: Peer) {
+    pub(crate) fn peer_up(&self, peer: Peer) {
         let mut live = self.live.write().unwrap_or_else(PoisonError::into_inner);
         let tag = boot_tag(&peer.name, peer.generation);
         live.by_boot.retain(|_, name| *name != peer.name);
         live.by_boot.insert(tag, peer.name.clone());
-        let known = Known {
+        let entry = LivePeer {
             generation: peer.generation,
             gone: CancellationToken::new(),
         };
-        live.by_name.insert(peer.name, known);
+        live.by_name.insert(peer.name, entry);
     }
 
     /// A peer is gone.
-    pub(crate) fn down(&self, name: &str) {
+    pub(crate) fn peer_down(&self, name: &str) {
         let mut live = self.live.write().unwrap_or_else(PoisonError::into_inner);
         live.by_boot.retain(|_, other| **other != *name);
         live.by_name.remove(name);
     }
 
-    fn live(&self) -> RwLockReadGuard<'_, Live> {
+    fn live(&self) -> RwLockReadGuard<'_, LivePeers> {
         self.live.read().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -218,7 +223,7 @@ impl Peers {
 /// A room as the cluster knows it.
 fn room_key(namespace: &str, room: &str) -> RoomKey {
     // A namespace ends at the first NUL.
-    RoomKey::of(&room::key(namespace, room))
+    RoomKey::from_name(&room::key(namespace, room))
 }
 
 #[cfg(test)]
@@ -226,19 +231,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn peers_are_found_by_what_ids_say_of_them() {
+    fn peers_are_found_by_boot_and_name_tags() {
         let peers = Peers::default();
         let boot = |generation| Peer {
             name: "b".into(),
             generation,
         };
-        peers.up(boot(1));
-        assert_eq!(peers.holder(boot_tag("b", 1)).as_deref(), Some("b"));
-        peers.up(boot(2));
-        assert_eq!(peers.holder(boot_tag("b", 1)), None);
-        assert_eq!(peers.homes(name_tag("b")), ["b".into()]);
-        peers.down("b");
-        assert_eq!(peers.holder(boot_tag("b", 2)), None);
-        assert!(peers.homes(name_tag("b")).is_empty());
+        peers.peer_up(boot(1));
+        assert_eq!(
+            peers.peer_by_boot_tag(boot_tag("b", 1)).as_deref(),
+            Some("b")
+        );
+        peers.peer_up(boot(2));
+        assert_eq!(peers.peer_by_boot_tag(boot_tag("b", 1)), None);
+        assert_eq!(peers.peers_by_name_tag(name_tag("b")), ["b".into()]);
+        peers.peer_down("b");
+        assert_eq!(peers.peer_by_boot_tag(boot_tag("b", 2)), None);
+        assert!(peers.peers_by_name_tag(name_tag("b")).is_empty());
     }
 }

@@ -34,56 +34,56 @@ mod sessions;
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
-use tidings_cluster::{Application, BoxFuture, Carried, Change, Cluster, Peer};
+use tidings_cluster::{Application, BoxFuture, ClientTunnel, Cluster, ClusterEvent, Peer};
 
-use crate::{clock::now_ms, hub::Local, peers::Peers};
-pub use acks::AskedAll;
-use acks::Calls;
-pub use admin_watchers::Shows;
-pub use client_proxy::CarryFigures;
-use client_proxy::Carrying;
+use crate::{clock::now_ms, hub::LocalNode, peers::Peers};
+use acks::AckCollections;
+pub use acks::PendingClusterAcks;
+pub use admin_watchers::AdminView;
+use client_proxy::ProxyCounters;
+pub use client_proxy::ProxyStats;
 pub use client_proxy::Tunnel;
-use proxied_request::Request;
-pub use query::Found;
+use proxied_request::ProxiedRequest;
+pub use query::ClusterResult;
 use replication::Replication;
 pub use replication::{AccountObserver, ReplicationMetrics};
-pub use revocation::Ended;
-pub use sessions::LookError;
+pub use revocation::EndedSessions;
+pub use sessions::SessionLookupError;
 use sessions::Sessions;
 
 /// What comes from the other nodes, and what they are asked.
 pub struct Relay {
     /// Itself, for what it does beside the caller.
-    me: Weak<Self>,
+    weak_self: Weak<Self>,
     /// The way out to the other nodes.
     pub peers: Arc<Peers>,
     /// The node that this belongs to.
-    local: OnceLock<Weak<Local>>,
+    local: OnceLock<Weak<LocalNode>>,
     /// What it shows to whoever looks by the admin UI, if there is one.
-    shows: OnceLock<Weak<dyn Shows>>,
-    calls: Calls,
+    admin_view: OnceLock<Weak<dyn AdminView>>,
+    ack_collections: AckCollections,
     sessions: Sessions,
     replication: Replication,
-    carrying: Carrying,
+    proxy_counters: ProxyCounters,
 }
 
 impl Relay {
     /// The relay of a node that has these peers.
     pub fn new(peers: Arc<Peers>) -> Arc<Self> {
-        Arc::new_cyclic(|me| Self {
-            me: me.clone(),
+        Arc::new_cyclic(|weak_self| Self {
+            weak_self: weak_self.clone(),
             peers,
             local: OnceLock::new(),
-            shows: OnceLock::new(),
-            calls: Calls::default(),
+            admin_view: OnceLock::new(),
+            ack_collections: AckCollections::default(),
             sessions: Sessions::default(),
             replication: Replication::default(),
-            carrying: Carrying::default(),
+            proxy_counters: ProxyCounters::default(),
         })
     }
 
     /// The node is there.
-    pub fn attach(&self, local: &Arc<Local>) {
+    pub fn attach(&self, local: &Arc<LocalNode>) {
         let _ = self.local.set(Arc::downgrade(local));
     }
 
@@ -93,54 +93,65 @@ impl Relay {
     }
 
     /// The node that this belongs to, once it is there and for as long as it is.
-    pub fn local(&self) -> Option<Arc<Local>> {
+    pub fn local(&self) -> Option<Arc<LocalNode>> {
         self.local.get()?.upgrade()
     }
 }
 
 impl Application for Relay {
     fn deliver<'a>(&'a self, from: &'a Peer, frames: Vec<Bytes>) -> BoxFuture<'a, ()> {
-        Box::pin(self.apply(from, frames))
+        Box::pin(self.apply_forwarded(from, frames))
     }
 
-    fn answer<'a>(&'a self, from: &'a Peer, question: Bytes) -> BoxFuture<'a, Bytes> {
-        if Request::is_one(&question) {
-            let answer = self.peers.during(from, self.answer_request(question));
+    fn handle_request<'a>(&'a self, from: &'a Peer, request: Bytes) -> BoxFuture<'a, Bytes> {
+        if ProxiedRequest::has_tag(&request) {
+            let answer = self
+                .peers
+                .run_while_alive(from, self.handle_proxied_request(request));
             return Box::pin(async { answer.await.unwrap_or_default() });
         }
-        Box::pin(self.answer_question(from, question))
+        Box::pin(self.handle_rpc(from, request))
     }
 
-    fn carry<'a>(&'a self, from: &'a Peer, head: Bytes, carried: Carried) -> BoxFuture<'a, ()> {
-        let tunnel = self.peers.during(from, self.take_in_tunnel(head, carried));
+    fn handle_tunnel<'a>(
+        &'a self,
+        from: &'a Peer,
+        head: Bytes,
+        stream: ClientTunnel,
+    ) -> BoxFuture<'a, ()> {
+        let tunnel = self
+            .peers
+            .run_while_alive(from, self.accept_tunnel(head, stream));
         Box::pin(async { tunnel.await.unwrap_or_default() })
     }
 
-    fn changed(&self, change: Change) {
+    fn on_event(&self, change: ClusterEvent) {
         match change {
-            Change::Up(peer) => {
+            ClusterEvent::PeerUp(peer) => {
                 let name = peer.name.clone();
-                self.peers.up(peer);
+                self.peers.peer_up(peer);
                 self.replica_up(name);
             }
-            Change::Down(name) => {
-                self.peers.down(&name);
+            ClusterEvent::PeerDown(name) => {
+                self.peers.peer_down(&name);
                 self.replica_down(&name);
-                self.sockets_gone();
+                self.refresh_after_peer_loss();
                 if let Some(local) = self.local() {
                     let recovery = &local.recovery;
-                    recovery.lost().expect_strangers(recovery.window());
+                    recovery
+                        .reconnect_allowance()
+                        .expect_unknown_clients(recovery.window());
                 }
             }
-            Change::Floor(_) => {
-                self.peers.heard();
+            ClusterEvent::AckWatermark(_) => {
+                self.peers.interest_acked();
                 if let Some(local) = self.local() {
                     local.hub.wake_shards();
                 }
             }
-            Change::Others { key, parts } => {
+            ClusterEvent::RemoteCounts { key, parts } => {
                 if let Some(local) = self.local() {
-                    local.limits.hear(&key, &parts, now_ms());
+                    local.limits.apply_remote_counts(&key, &parts, now_ms());
                 }
             }
         }

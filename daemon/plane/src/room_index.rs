@@ -5,18 +5,18 @@ pub(crate) mod namespaces;
 mod presence;
 mod registry;
 
-pub(crate) use latest_values::Latest;
-pub(crate) use namespaces::{NOWHERE, Namespaces};
-pub(crate) use presence::{Heard, Page, Person, Presence, Told};
-pub(crate) use registry::Registry;
+pub(crate) use latest_values::LatestValues;
+pub(crate) use namespaces::{NO_NAMESPACE, Namespaces};
+pub(crate) use presence::{PeerProgress, Presence, PresenceEvent, PresencePage, RoomUser};
+pub(crate) use registry::RoomRegistry;
 
 /// Shared by the shards and whoever emits to them.
 #[derive(Debug, Default)]
-pub struct Board {
+pub struct RoomIndex {
     /// Which shards have members of which rooms.
-    pub registry: Registry,
+    pub registry: RoomRegistry,
     /// The last value of conflated rooms.
-    pub(crate) latest: Latest,
+    pub(crate) latest_values: LatestValues,
     pub(crate) namespaces: Namespaces,
     /// Which users are in the rooms of channels with presence.
     pub(crate) presence: Presence,

@@ -12,65 +12,66 @@ use tokio::sync::oneshot;
 use crate::locks::lock;
 
 /// What a connection is given for its first byte in any case.
-const MOMENT: Duration = Duration::from_secs(1);
+const MIN_IDLE_BEFORE_EVICTION: Duration = Duration::from_secs(1);
 
 /// The silent connections of a listener; clones share them.
 #[derive(Clone, Debug, Default)]
-pub(super) struct AllSilent(Arc<Mutex<State>>);
+pub(super) struct IdleConnections(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
-    last: u64,
+    last_id: u64,
     /// In the order in which they came, with when that was.
-    silent: BTreeMap<u64, (Instant, oneshot::Sender<()>)>,
+    by_id: BTreeMap<u64, (Instant, oneshot::Sender<()>)>,
 }
 
 /// One silent connection, until it is dropped.
 #[derive(Debug)]
-pub(super) struct Silent {
-    all: AllSilent,
-    number: u64,
-    told: oneshot::Receiver<()>,
+pub(super) struct IdleGuard {
+    connections: IdleConnections,
+    id: u64,
+    evict_rx: oneshot::Receiver<()>,
 }
 
-impl AllSilent {
+impl IdleConnections {
     /// A connection came in.
-    pub(super) fn enter(&self, now: Instant) -> Silent {
-        let (tell, told) = oneshot::channel();
+    pub(super) fn register(&self, now: Instant) -> IdleGuard {
+        let (evict_tx, evict_rx) = oneshot::channel();
         let mut state = lock(&self.0);
-        state.last += 1;
-        let number = state.last;
-        state.silent.insert(number, (now, tell));
+        state.last_id += 1;
+        let id = state.last_id;
+        state.by_id.insert(id, (now, evict_tx));
         drop(state);
-        Silent {
-            all: self.clone(),
-            number,
-            told,
+        IdleGuard {
+            connections: self.clone(),
+            id,
+            evict_rx,
         }
     }
 
     /// Has the oldest go, unless it has only come; says whether there was one.
-    pub(super) fn make_way(&self, now: Instant) -> bool {
+    pub(super) fn evict_oldest(&self, now: Instant) -> bool {
         let mut state = lock(&self.0);
-        let oldest = state.silent.first_entry();
-        let oldest =
-            oldest.filter(|oldest| now.saturating_duration_since(oldest.get().0) >= MOMENT);
+        let oldest = state.by_id.first_entry();
+        let oldest = oldest.filter(|oldest| {
+            now.saturating_duration_since(oldest.get().0) >= MIN_IDLE_BEFORE_EVICTION
+        });
         oldest.is_some_and(|oldest| oldest.remove().1.send(()).is_ok())
     }
 }
 
-impl Silent {
+impl IdleGuard {
     /// Returns when this one has to go. Cancel-safe.
-    pub(super) async fn must_go(&mut self) {
-        if (&mut self.told).await.is_err() {
+    pub(super) async fn evicted(&mut self) {
+        if (&mut self.evict_rx).await.is_err() {
             std::future::pending().await
         }
     }
 }
 
-impl Drop for Silent {
+impl Drop for IdleGuard {
     fn drop(&mut self) {
-        lock(&self.all.0).silent.remove(&self.number);
+        lock(&self.connections.0).by_id.remove(&self.id);
     }
 }
 
@@ -81,16 +82,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_that_is_silent_gives_way() {
-        let all = AllSilent::default();
+    fn evicts_oldest_idle_connection() {
+        let connections = IdleConnections::default();
         let start = Instant::now();
-        let (one, mut two) = (all.enter(start), all.enter(start));
-        let mut three = all.enter(start + MOMENT);
+        let (one, mut two) = (connections.register(start), connections.register(start));
+        let mut three = connections.register(start + MIN_IDLE_BEFORE_EVICTION);
         drop(one);
-        assert!(!all.make_way(start), "they have only come");
-        assert!(all.make_way(start + MOMENT) && !all.make_way(start + MOMENT));
-        assert!(two.must_go().now_or_never().is_some());
-        assert!(three.must_go().now_or_never().is_none());
-        assert!(all.make_way(start + 2 * MOMENT));
+        assert!(!connections.evict_oldest(start), "they have only come");
+        assert!(
+            connections.evict_oldest(start + MIN_IDLE_BEFORE_EVICTION)
+                && !connections.evict_oldest(start + MIN_IDLE_BEFORE_EVICTION)
+        );
+        assert!(two.evicted().now_or_never().is_some());
+        assert!(three.evicted().now_or_never().is_none());
+        assert!(connections.evict_oldest(start + 2 * MIN_IDLE_BEFORE_EVICTION));
     }
 }

@@ -3,47 +3,48 @@
 use instant_acme::{Account, ExternalAccountKey, NewAccount};
 
 use super::{
-    acme_error::Failure,
-    https::Https,
-    on_disk,
-    store::{self, Folder},
+    acme_error::AcmeError,
+    https::HttpsClient,
+    run_blocking_io,
+    store::{self, AcmeStore},
 };
 use crate::config;
 
 /// The account that was kept, if there is one with this CA.
-pub(super) async fn kept(
+pub(super) async fn load(
     settings: &config::Acme,
-    folder: &Folder,
-    https: &Https,
-) -> Result<Option<Account>, Failure> {
-    let (place, directory) = (folder.clone(), settings.directory.expose().to_owned());
-    let Some(mut kept) = on_disk(move || place.account(&directory)).await? else {
+    store: &AcmeStore,
+    https: &HttpsClient,
+) -> Result<Option<Account>, AcmeError> {
+    let (reader, directory) = (store.clone(), settings.directory.expose().to_owned());
+    let Some(mut stored_account) = run_blocking_io(move || reader.account(&directory)).await?
+    else {
         return Ok(None);
     };
-    let credentials = serde_json::from_value(kept.credentials.clone());
+    let credentials = serde_json::from_value(stored_account.credentials.clone());
     let credentials = credentials.map_err(instant_acme::Error::from)?;
     let builder = Account::builder_with_http(Box::new(https.clone()));
     let account = builder.from_credentials(credentials).await?;
-    if kept.contact != settings.contact {
-        let contact = contact(settings);
+    if stored_account.contact != settings.contact {
+        let contact = contact_uris(settings);
         let contact: Vec<_> = contact.iter().map(String::as_str).collect();
         account.update_contacts(&contact).await?;
-        kept.contact.clone_from(&settings.contact);
-        let folder = folder.clone();
-        on_disk(move || folder.keep_account(&kept)).await?;
+        stored_account.contact.clone_from(&settings.contact);
+        let store = store.clone();
+        run_blocking_io(move || store.save_account(&stored_account)).await?;
     }
     Ok(Some(account))
 }
 
 /// Another account, which is kept.
-pub(super) async fn new(
+pub(super) async fn create(
     settings: &config::Acme,
-    folder: &Folder,
-    https: &Https,
-) -> Result<Account, Failure> {
-    let contact = contact(settings);
+    store: &AcmeStore,
+    https: &HttpsClient,
+) -> Result<Account, AcmeError> {
+    let contact = contact_uris(settings);
     let contact: Vec<_> = contact.iter().map(String::as_str).collect();
-    let new = NewAccount {
+    let new_account = NewAccount {
         contact: &contact,
         terms_of_service_agreed: settings.terms_agreed,
         only_return_existing: false,
@@ -54,22 +55,22 @@ pub(super) async fn new(
     let binding = key.map(|key| ExternalAccountKey::new(settings.eab_kid.clone(), &key));
     let (account, credentials) = builder
         .create(
-            &new,
+            &new_account,
             settings.directory.expose().to_owned(),
             binding.as_ref(),
         )
         .await?;
-    let kept = store::Account {
+    let stored = store::StoredAccount {
         directory: settings.directory.expose().to_owned(),
         contact: settings.contact.clone(),
         credentials: serde_json::to_value(&credentials).map_err(instant_acme::Error::from)?,
     };
-    let folder = folder.clone();
-    on_disk(move || folder.keep_account(&kept)).await?;
+    let store = store.clone();
+    run_blocking_io(move || store.save_account(&stored)).await?;
     Ok(account)
 }
 
-fn contact(settings: &config::Acme) -> Vec<String> {
+fn contact_uris(settings: &config::Acme) -> Vec<String> {
     let mail = settings.contact.iter().map(|mail| format!("mailto:{mail}"));
     mail.collect()
 }

@@ -6,60 +6,60 @@ use hyper::StatusCode;
 use instant_acme::Problem;
 
 use super::{
-    certificate::Unusable,
-    schedule::{LIMITED, order_state},
+    certificate::CertificateError,
+    schedule::{RATE_LIMIT_BACKOFF_SECS, order_state},
 };
 
 /// Why there is no certificate. The old one is as it was.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Failure {
+pub(super) enum AcmeError {
     /// The CA does not answer, or says no.
     #[error(transparent)]
     Ca(#[from] instant_acme::Error),
     /// The CA did not see the proof.
-    #[error("the CA could not see that {domain} leads here: {why}")]
-    NotProved {
+    #[error("the CA could not see that {domain} leads here: {reason}")]
+    ValidationFailed {
         domain: String,
         /// What the CA says.
-        why: String,
+        reason: String,
     },
     /// The CA knows no way that this node can go.
     #[error("the CA offers no TLS-ALPN-01 for {0}")]
     NoChallenge(String),
     /// The order can come to no certificate any more.
     #[error("the CA has ended the order: {0}")]
-    Ended(String),
+    OrderInvalid(String),
     /// The CA has no such order.
     #[error("the CA knows nothing of the order that was under way: {0}")]
-    Lost(instant_acme::Error),
+    OrderNotFound(instant_acme::Error),
     /// What the CA sent cannot be shown.
     #[error("the CA's certificate cannot be used: {0}")]
-    Unusable(#[from] Unusable),
+    BadCertificate(#[from] CertificateError),
     /// What the CA sent is for other names.
     #[error("the CA's certificate is not for all of the domains")]
-    OtherNames,
+    DomainMismatch,
     /// A key or a certificate of this node's own could not be made.
     #[error("a key could not be made: {0}")]
-    Key(#[from] rcgen::Error),
+    KeyGeneration(#[from] rcgen::Error),
     /// What was made cannot be shown.
     #[error("TLS cannot be set up: {0}")]
     Tls(#[from] rustls::Error),
     /// Nobody can vouch for the CA.
     #[error("acme.ca cannot be used: {0}")]
-    Authorities(String),
+    CaCerts(String),
     /// What must be kept could not be.
     #[error("the data folder: {0}")]
     Disk(#[from] io::Error),
     /// What cannot be counted is not asked: restarts would hammer the CA.
     #[error("the CA is not asked: attempts cannot be counted: {0}")]
-    Uncounted(io::Error),
+    PersistRetryState(io::Error),
 }
 
-impl Failure {
+impl AcmeError {
     /// Whether the same may succeed a little later.
-    pub(super) fn may_pass(&self) -> bool {
-        match (self, self.refusal()) {
-            (Self::Ca(_), Some((status, kind))) => order_state::may_pass(status, kind),
+    pub(super) fn is_transient(&self) -> bool {
+        match (self, self.status_and_problem_type()) {
+            (Self::Ca(_), Some((status, kind))) => order_state::is_transient(status, kind),
             // There was no answer, or none that makes sense.
             (Self::Ca(_), None) => true,
             _ => false,
@@ -67,51 +67,54 @@ impl Failure {
     }
 
     /// Whether the order that was under way is of no use any more.
-    pub(super) fn ends_order(&self) -> bool {
+    pub(super) fn invalidates_order(&self) -> bool {
         match self {
-            Self::NotProved { .. }
+            Self::ValidationFailed { .. }
             | Self::NoChallenge(_)
-            | Self::Ended(_)
-            | Self::Lost(_)
-            | Self::Unusable(_)
-            | Self::OtherNames => true,
+            | Self::OrderInvalid(_)
+            | Self::OrderNotFound(_)
+            | Self::BadCertificate(_)
+            | Self::DomainMismatch => true,
             Self::Ca(_)
-            | Self::Key(_)
+            | Self::KeyGeneration(_)
             | Self::Tls(_)
-            | Self::Authorities(_)
+            | Self::CaCerts(_)
             | Self::Disk(_)
-            | Self::Uncounted(_) => false,
+            | Self::PersistRetryState(_) => false,
         }
     }
 
     /// For how many seconds the CA wants to be left alone.
-    pub(super) fn rest(&self) -> i64 {
-        let told = self.refused().and_then(|refused| refused.rest);
+    pub(super) fn retry_after_secs(&self) -> i64 {
+        let retry_after = self
+            .error_response()
+            .and_then(|refused| refused.retry_after_secs);
         let limited = if self.is_problem("rateLimited") {
-            LIMITED
+            RATE_LIMIT_BACKOFF_SECS
         } else {
             0
         };
-        told.unwrap_or(limited)
+        retry_after.unwrap_or(limited)
     }
 
     /// Whether the CA has named this type of problem.
     pub(super) fn is_problem(&self, name: &str) -> bool {
-        self.refusal().is_some_and(|(_, kind)| kind == name)
+        self.status_and_problem_type()
+            .is_some_and(|(_, kind)| kind == name)
     }
 
     /// Whether an order may do that names no certificate to replace: the CA says no, and not to all
     /// orders, or does not do as RFC 9773 has it.
-    pub(super) fn is_of_replacing(&self) -> bool {
-        let of_all = [
+    pub(super) fn may_be_caused_by_replaces(&self) -> bool {
+        let general_problems = [
             "accountDoesNotExist",
             "badNonce",
             "rateLimited",
             "userActionRequired",
         ];
-        match (self, self.refusal()) {
-            (Self::Ca(_), Some((_, kind))) => !of_all.contains(&kind),
-            (Self::Ca(instant_acme::Error::Other(error)), None) => !error.is::<NoAnswer>(),
+        match (self, self.status_and_problem_type()) {
+            (Self::Ca(_), Some((_, kind))) => !general_problems.contains(&kind),
+            (Self::Ca(instant_acme::Error::Other(error)), None) => !error.is::<TransportError>(),
             (
                 Self::Ca(instant_acme::Error::Unsupported(_) | instant_acme::Error::Json(_)),
                 None,
@@ -121,28 +124,29 @@ impl Failure {
     }
 
     /// Why the CA does not show an order.
-    pub(super) fn of_order(error: instant_acme::Error) -> Self {
+    pub(super) fn from_order_lookup(error: instant_acme::Error) -> Self {
         let failure = Self::Ca(error);
-        let refusal = failure.refusal();
-        let is_lost = refusal.is_some_and(|(status, kind)| order_state::is_unknown(status, kind));
+        let rejection = failure.status_and_problem_type();
+        let is_lost =
+            rejection.is_some_and(|(status, kind)| order_state::is_order_not_found(status, kind));
         match failure {
-            Self::Ca(error) if is_lost => Self::Lost(error),
+            Self::Ca(error) if is_lost => Self::OrderNotFound(error),
             failure => failure,
         }
     }
 
     /// The status and the kind of problem that the CA answered with.
-    pub(super) fn refusal(&self) -> Option<(u16, &str)> {
+    pub(super) fn status_and_problem_type(&self) -> Option<(u16, &str)> {
         let Self::Ca(error) = self else { return None };
         if let instant_acme::Error::Api(problem) = error {
-            return Some((problem.status.unwrap_or(400), kind(problem)));
+            return Some((problem.status.unwrap_or(400), problem_type(problem)));
         }
-        let refused = self.refused()?;
-        let kind = refused.problem.as_ref().map(kind);
+        let refused = self.error_response()?;
+        let kind = refused.problem.as_ref().map(problem_type);
         Some((refused.status.as_u16(), kind.unwrap_or_default()))
     }
 
-    fn refused(&self) -> Option<&Refused> {
+    fn error_response(&self) -> Option<&ErrorResponse> {
         match self {
             Self::Ca(instant_acme::Error::Other(error)) => error.downcast_ref(),
             _ => None,
@@ -151,42 +155,42 @@ impl Failure {
 }
 
 /// The type of a problem without what all have in common (RFC 8555, 6.7).
-fn kind(problem: &Problem) -> &str {
+fn problem_type(problem: &Problem) -> &str {
     let name = problem.r#type.as_deref().unwrap_or_default();
     name.rsplit(':').next().unwrap_or_default()
 }
 
 /// The CA cannot be reached, or does not answer.
 #[derive(Debug, thiserror::Error)]
-#[error("the CA at {host}: {why}")]
-pub(super) struct NoAnswer {
+#[error("the CA at {host}: {reason}")]
+pub(super) struct TransportError {
     pub(super) host: String,
-    pub(super) why: Box<dyn Error + Send + Sync>,
+    pub(super) reason: Box<dyn Error + Send + Sync>,
 }
 
 /// The CA, or a server in front of it, says no.
 #[derive(Debug, thiserror::Error)]
-#[error("the CA at {host} {}", self.said())]
-pub(super) struct Refused {
+#[error("the CA at {host} {}", self.describe())]
+pub(super) struct ErrorResponse {
     pub(super) host: String,
     pub(super) status: StatusCode,
     /// Its reason, if the answer has one.
     pub(super) problem: Option<Problem>,
     /// Where its customer is to look, such as at terms that have changed (RFC 8555, 7.3.3).
-    pub(super) page: Option<String>,
+    pub(super) instance_url: Option<String>,
     /// For how many seconds it wants to be left alone.
-    pub(super) rest: Option<i64>,
+    pub(super) retry_after_secs: Option<i64>,
 }
 
-impl Refused {
-    fn said(&self) -> String {
-        let why = match &self.problem {
+impl ErrorResponse {
+    fn describe(&self) -> String {
+        let reason = match &self.problem {
             Some(problem) => format!("says no: {problem}"),
             None => format!("answers {}", self.status),
         };
-        match &self.page {
-            Some(page) => format!("{why}; see {page}"),
-            None => why,
+        match &self.instance_url {
+            Some(instance_url) => format!("{reason}; see {instance_url}"),
+            None => reason,
         }
     }
 }
@@ -195,39 +199,42 @@ impl Refused {
 mod tests {
     use super::*;
 
-    fn refused(status: u16, problem: Option<&str>, rest: Option<i64>) -> Failure {
-        let refused = Refused {
+    fn ca_error(status: u16, problem: Option<&str>, retry_after_secs: Option<i64>) -> AcmeError {
+        let refused = ErrorResponse {
             host: "ca.example".to_owned(),
             status: StatusCode::from_u16(status).unwrap(),
             problem: problem.map(|text| serde_json::from_str(text).unwrap()),
-            page: None,
-            rest,
+            instance_url: None,
+            retry_after_secs,
         };
-        Failure::Ca(instant_acme::Error::Other(refused.into()))
+        AcmeError::Ca(instant_acme::Error::Other(refused.into()))
     }
 
     #[test]
-    fn a_refusal_is_known_by_its_type_and_else_by_its_status() {
+    fn errors_are_classified_by_problem_type_then_status() {
         let limit = r#"{"type": "urn:ietf:params:acme:error:rateLimited", "detail": "enough"}"#;
-        let limited = refused(429, Some(limit), None);
-        assert!(limited.may_pass() && limited.is_problem("rateLimited"));
+        let limited = ca_error(429, Some(limit), None);
+        assert!(limited.is_transient() && limited.is_problem("rateLimited"));
         assert_eq!(
-            [limited.rest(), refused(429, Some(limit), Some(7)).rest()],
-            [LIMITED, 7]
+            [
+                limited.retry_after_secs(),
+                ca_error(429, Some(limit), Some(7)).retry_after_secs()
+            ],
+            [RATE_LIMIT_BACKOFF_SECS, 7]
         );
         assert!(
             limited
                 .to_string()
                 .starts_with("the CA at ca.example says no")
         );
-        let busy = refused(503, None, None);
-        assert!(busy.may_pass() && !busy.ends_order());
+        let busy = ca_error(503, None, None);
+        assert!(busy.is_transient() && !busy.invalidates_order());
         assert_eq!(
             busy.to_string(),
             "the CA at ca.example answers 503 Service Unavailable"
         );
-        assert_eq!(busy.rest(), 0);
-        assert!(!refused(403, None, None).may_pass());
-        assert!(Failure::Ca(instant_acme::Error::Str("an answer")).may_pass());
+        assert_eq!(busy.retry_after_secs(), 0);
+        assert!(!ca_error(403, None, None).is_transient());
+        assert!(AcmeError::Ca(instant_acme::Error::Str("an answer")).is_transient());
     }
 }

@@ -10,29 +10,29 @@ use rustls::{
     sign::CertifiedKey,
 };
 
-use super::acme_error::Failure;
-use crate::reloadable::Live;
+use super::acme_error::AcmeError;
+use crate::reloadable::Reloadable;
 
 /// The application protocol of TLS-ALPN-01, by which a CA says what it has come for (RFC 8737, 6.2).
-pub(crate) const PROTOCOL: &[u8] = b"acme-tls/1";
+pub(crate) const ACME_TLS_ALPN: &[u8] = b"acme-tls/1";
 
 /// Proofs that a CA may look for now, by domain. A cheap handle.
 #[derive(Clone, Debug)]
-pub(super) struct Challenges(Live<BTreeMap<String, Arc<CertifiedKey>>>);
+pub(super) struct Challenges(Reloadable<BTreeMap<String, Arc<CertifiedKey>>>);
 
 impl Default for Challenges {
     fn default() -> Self {
-        Self(Live::new(BTreeMap::new()))
+        Self(Reloadable::new(BTreeMap::new()))
     }
 }
 
 impl Challenges {
     /// Shows a domain's proof to whoever comes for it.
-    pub(super) fn show(&self, domain: &str, key: &KeyAuthorization) -> Result<(), Failure> {
-        let proof = Arc::new(proof(domain, key.digest().as_ref())?);
-        let mut proofs = BTreeMap::clone(&self.0.now());
-        proofs.insert(domain.to_ascii_lowercase(), proof);
-        self.0.replace(proofs);
+    pub(super) fn publish(&self, domain: &str, key: &KeyAuthorization) -> Result<(), AcmeError> {
+        let certificate = Arc::new(challenge_certificate(domain, key.digest().as_ref())?);
+        let mut certificates = BTreeMap::clone(&self.0.load());
+        certificates.insert(domain.to_ascii_lowercase(), certificate);
+        self.0.replace(certificates);
         Ok(())
     }
 
@@ -43,7 +43,7 @@ impl Challenges {
 }
 
 /// A certificate that says that this node knows the challenge (RFC 8737, 3).
-fn proof(domain: &str, digest: &[u8]) -> Result<CertifiedKey, Failure> {
+fn challenge_certificate(domain: &str, digest: &[u8]) -> Result<CertifiedKey, AcmeError> {
     let key = KeyPair::generate()?;
     let mut params = CertificateParams::new(vec![domain.to_owned()])?;
     params.custom_extensions = vec![CustomExtension::new_acme_identifier(digest)];
@@ -56,26 +56,29 @@ fn proof(domain: &str, digest: &[u8]) -> Result<CertifiedKey, Failure> {
 
 /// Chooses what to answer.
 #[derive(Debug)]
-pub(super) struct Answers {
+pub(super) struct CertResolver {
     /// The node's certificate; without one clients are refused.
-    own: Option<Arc<CertifiedKey>>,
+    certificate: Option<Arc<CertifiedKey>>,
     challenges: Challenges,
 }
 
-impl Answers {
-    pub(super) fn new(own: Option<Arc<CertifiedKey>>, challenges: Challenges) -> Self {
-        Self { own, challenges }
+impl CertResolver {
+    pub(super) fn new(certificate: Option<Arc<CertifiedKey>>, challenges: Challenges) -> Self {
+        Self {
+            certificate,
+            challenges,
+        }
     }
 }
 
-impl ResolvesServerCert for Answers {
+impl ResolvesServerCert for CertResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let mut protocols = hello.alpn().into_iter().flatten();
         // A CA asks for nothing else.
-        if protocols.next() == Some(PROTOCOL) && protocols.next().is_none() {
+        if protocols.next() == Some(ACME_TLS_ALPN) && protocols.next().is_none() {
             let domain = hello.server_name()?.to_ascii_lowercase();
-            return self.challenges.0.now().get(&domain).cloned();
+            return self.challenges.0.load().get(&domain).cloned();
         }
-        self.own.clone()
+        self.certificate.clone()
     }
 }

@@ -6,12 +6,12 @@ use rustls::{crypto::ring, pki_types::CertificateDer, sign::CertifiedKey};
 use sha2::{Digest, Sha256};
 use x509_parser::extensions::GeneralName;
 
-use crate::tls::Lifetime;
+use crate::tls::Validity;
 
 /// A certificate that can be shown.
 pub(super) struct Certificate {
     pub(super) pair: Arc<CertifiedKey>,
-    pub(super) lifetime: Lifetime,
+    pub(super) lifetime: Validity,
     /// The CA that issued it.
     pub(super) directory: String,
     domains: Vec<String>,
@@ -19,24 +19,24 @@ pub(super) struct Certificate {
 
 /// Why a text is no certificate.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Unusable {
+pub(super) enum CertificateError {
     #[error("it cannot be read: {0}")]
     Read(#[from] io::Error),
     #[error("it is not PEM: {0}")]
     Pem(#[from] tidings_base::pem::PemError),
     #[error("chain and key do not go together: {0}")]
-    Pair(#[from] rustls::Error),
+    KeyMismatch(#[from] rustls::Error),
     #[error("it is no certificate")]
-    Certificate,
+    Malformed,
 }
 
 impl Certificate {
     /// Reads chain and key.
-    pub(super) fn parse(directory: &str, pem: &str) -> Result<Self, Unusable> {
+    pub(super) fn parse(directory: &str, pem: &str) -> Result<Self, CertificateError> {
         let chain = tidings_base::pem::certificates(pem)?;
         let key = tidings_base::pem::private_key(pem)?;
-        let leaf = chain.first().ok_or(Unusable::Certificate)?;
-        let (lifetime, domains) = about(leaf).ok_or(Unusable::Certificate)?;
+        let leaf = chain.first().ok_or(CertificateError::Malformed)?;
+        let (lifetime, domains) = lifetime_and_domains(leaf).ok_or(CertificateError::Malformed)?;
         let pair = CertifiedKey::from_der(chain, key, &ring::default_provider())?;
         Ok(Self {
             pair: Arc::new(pair),
@@ -53,7 +53,7 @@ impl Certificate {
     }
 
     /// A number that is random, and always the same for this certificate.
-    pub(super) fn draw(&self) -> u64 {
+    pub(super) fn jitter_seed(&self) -> u64 {
         let digest: [u8; 32] = Sha256::digest(self.leaf()).into();
         digest
             .iter()
@@ -62,25 +62,25 @@ impl Certificate {
     }
 
     /// Whether it is for any of these.
-    pub(super) fn shares(&self, domains: &[String]) -> bool {
-        domains.iter().any(|domain| self.is_for(domain))
+    pub(super) fn covers_any(&self, domains: &[String]) -> bool {
+        domains.iter().any(|domain| self.covers_domain(domain))
     }
 
     /// Whether it is for all of these.
-    pub(super) fn covers(&self, domains: &[String]) -> bool {
-        domains.iter().all(|domain| self.is_for(domain))
+    pub(super) fn covers_all(&self, domains: &[String]) -> bool {
+        domains.iter().all(|domain| self.covers_domain(domain))
     }
 
-    fn is_for(&self, domain: &str) -> bool {
+    fn covers_domain(&self, domain: &str) -> bool {
         let names = &mut self.domains.iter();
         names.any(|name| name.eq_ignore_ascii_case(domain))
     }
 }
 
 /// When a certificate is valid, and for which names.
-fn about(certificate: &CertificateDer<'_>) -> Option<(Lifetime, Vec<String>)> {
+fn lifetime_and_domains(certificate: &CertificateDer<'_>) -> Option<(Validity, Vec<String>)> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    let lifetime = Lifetime::of(&parsed);
+    let lifetime = Validity::from_certificate(&parsed);
     let names = parsed.subject_alternative_name().ok()??;
     let domains = names
         .value
@@ -94,7 +94,7 @@ fn about(certificate: &CertificateDer<'_>) -> Option<(Lifetime, Vec<String>)> {
 }
 
 /// A chain with its key below it. CAs end lines and chains in several ways, and some leave lines empty.
-pub(super) fn joined(chain: &str, key: &str) -> String {
+pub(super) fn join_pem(chain: &str, key: &str) -> String {
     let lines = chain.lines().chain(key.lines()).map(str::trim);
     let lines = lines.filter(|line| !line.is_empty());
     lines.flat_map(|line| [line, "\n"]).collect()
@@ -118,36 +118,36 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn it_knows_whom_it_is_for() {
+    fn domain_matching_ignores_case_and_order() {
         let (chain, key) = pem(&["a.example", "B.example"]);
         let parsed = Certificate::parse("https://ca/dir", &(chain + &key)).unwrap();
-        assert!(parsed.covers(&names(&["b.example", "a.example"])));
+        assert!(parsed.covers_all(&names(&["b.example", "a.example"])));
         let other = names(&["a.example", "c.example"]);
-        assert!(!parsed.covers(&other) && parsed.shares(&other));
-        assert!(!parsed.shares(&names(&["c.example"])));
+        assert!(!parsed.covers_all(&other) && parsed.covers_any(&other));
+        assert!(!parsed.covers_any(&names(&["c.example"])));
     }
 
     #[test]
-    fn a_key_of_another_certificate_is_refused() {
+    fn mismatched_key_is_rejected() {
         let ((chain, _), (_, key)) = (pem(&["a.example"]), pem(&["a.example"]));
         let parsed = Certificate::parse("", &(chain + &key));
-        assert!(matches!(parsed, Err(Unusable::Pair(_))));
+        assert!(matches!(parsed, Err(CertificateError::KeyMismatch(_))));
     }
 
     /// RFC 8555, section 9.1, has the chain as RFC 7468 does, which permits any end of a line.
     #[test]
-    fn chains_are_read_however_their_lines_end() {
+    fn chain_parses_with_any_line_ending() {
         let (chain, key) = pem(&["a.example"]);
-        let plain = joined(&chain, &key);
+        let plain = join_pem(&chain, &key);
         assert_eq!(plain, chain.clone() + &key);
-        for odd in [
+        for variant in [
             chain.replace('\n', "\r\n"),
             format!("\r\n{}\r\n\r\n", chain.replace('\n', " \r\n")),
             // Nothing ends the last line.
             chain.trim_end().to_owned(),
         ] {
-            assert_eq!(joined(&odd, &key), plain, "{odd:?}");
-            Certificate::parse("", &joined(&odd, &key)).unwrap();
+            assert_eq!(join_pem(&variant, &key), plain, "{variant:?}");
+            Certificate::parse("", &join_pem(&variant, &key)).unwrap();
         }
     }
 }

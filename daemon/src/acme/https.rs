@@ -24,65 +24,65 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio_rustls::TlsConnector;
 
 use super::{
-    acme_error::{Failure, NoAnswer, Refused},
-    on_disk,
-    schedule::ari::LONG,
+    acme_error::{AcmeError, ErrorResponse, TransportError},
+    run_blocking_io,
+    schedule::ari::LONG_RETRY_SECS,
 };
 use crate::{config, dial, locks::lock, tls};
 
 /// How long the CA may take for an answer.
-const DEADLINE: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Far above any chain of certificates.
-const LARGEST_ANSWER: usize = 1 << 20;
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// What is taken for years by a CA is a mistake.
-const LONGEST_REST: i64 = 365 * 86_400;
+const MAX_RETRY_AFTER_SECS: i64 = 365 * 86_400;
 
-type Cause = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
 /// Asks the CA. A cheap handle.
 #[derive(Clone)]
-pub(super) struct Https {
+pub(super) struct HttpsClient {
     tls: TlsConnector,
-    aside: Arc<Mutex<Aside>>,
+    hints: Arc<Mutex<ResponseHints>>,
 }
 
 /// What the CA's last answer says that the client of ACME passes over.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Aside {
+pub(super) struct ResponseHints {
     /// In how many seconds it wants to be asked again.
-    pub(super) rest: Option<i64>,
+    pub(super) retry_after_secs: Option<i64>,
     /// Until when there is what it tells of, Unix seconds.
-    pub(super) expires: Option<i64>,
+    pub(super) expires_at: Option<i64>,
 }
 
-impl Https {
+impl HttpsClient {
     /// One that trusts whom the settings name.
-    pub(super) async fn trusted(settings: &config::Acme) -> Result<Self, Failure> {
-        let authorities = settings.ca.clone();
-        on_disk(move || Self::new(authorities.as_deref())).await
+    pub(super) async fn from_settings(settings: &config::Acme) -> Result<Self, AcmeError> {
+        let ca_file = settings.ca.clone();
+        run_blocking_io(move || Self::new(ca_file.as_deref())).await
     }
 
     /// Trusts the authorities in this file alone, or those that browsers trust.
-    fn new(authorities: Option<&Path>) -> Result<Self, Failure> {
-        let roots = match authorities {
+    fn new(ca_file: Option<&Path>) -> Result<Self, AcmeError> {
+        let roots = match ca_file {
             None => RootCertStore::from_iter(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),
-            Some(file) => tls::authorities(file).map_err(Failure::Authorities)?,
+            Some(file) => tls::load_root_store(file).map_err(AcmeError::CaCerts)?,
         };
         Ok(Self {
-            tls: TlsConnector::from(Arc::new(tls::trusting(roots)?)),
-            aside: Arc::default(),
+            tls: TlsConnector::from(Arc::new(tls::client_config(roots)?)),
+            hints: Arc::default(),
         })
     }
 
     /// What else the last answer says. One is asked for at a time.
-    pub(super) fn aside(&self) -> Aside {
-        *lock(&self.aside)
+    pub(super) fn hints(&self) -> ResponseHints {
+        *lock(&self.hints)
     }
 }
 
-impl HttpClient for Https {
+impl HttpClient for HttpsClient {
     fn request(
         &self,
         request: Request<BodyWrapper<Bytes>>,
@@ -90,43 +90,47 @@ impl HttpClient for Https {
         let https = self.clone();
         Box::pin(async move {
             let host = request.uri().host().unwrap_or_default().to_owned();
-            *lock(&https.aside) = Aside::default();
-            let answer = tokio::time::timeout(DEADLINE, exchange(&https.tls, request)).await;
-            let answer =
-                answer.unwrap_or_else(|_| Err(format!("no answer in {DEADLINE:?}").into()));
-            let answer = match answer {
-                Ok(answer) => answer,
-                Err(why) => {
-                    return Err(instant_acme::Error::Other(NoAnswer { host, why }.into()));
+            *lock(&https.hints) = ResponseHints::default();
+            let response =
+                tokio::time::timeout(REQUEST_TIMEOUT, send_request(&https.tls, request)).await;
+            let response = response
+                .unwrap_or_else(|_| Err(format!("no answer in {REQUEST_TIMEOUT:?}").into()));
+            let response = match response {
+                Ok(response) => response,
+                Err(reason) => {
+                    return Err(instant_acme::Error::Other(
+                        TransportError { host, reason }.into(),
+                    ));
                 }
             };
-            let aside = Aside::of(&answer, SystemTime::now());
-            *lock(&https.aside) = aside;
-            let answer = understood(host, answer, aside.rest);
-            let answer = answer.map_err(|refused| instant_acme::Error::Other(refused))?;
-            Ok(BytesResponse::from(answer.map(Full::new)))
+            let hints = ResponseHints::from_response(&response, SystemTime::now());
+            *lock(&https.hints) = hints;
+            let response = normalize_response(host, response, hints.retry_after_secs);
+            let response = response.map_err(|error| instant_acme::Error::Other(error))?;
+            Ok(BytesResponse::from(response.map(Full::new)))
         })
     }
 }
 
-impl Aside {
-    fn of(answer: &Response<Bytes>, now: SystemTime) -> Self {
+impl ResponseHints {
+    fn from_response(response: &Response<Bytes>, now: SystemTime) -> Self {
         #[derive(Deserialize)]
-        struct Ending {
-            expires: String,
+        struct ExpiresField {
+            #[serde(rename = "expires")]
+            expires_at: String,
         }
         // Certificates and errors have none.
-        let ending: Option<Ending> = serde_json::from_slice(answer.body()).ok();
-        let expires = ending.and_then(|it| OffsetDateTime::parse(&it.expires, &Rfc3339).ok());
+        let body: Option<ExpiresField> = serde_json::from_slice(response.body()).ok();
+        let expires_at = body.and_then(|it| OffsetDateTime::parse(&it.expires_at, &Rfc3339).ok());
         Self {
-            rest: rest(answer.headers(), now),
-            expires: expires.map(OffsetDateTime::unix_timestamp),
+            retry_after_secs: retry_after(response.headers(), now),
+            expires_at: expires_at.map(OffsetDateTime::unix_timestamp),
         }
     }
 }
 
 /// `Retry-After` in seconds, which may be a date (RFC 9110, 10.2.3).
-fn rest(headers: &HeaderMap, now: SystemTime) -> Option<i64> {
+fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<i64> {
     let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
     let seconds = if text.bytes().all(|byte| byte.is_ascii_digit()) {
         // More digits than fit are a long time, too.
@@ -136,50 +140,50 @@ fn rest(headers: &HeaderMap, now: SystemTime) -> Option<i64> {
         let wait = until.duration_since(now).unwrap_or_default();
         wait.as_secs().try_into().unwrap_or(i64::MAX)
     };
-    Some(seconds.min(LONGEST_REST))
+    Some(seconds.min(MAX_RETRY_AFTER_SECS))
 }
 
 /// An answer as the client of ACME can read it, or why there is none: it takes each refusal for a problem
 /// in JSON, and does not tell how long the CA wants to be left alone.
-fn understood(
+fn normalize_response(
     host: String,
-    mut answer: Response<Bytes>,
-    rest: Option<i64>,
-) -> Result<Response<Bytes>, Box<Refused>> {
+    mut response: Response<Bytes>,
+    retry_after: Option<i64>,
+) -> Result<Response<Bytes>, Box<ErrorResponse>> {
     #[derive(Deserialize)]
-    struct Instance {
+    struct InstanceField {
         instance: String,
     }
-    let status = answer.status();
+    let status = response.status();
     if !status.is_client_error() && !status.is_server_error() {
         // It refuses to know when to renew without one, and adds what it finds to the time of day.
-        let rest = HeaderValue::from(rest.unwrap_or(LONG));
-        answer.headers_mut().insert(RETRY_AFTER, rest);
-        return Ok(answer);
+        let retry_after = HeaderValue::from(retry_after.unwrap_or(LONG_RETRY_SECS));
+        response.headers_mut().insert(RETRY_AFTER, retry_after);
+        return Ok(response);
     }
-    let problem: Option<Problem> = serde_json::from_slice(answer.body()).ok();
+    let problem: Option<Problem> = serde_json::from_slice(response.body()).ok();
     let is_nonce = problem.as_ref().is_some_and(|problem| {
         let kind = problem.r#type.as_deref().unwrap_or_default();
         kind.ends_with(":badNonce")
     });
     if is_nonce && status == StatusCode::BAD_REQUEST {
         // It tries another one.
-        return Ok(answer);
+        return Ok(response);
     }
-    let instance: Option<Instance> = serde_json::from_slice(answer.body()).ok();
-    Err(Box::new(Refused {
+    let instance: Option<InstanceField> = serde_json::from_slice(response.body()).ok();
+    Err(Box::new(ErrorResponse {
         host,
         status,
         problem: problem.filter(|it| it.r#type.is_some() || it.detail.is_some()),
-        page: instance.map(|it| it.instance),
-        rest,
+        instance_url: instance.map(|it| it.instance),
+        retry_after_secs: retry_after,
     }))
 }
 
-async fn exchange(
+async fn send_request(
     tls: &TlsConnector,
     request: Request<BodyWrapper<Bytes>>,
-) -> Result<Response<Bytes>, Cause> {
+) -> Result<Response<Bytes>, BoxError> {
     let (mut head, body) = request.into_parts();
     let authority = head.uri.authority().cloned().ok_or("it has no address")?;
     if head.uri.scheme_str() != Some("https") {
@@ -198,9 +202,9 @@ async fn exchange(
         Some(path) => Uri::from(path.clone()),
         None => Uri::from_static("/"),
     };
-    let answer = requests.send_request(Request::from_parts(head, body));
-    let (head, body) = answer.await?.into_parts();
-    let body = Limited::new(body, LARGEST_ANSWER).collect().await?;
+    let response = requests.send_request(Request::from_parts(head, body));
+    let (head, body) = response.await?.into_parts();
+    let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await?;
     Ok(Response::from_parts(head, body.to_bytes()))
 }
 
@@ -208,52 +212,56 @@ async fn exchange(
 mod tests {
     use super::*;
 
-    fn answer(status: u16, rest: &str, body: &str) -> Response<Bytes> {
-        let answer = Response::builder().status(status).header(RETRY_AFTER, rest);
-        answer.body(Bytes::from(body.to_owned())).unwrap()
+    fn response(status: u16, retry_after: &str, body: &str) -> Response<Bytes> {
+        let response = Response::builder()
+            .status(status)
+            .header(RETRY_AFTER, retry_after);
+        response.body(Bytes::from(body.to_owned())).unwrap()
     }
 
     #[test]
-    fn what_else_the_ca_says_is_heard() {
+    fn parses_retry_after_and_expires() {
         let now = httpdate::parse_http_date("Fri, 31 Dec 1999 23:59:59 GMT").unwrap();
-        let rest = |text: &str| Aside::of(&answer(200, text, ""), now).rest;
+        let retry_after = |text: &str| {
+            ResponseHints::from_response(&response(200, text, ""), now).retry_after_secs
+        };
         assert_eq!(
-            [rest("5"), rest(" 120 "), rest("")],
+            [retry_after("5"), retry_after(" 120 "), retry_after("")],
             [Some(5), Some(120), None]
         );
-        assert_eq!(rest("Sat, 01 Jan 2000 00:00:59 GMT"), Some(60));
-        assert_eq!(rest("Fri, 31 Dec 1999 00:00:00 GMT"), Some(0));
-        assert_eq!([rest("soon"), rest("-5")], [None, None]);
+        assert_eq!(retry_after("Sat, 01 Jan 2000 00:00:59 GMT"), Some(60));
+        assert_eq!(retry_after("Fri, 31 Dec 1999 00:00:00 GMT"), Some(0));
+        assert_eq!([retry_after("soon"), retry_after("-5")], [None, None]);
         // Added to the time of day it would be too much for it.
-        assert_eq!(rest("99999999999999999999999"), Some(LONGEST_REST));
+        assert_eq!(
+            retry_after("99999999999999999999999"),
+            Some(MAX_RETRY_AFTER_SECS)
+        );
 
         let order = r#"{"status": "pending", "expires": "2000-01-01T01:00:00.5+01:00"}"#;
-        let aside = Aside::of(&answer(200, "", order), now);
-        assert_eq!(aside.expires, Some(946_684_800));
+        let hints = ResponseHints::from_response(&response(200, "", order), now);
+        assert_eq!(hints.expires_at, Some(946_684_800));
     }
 
     #[test]
-    fn refusals_are_told_whether_the_ca_has_written_them_or_a_proxy() {
-        let understood = |status, body: &str| {
-            understood("ca".to_owned(), answer(status, "", body), None)
-                .map(|answer| answer.status())
+    fn error_responses_from_ca_or_proxy_are_recognized() {
+        let normalize = |status, body: &str| {
+            normalize_response("ca".to_owned(), response(status, "", body), None)
+                .map(|response| response.status())
         };
-        assert_eq!(understood(200, "{}").unwrap(), 200);
+        assert_eq!(normalize(200, "{}").unwrap(), 200);
         let nonce = r#"{"type": "urn:ietf:params:acme:error:badNonce"}"#;
-        assert_eq!(understood(400, nonce).unwrap(), 400);
+        assert_eq!(normalize(400, nonce).unwrap(), 400);
         for body in ["<h1>503</h1>", "", "{}", "[]"] {
-            let refused = understood(503, body).unwrap_err();
-            assert!(refused.problem.is_none(), "{body}");
+            let error = normalize(503, body).unwrap_err();
+            assert!(error.problem.is_none(), "{body}");
         }
         // RFC 8555, section 7.3.3.
         let terms = r#"{"type": "urn:ietf:params:acme:error:userActionRequired",
             "detail": "Terms of service have changed",
             "instance": "https://example.com/acme/agreement/?token=W8Ih3PswD-8"}"#;
-        let refused = understood(403, terms).unwrap_err().to_string();
-        assert!(
-            refused.contains("Terms of service have changed"),
-            "{refused}"
-        );
-        assert!(refused.ends_with("see https://example.com/acme/agreement/?token=W8Ih3PswD-8"));
+        let error = normalize(403, terms).unwrap_err().to_string();
+        assert!(error.contains("Terms of service have changed"), "{error}");
+        assert!(error.ends_with("see https://example.com/acme/agreement/?token=W8Ih3PswD-8"));
     }
 }

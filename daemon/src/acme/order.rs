@@ -12,54 +12,54 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     account,
-    acme_error::Failure,
+    acme_error::AcmeError,
     cert_resolver::Challenges,
-    certificate::{Certificate, joined},
-    https::Https,
-    metrics::Figures,
-    now, on_disk, renewal,
+    certificate::{Certificate, join_pem},
+    https::HttpsClient,
+    metrics::Metrics,
+    now, renewal, run_blocking_io,
     schedule::order_state::{self, Step},
-    store::{self, Folder},
+    store::{self, AcmeStore},
 };
 use crate::config;
 
 /// From when on a wait is worth a line in the log.
-const SLOW: Duration = Duration::from_secs(10);
+const SLOW_WAIT_THRESHOLD: Duration = Duration::from_secs(10);
 
 /// Orders a certificate by the account that was kept, or by a new one if there is none or the CA has
 /// forgotten it. The order is kept.
-pub(super) async fn place(
+pub(super) async fn create(
     settings: &config::Acme,
-    folder: &Folder,
-) -> Result<store::Order, Failure> {
-    let https = Https::trusted(settings).await?;
-    let ordered = match account::kept(settings, folder, &https).await {
-        Ok(Some(account)) => new_order(&account, settings, folder).await.map(Some),
+    store: &AcmeStore,
+) -> Result<store::StoredOrder, AcmeError> {
+    let https = HttpsClient::from_settings(settings).await?;
+    let ordered = match account::load(settings, store, &https).await {
+        Ok(Some(account)) => new_order(&account, settings, store).await.map(Some),
         Ok(None) => Ok(None),
-        Err(failure) => Err(failure),
+        Err(error) => Err(error),
     };
     let order = match ordered {
         Ok(Some(order)) => order,
-        Err(failure) if !failure.is_problem("accountDoesNotExist") => return Err(failure),
+        Err(error) if !error.is_problem("accountDoesNotExist") => return Err(error),
         forgotten => {
             if forgotten.is_err() {
                 tracing::warn!("the CA has forgotten this node's account; another one is made");
             }
-            let account = account::new(settings, folder, &https).await?;
-            new_order(&account, settings, folder).await?
+            let account = account::create(settings, store, &https).await?;
+            new_order(&account, settings, store).await?
         }
     };
-    let since = now();
-    let order = store::Order {
+    let created_at = now();
+    let order = store::StoredOrder {
         directory: settings.directory.expose().to_owned(),
         domains: settings.domains.clone(),
         url: order.url().to_owned(),
-        since,
-        expires: order_state::expires(since, https.aside().expires),
-        next: 0,
+        created_at,
+        expires_at: order_state::expires_at(created_at, https.hints().expires_at),
+        next_poll_at: 0,
         key: None,
     };
-    keep(folder, &order).await?;
+    persist(store, &order).await?;
     Ok(order)
 }
 
@@ -68,18 +68,23 @@ pub(super) async fn place(
 async fn new_order(
     account: &Account,
     settings: &config::Acme,
-    folder: &Folder,
-) -> Result<Order, Failure> {
+    store: &AcmeStore,
+) -> Result<Order, AcmeError> {
     let domains = settings.domains.iter().cloned().map(Identifier::Dns);
     let domains: Vec<_> = domains.collect();
-    let place = folder.clone();
-    let kept = on_disk(move || place.certificate()).await.ok().flatten();
-    if let Some(replaced) = kept.and_then(|kept| renewal::predecessor(&kept, settings)) {
+    let reader = store.clone();
+    let current = run_blocking_io(move || reader.load_certificate())
+        .await
+        .ok()
+        .flatten();
+    if let Some(replaced) =
+        current.and_then(|current| renewal::replaced_certificate_id(&current, settings))
+    {
         let order = NewOrder::new(&domains).replaces(replaced);
-        match account.new_order(&order).await.map_err(Failure::from) {
+        match account.new_order(&order).await.map_err(AcmeError::from) {
             // It was replaced before, is of another account, or the CA knows nothing of this.
-            Err(failure) if failure.is_of_replacing() => {
-                tracing::debug!(%failure, "the order names no certificate that it replaces");
+            Err(error) if error.may_be_caused_by_replaces() => {
+                tracing::debug!(%error, "the order names no certificate that it replaces");
             }
             ordered => return ordered,
         }
@@ -88,45 +93,50 @@ async fn new_order(
 }
 
 /// Follows an order for some minutes, and keeps how it stands. `None` if the CA needs longer.
-pub(super) async fn follow(
+pub(super) async fn poll(
     settings: &config::Acme,
-    folder: &Folder,
+    store: &AcmeStore,
     challenges: &Challenges,
-    figures: &Figures,
-    order: &mut store::Order,
-) -> Result<Option<Certificate>, Failure> {
-    let https = Https::trusted(settings).await?;
-    let mut visit = Visit {
+    metrics: &Metrics,
+    order: &mut store::StoredOrder,
+) -> Result<Option<Certificate>, AcmeError> {
+    let https = HttpsClient::from_settings(settings).await?;
+    let mut poller = OrderPoller {
         settings,
-        folder,
+        store,
         challenges,
         https,
-        kept: order,
-        open: None,
-        is_proved: false,
+        stored: order,
+        latest: None,
+        challenges_submitted: false,
     };
-    let begun = Instant::now();
+    let started_at = Instant::now();
     loop {
-        let (rest, trouble) = match visit.step().await {
-            Ok(Some(chain)) => return visit.certificate(&chain).await.map(Some),
-            Ok(None) => (visit.https.aside().rest, None),
-            Err(failure) if failure.may_pass() => (Some(failure.rest()), Some(failure)),
-            Err(failure) => return Err(failure),
+        let (retry_after, transient_error) = match poller.step().await {
+            Ok(Some(chain)) => return poller.issued_certificate(&chain).await.map(Some),
+            Ok(None) => (poller.https.hints().retry_after_secs, None),
+            Err(error) if error.is_transient() => (Some(error.retry_after_secs()), Some(error)),
+            Err(error) => return Err(error),
         };
-        let pause = order_state::pause(begun.elapsed(), rest);
-        let awaited = visit.kept.awaited();
-        let is_slow = begun.elapsed() >= SLOW || pause.is_none_or(|pause| pause >= SLOW);
-        if figures.awaits(awaited, is_slow) {
-            let url = &visit.kept.url;
-            tracing::info!(url, "no certificate yet: the node waits for {awaited}");
+        let delay = order_state::poll_delay(started_at.elapsed(), retry_after);
+        let pending = poller.stored.to_pending();
+        let is_slow = started_at.elapsed() >= SLOW_WAIT_THRESHOLD
+            || delay.is_none_or(|delay| delay >= SLOW_WAIT_THRESHOLD);
+        if metrics.record_pending_order(pending, is_slow) {
+            let url = &poller.stored.url;
+            tracing::info!(url, "no certificate yet: the node waits for {pending}");
         }
-        match (pause, trouble) {
-            (Some(pause), _) => sleep(pause).await,
-            (None, Some(failure)) => return Err(failure),
+        match (delay, transient_error) {
+            (Some(delay), _) => sleep(delay).await,
+            (None, Some(error)) => return Err(error),
             (None, None) => {
-                let order = visit.kept;
-                order.next = now() + order_state::away(now() - order.since, rest);
-                keep(folder, order).await?;
+                let order = poller.stored;
+                order.next_poll_at = now()
+                    + order_state::background_poll_delay_secs(
+                        now() - order.created_at,
+                        retry_after,
+                    );
+                persist(store, order).await?;
                 return Ok(None);
             }
         }
@@ -134,40 +144,46 @@ pub(super) async fn follow(
 }
 
 /// Keeps an order as it stands.
-pub(super) async fn keep(folder: &Folder, order: &store::Order) -> Result<(), Failure> {
-    let (folder, order) = (folder.clone(), order.clone());
-    Ok(on_disk(move || folder.keep_order(&order)).await?)
+pub(super) async fn persist(
+    store: &AcmeStore,
+    order: &store::StoredOrder,
+) -> Result<(), AcmeError> {
+    let (store, order) = (store.clone(), order.clone());
+    Ok(run_blocking_io(move || store.save_order(&order)).await?)
 }
 
 /// The time that is spent with an order without a break.
-struct Visit<'a> {
+struct OrderPoller<'a> {
     settings: &'a config::Acme,
-    folder: &'a Folder,
+    store: &'a AcmeStore,
     challenges: &'a Challenges,
-    https: Https,
-    kept: &'a mut store::Order,
+    https: HttpsClient,
+    stored: &'a mut store::StoredOrder,
     /// The order as the CA told it last. None at first, and after trouble.
-    open: Option<Order>,
+    latest: Option<Order>,
     /// Whether the CA was told to look for the proofs.
-    is_proved: bool,
+    challenges_submitted: bool,
 }
 
-impl Visit<'_> {
+impl OrderPoller<'_> {
     /// Looks how the order stands, and does what comes next. Gives the chain once it is there.
-    async fn step(&mut self) -> Result<Option<String>, Failure> {
-        let mut order = self.look().await?;
-        let told = self.https.aside().expires;
-        self.kept.expires = order_state::expires(self.kept.since, told.or(Some(self.kept.expires)));
-        let chain = match order_state::step(order.state().status, self.is_proved) {
-            Step::Prove => {
-                if let Err(failure) = self.prove(&mut order).await {
+    async fn step(&mut self) -> Result<Option<String>, AcmeError> {
+        let mut order = self.refresh().await?;
+        let reported_expiry = self.https.hints().expires_at;
+        self.stored.expires_at = order_state::expires_at(
+            self.stored.created_at,
+            reported_expiry.or(Some(self.stored.expires_at)),
+        );
+        let chain = match order_state::next_step(order.state().status, self.challenges_submitted) {
+            Step::SubmitChallenges => {
+                if let Err(error) = self.submit_challenges(&mut order).await {
                     // Some CAs look at once, and what became of the order says more.
                     let state = order.refresh().await;
                     let is_over = state.is_ok_and(|state| state.status == OrderStatus::Invalid);
                     return Err(if is_over {
-                        reason(&mut order).await
+                        failure_reason(&mut order).await
                     } else {
-                        failure
+                        error
                     });
                 }
                 None
@@ -181,27 +197,30 @@ impl Visit<'_> {
                 }
             }
             Step::Wait => None,
-            Step::Fetch => order.certificate().await?,
-            Step::GiveUp => return Err(reason(&mut order).await),
+            Step::FetchCertificate => order.certificate().await?,
+            Step::GiveUp => return Err(failure_reason(&mut order).await),
         };
-        self.open = Some(order);
+        self.latest = Some(order);
         Ok(chain)
     }
 
-    async fn look(&mut self) -> Result<Order, Failure> {
-        if let Some(mut order) = self.open.take() {
-            order.refresh().await.map_err(Failure::of_order)?;
+    async fn refresh(&mut self) -> Result<Order, AcmeError> {
+        if let Some(mut order) = self.latest.take() {
+            order
+                .refresh()
+                .await
+                .map_err(AcmeError::from_order_lookup)?;
             return Ok(order);
         }
-        let account = account::kept(self.settings, self.folder, &self.https).await?;
-        let gone = || Failure::Lost(instant_acme::Error::Str("its account"));
+        let account = account::load(self.settings, self.store, &self.https).await?;
+        let gone = || AcmeError::OrderNotFound(instant_acme::Error::Str("its account"));
         let account = account.ok_or_else(gone)?;
-        let order = account.order(self.kept.url.clone()).await;
-        order.map_err(Failure::of_order)
+        let order = account.order(self.stored.url.clone()).await;
+        order.map_err(AcmeError::from_order_lookup)
     }
 
     /// Shows a proof for each domain that the CA has seen none of lately, and tells the CA.
-    async fn prove(&mut self, order: &mut Order) -> Result<(), Failure> {
+    async fn submit_challenges(&mut self, order: &mut Order) -> Result<(), AcmeError> {
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
             let mut authorization = authorization?;
@@ -210,66 +229,66 @@ impl Visit<'_> {
             }
             let domain = authorization.identifier().to_string();
             let Some(mut challenge) = authorization.challenge(ChallengeType::TlsAlpn01) else {
-                return Err(Failure::NoChallenge(domain));
+                return Err(AcmeError::NoChallenge(domain));
             };
             self.challenges
-                .show(&domain, &challenge.key_authorization())?;
+                .publish(&domain, &challenge.key_authorization())?;
             // Else the CA was told before a restart, and is looking.
             if challenge.status == ChallengeStatus::Pending {
                 challenge.set_ready().await?;
             }
         }
-        self.is_proved = true;
+        self.challenges_submitted = true;
         Ok(())
     }
 
     /// Hands in a key to sign. It is kept before: the answer may be lost, and the certificate made.
-    async fn finalize(&mut self, order: &mut Order) -> Result<(), Failure> {
-        let key = match &self.kept.key {
+    async fn finalize(&mut self, order: &mut Order) -> Result<(), AcmeError> {
+        let key = match &self.stored.key {
             Some(key) => KeyPair::from_pem(key)?,
             None => KeyPair::generate()?,
         };
-        if self.kept.key.is_none() {
-            self.kept.key = Some(key.serialize_pem());
-            keep(self.folder, self.kept).await?;
+        if self.stored.key.is_none() {
+            self.stored.key = Some(key.serialize_pem());
+            persist(self.store, self.stored).await?;
         }
-        let mut params = CertificateParams::new(self.kept.domains.clone())?;
+        let mut params = CertificateParams::new(self.stored.domains.clone())?;
         params.distinguished_name = DistinguishedName::new();
         let request = params.serialize_request(&key)?;
         let finalized = order.finalize_csr(request.der()).await;
-        let finalized = finalized.map_err(Failure::from);
-        if let Err(failure) = &finalized
-            && let Some((_, kind)) = failure.refusal()
-            && order_state::is_of_key(kind)
+        let finalized = finalized.map_err(AcmeError::from);
+        if let Err(error) = &finalized
+            && let Some((_, kind)) = error.status_and_problem_type()
+            && order_state::is_key_rejected(kind)
         {
-            self.kept.key = None;
+            self.stored.key = None;
         }
         finalized
     }
 
     /// Keeps what was issued, if the disk lets it.
-    async fn certificate(self, chain: &str) -> Result<Certificate, Failure> {
-        let directory = self.kept.directory.clone();
-        let pem = joined(chain, self.kept.key.as_deref().unwrap_or_default());
+    async fn issued_certificate(self, chain: &str) -> Result<Certificate, AcmeError> {
+        let directory = self.stored.directory.clone();
+        let pem = join_pem(chain, self.stored.key.as_deref().unwrap_or_default());
         let certificate = Certificate::parse(&directory, &pem)?;
-        if !certificate.covers(&self.kept.domains) {
-            return Err(Failure::OtherNames);
+        if !certificate.covers_all(&self.stored.domains) {
+            return Err(AcmeError::DomainMismatch);
         }
-        let folder = self.folder.clone();
-        let kept = on_disk(move || {
-            folder.keep_certificate(&directory, &pem)?;
-            folder.end_order()
+        let store = self.store.clone();
+        let saved = run_blocking_io(move || {
+            store.save_certificate(&directory, &pem)?;
+            store.delete_order()
         });
-        if let Err(failure) = kept.await {
+        if let Err(error) = saved.await {
             // A CA gives few of the same: what was given is not thrown away.
-            tracing::error!(%failure, "the certificate is not kept; a restart fetches it again");
+            tracing::error!(%error, "the certificate is not kept; a restart fetches it again");
         }
         Ok(certificate)
     }
 }
 
 /// Why an order has ended: what the CA did not like of a proof, or what it says of the whole.
-async fn reason(order: &mut Order) -> Failure {
+async fn failure_reason(order: &mut Order) -> AcmeError {
     let error = order.state().error.as_ref().map(ToString::to_string);
     let mut authorizations = order.authorizations();
     while let Some(Ok(mut authorization)) = authorizations.next().await {
@@ -279,9 +298,12 @@ async fn reason(order: &mut Order) -> Failure {
         };
         let error = state.challenges.iter().find_map(|it| it.error.as_ref());
         if let Some(error) = error {
-            let why = error.detail.clone().unwrap_or_else(|| error.to_string());
-            return Failure::NotProved { domain, why };
+            let detail = error.detail.clone().unwrap_or_else(|| error.to_string());
+            return AcmeError::ValidationFailed {
+                domain,
+                reason: detail,
+            };
         }
     }
-    Failure::Ended(error.unwrap_or_else(|| "it does not say why".to_owned()))
+    AcmeError::OrderInvalid(error.unwrap_or_else(|| "it does not say why".to_owned()))
 }

@@ -21,44 +21,47 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    certificate::{Certificate, Unusable},
-    metrics::Awaited,
-    schedule::Tries,
+    certificate::{Certificate, CertificateError},
+    metrics::PendingOrder,
+    schedule::RetryState,
 };
-use crate::files::{self, if_there};
+use crate::files::{self, ignore_not_found};
 
-const ACCOUNT: &str = "account.json";
-const CERTIFICATE: &str = "certificate.pem";
-const ORDER: &str = "order.json";
-const TRIES: &str = "tries.json";
+const ACCOUNT_FILE: &str = "account.json";
+const CERTIFICATE_FILE: &str = "certificate.pem";
+const ORDER_FILE: &str = "order.json";
+const RETRY_STATE_FILE: &str = "tries.json";
 
 /// What stands before the address of the CA that has issued a certificate.
-const ISSUED_BY: &str = "Issued by ";
+const ISSUER_PREFIX: &str = "Issued by ";
 
 /// An order that is under way.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Order {
+pub(super) struct StoredOrder {
     /// The CA.
     pub(super) directory: String,
     pub(super) domains: Vec<String>,
     /// Its address at the CA.
     pub(super) url: String,
     /// When it was made, Unix seconds.
-    pub(super) since: i64,
+    #[serde(rename = "since")]
+    pub(super) created_at: i64,
     /// From when on it is followed no more.
-    pub(super) expires: i64,
+    #[serde(rename = "expires")]
+    pub(super) expires_at: i64,
     /// Before it the CA is not asked for it.
-    pub(super) next: i64,
+    #[serde(rename = "next")]
+    pub(super) next_poll_at: i64,
     /// The key of its certificate, PEM, from when on the CA was asked to issue it.
     pub(super) key: Option<String>,
 }
 
-impl Order {
+impl StoredOrder {
     /// What the CA has yet to do for it.
-    pub(super) fn awaited(&self) -> Awaited {
-        Awaited {
-            since: self.since,
-            is_proved: self.key.is_some(),
+    pub(super) fn to_pending(&self) -> PendingOrder {
+        PendingOrder {
+            ordered_at: self.created_at,
+            is_validated: self.key.is_some(),
         }
     }
 
@@ -70,7 +73,7 @@ impl Order {
 
 /// An account with a CA.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Account {
+pub(super) struct StoredAccount {
     /// The CA.
     pub(super) directory: String,
     pub(super) contact: Vec<String>,
@@ -79,101 +82,107 @@ pub(super) struct Account {
 }
 
 #[derive(Serialize, Deserialize)]
-struct KeptTries {
+struct StoredRetryState {
     directory: String,
     domains: Vec<String>,
     #[serde(flatten)]
-    tries: Tries,
+    tries: RetryState,
 }
 
 /// The folder.
 #[derive(Clone, Debug)]
-pub(super) struct Folder(PathBuf);
+pub(super) struct AcmeStore(PathBuf);
 
-impl Folder {
+impl AcmeStore {
     pub(super) fn new(path: PathBuf) -> Self {
         Self(path)
     }
 
     /// The certificate that was kept, if there is one.
-    pub(super) fn certificate(&self) -> Result<Option<Certificate>, Unusable> {
-        let Some(pem) = self.read(CERTIFICATE)? else {
+    pub(super) fn load_certificate(&self) -> Result<Option<Certificate>, CertificateError> {
+        let Some(pem) = self.read(CERTIFICATE_FILE)? else {
             return Ok(None);
         };
-        let directory = pem.lines().find_map(|line| line.strip_prefix(ISSUED_BY));
+        let directory = pem
+            .lines()
+            .find_map(|line| line.strip_prefix(ISSUER_PREFIX));
         Certificate::parse(directory.unwrap_or_default(), &pem).map(Some)
     }
 
     /// Keeps a chain and its key.
-    pub(super) fn keep_certificate(&self, directory: &str, pem: &str) -> io::Result<()> {
-        self.replace(CERTIFICATE, &format!("{ISSUED_BY}{directory}\n{pem}"))
+    pub(super) fn save_certificate(&self, directory: &str, pem: &str) -> io::Result<()> {
+        self.write_atomically(
+            CERTIFICATE_FILE,
+            &format!("{ISSUER_PREFIX}{directory}\n{pem}"),
+        )
     }
 
     /// The account with this CA. One that cannot be read is as good as none.
-    pub(super) fn account(&self, directory: &str) -> io::Result<Option<Account>> {
-        let text = self.read(ACCOUNT)?;
-        let account: Option<Account> = text.and_then(|it| serde_json::from_str(&it).ok());
+    pub(super) fn account(&self, directory: &str) -> io::Result<Option<StoredAccount>> {
+        let text = self.read(ACCOUNT_FILE)?;
+        let account: Option<StoredAccount> = text.and_then(|it| serde_json::from_str(&it).ok());
         Ok(account.filter(|account| account.directory == directory))
     }
 
     /// Keeps an account.
-    pub(super) fn keep_account(&self, account: &Account) -> io::Result<()> {
-        self.replace(ACCOUNT, &serde_json::to_string(account)?)
+    pub(super) fn save_account(&self, account: &StoredAccount) -> io::Result<()> {
+        self.write_atomically(ACCOUNT_FILE, &serde_json::to_string(account)?)
     }
 
     /// The order for these domains that is under way. One that cannot be read is as good as none.
-    pub(super) fn order(&self, directory: &str, domains: &[String]) -> Option<Order> {
-        let text = self.read(ORDER).ok().flatten();
-        let order: Option<Order> = text.and_then(|it| serde_json::from_str(&it).ok());
+    pub(super) fn order(&self, directory: &str, domains: &[String]) -> Option<StoredOrder> {
+        let text = self.read(ORDER_FILE).ok().flatten();
+        let order: Option<StoredOrder> = text.and_then(|it| serde_json::from_str(&it).ok());
         order.filter(|order| order.is_for(directory, domains))
     }
 
     /// Keeps an order as it stands.
-    pub(super) fn keep_order(&self, order: &Order) -> io::Result<()> {
-        self.replace(ORDER, &serde_json::to_string(order)?)
+    pub(super) fn save_order(&self, order: &StoredOrder) -> io::Result<()> {
+        self.write_atomically(ORDER_FILE, &serde_json::to_string(order)?)
     }
 
     /// Forgets the order: it has come to its end.
-    pub(super) fn end_order(&self) -> io::Result<()> {
-        if_there(fs::remove_file(self.0.join(ORDER))).map(drop)
+    pub(super) fn delete_order(&self) -> io::Result<()> {
+        ignore_not_found(fs::remove_file(self.0.join(ORDER_FILE))).map(drop)
     }
 
     /// What became of attempts to get this certificate from this CA.
-    pub(super) fn tries(&self, directory: &str, domains: &[String]) -> Tries {
-        let text = self.read(TRIES).ok().flatten();
-        let kept: Option<KeptTries> = text.and_then(|it| serde_json::from_str(&it).ok());
-        let same = kept.filter(|kept| kept.directory == directory && kept.domains == domains);
-        same.map(|kept| kept.tries).unwrap_or_default()
+    pub(super) fn retry_state(&self, directory: &str, domains: &[String]) -> RetryState {
+        let text = self.read(RETRY_STATE_FILE).ok().flatten();
+        let stored: Option<StoredRetryState> = text.and_then(|it| serde_json::from_str(&it).ok());
+        let same =
+            stored.filter(|stored| stored.directory == directory && stored.domains == domains);
+        same.map(|stored| stored.tries).unwrap_or_default()
     }
 
     /// Keeps what became of them.
-    pub(super) fn keep_tries(
+    pub(super) fn save_retry_state(
         &self,
         directory: &str,
         domains: &[String],
-        tries: Tries,
+        tries: RetryState,
     ) -> io::Result<()> {
-        let kept = KeptTries {
+        let stored = StoredRetryState {
             directory: directory.to_owned(),
             domains: domains.to_vec(),
             tries,
         };
-        self.replace(TRIES, &serde_json::to_string(&kept)?)
+        self.write_atomically(RETRY_STATE_FILE, &serde_json::to_string(&stored)?)
     }
 
     fn read(&self, name: &str) -> io::Result<Option<String>> {
-        if_there(fs::read_to_string(self.0.join(name)))
+        ignore_not_found(fs::read_to_string(self.0.join(name)))
     }
 
-    fn replace(&self, name: &str, text: &str) -> io::Result<()> {
-        files::make_folder(&self.0)?;
+    fn write_atomically(&self, name: &str, text: &str) -> io::Result<()> {
+        files::create_private_dir(&self.0)?;
         // A backup passes over what ends so.
         let new = self.0.join(name).with_extension("new");
-        if_there(fs::remove_file(&new))?;
-        let mut file = files::make(&new)?;
+        ignore_not_found(fs::remove_file(&new))?;
+        let mut file = files::create_private(&new)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
-        files::replace(&new, &self.0.join(name))
+        files::rename_durably(&new, &self.0.join(name))
     }
 }
 
@@ -184,77 +193,86 @@ mod tests {
     use super::super::certificate::tests::pem;
     use super::*;
 
-    fn texts(texts: &[&str]) -> Vec<String> {
-        texts.iter().map(|it| (*it).to_owned()).collect()
+    fn strings(strings: &[&str]) -> Vec<String> {
+        strings.iter().map(|it| (*it).to_owned()).collect()
     }
 
-    fn order() -> Order {
-        Order {
+    fn order() -> StoredOrder {
+        StoredOrder {
             directory: "https://ca/dir".to_owned(),
-            domains: texts(&["a.example", "b.example"]),
+            domains: strings(&["a.example", "b.example"]),
             url: "https://ca/order/1".to_owned(),
-            since: 1,
-            expires: 2,
-            next: 3,
+            created_at: 1,
+            expires_at: 2,
+            next_poll_at: 3,
             key: Some("secret".to_owned()),
         }
     }
 
     #[test]
-    fn keeps_what_is_secret_for_its_user_alone() {
-        let home = tempfile::tempdir().unwrap();
-        let folder = Folder::new(home.path().join("acme"));
-        assert!(folder.certificate().unwrap().is_none());
+    fn files_are_readable_by_owner_only() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let store = AcmeStore::new(data_dir.path().join("acme"));
+        assert!(store.load_certificate().unwrap().is_none());
         let (chain, key) = pem(&["a.example"]);
-        folder
-            .keep_certificate("https://ca/dir", &(chain + &key))
+        store
+            .save_certificate("https://ca/dir", &(chain + &key))
             .unwrap();
-        let kept = folder.certificate().unwrap().unwrap();
-        assert_eq!(kept.directory, "https://ca/dir");
-        folder.keep_order(&order()).unwrap();
+        let stored = store.load_certificate().unwrap().unwrap();
+        assert_eq!(stored.directory, "https://ca/dir");
+        store.save_order(&order()).unwrap();
         let mode = |name: &str| {
-            let about = fs::metadata(home.path().join(name)).unwrap();
-            about.permissions().mode() & 0o777
+            let metadata = fs::metadata(data_dir.path().join(name)).unwrap();
+            metadata.permissions().mode() & 0o777
         };
         let files = ["acme", "acme/certificate.pem", "acme/order.json"];
         assert_eq!(files.map(mode), [0o700, 0o600, 0o600]);
     }
 
     #[test]
-    fn an_order_is_found_by_whom_it_is_for_until_it_ends() {
-        let home = tempfile::tempdir().unwrap();
-        let folder = Folder::new(home.path().join("acme"));
-        let found = |domains: &[&str]| folder.order("https://ca/dir", &texts(domains));
-        folder.end_order().unwrap();
-        folder.keep_order(&order()).unwrap();
+    fn order_is_keyed_by_ca_and_domains() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let store = AcmeStore::new(data_dir.path().join("acme"));
+        let found = |domains: &[&str]| store.order("https://ca/dir", &strings(domains));
+        store.delete_order().unwrap();
+        store.save_order(&order()).unwrap();
         assert_eq!(found(&["b.example", "a.example"]), Some(order()));
         assert_eq!(found(&["a.example"]), None);
-        assert_eq!(folder.order("https://other", &order().domains), None);
-        folder.end_order().unwrap();
+        assert_eq!(store.order("https://other", &order().domains), None);
+        store.delete_order().unwrap();
         assert_eq!(found(&["b.example", "a.example"]), None);
     }
 
     #[test]
-    fn attempts_count_for_what_they_were_made_for() {
-        let home = tempfile::tempdir().unwrap();
-        let folder = Folder::new(home.path().join("acme"));
-        let (one, other) = (texts(&["a.example"]), texts(&["b.example"]));
-        let tries = Tries {
+    fn retry_state_is_keyed_by_ca_and_domains() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let store = AcmeStore::new(data_dir.path().join("acme"));
+        let (one, other) = (strings(&["a.example"]), strings(&["b.example"]));
+        let tries = RetryState {
             failures: 3,
-            next: 99,
+            next_attempt_at: 99,
             issued: 7,
-            hurried: true,
+            was_rapid_renewal: true,
         };
-        folder.keep_tries("https://ca", &one, tries).unwrap();
-        assert_eq!(folder.tries("https://ca", &one), tries);
-        assert_eq!(folder.tries("https://ca", &other), Tries::default());
-        assert_eq!(folder.tries("https://other", &one), Tries::default());
+        store.save_retry_state("https://ca", &one, tries).unwrap();
+        assert_eq!(store.retry_state("https://ca", &one), tries);
+        assert_eq!(
+            store.retry_state("https://ca", &other),
+            RetryState::default()
+        );
+        assert_eq!(
+            store.retry_state("https://other", &one),
+            RetryState::default()
+        );
 
         // As the first release wrote it.
         let old = r#"{"directory":"https://ca","domains":["a.example"],"failures":2,"next":5}"#;
-        folder.replace(TRIES, old).unwrap();
-        let tries = folder.tries("https://ca", &one);
-        assert_eq!((tries.failures, tries.next, tries.issued), (2, 5, 0));
+        store.write_atomically(RETRY_STATE_FILE, old).unwrap();
+        let tries = store.retry_state("https://ca", &one);
+        assert_eq!(
+            (tries.failures, tries.next_attempt_at, tries.issued),
+            (2, 5, 0)
+        );
     }
 }
 
@@ -266,10 +284,10 @@ mod golden {
 
     #[test]
     fn stored_format_is_unchanged() {
-        Samples::load("node", "acme-account").assert_round_trip::<Account>();
-        Samples::load("node", "acme-order").assert_round_trip::<Order>();
+        Samples::load("node", "acme-account").assert_round_trip::<StoredAccount>();
+        Samples::load("node", "acme-order").assert_round_trip::<StoredOrder>();
         Samples::load("node", "acme-retries")
-            .assert_round_trip::<KeptTries>()
-            .assert_covers::<Tries>();
+            .assert_round_trip::<StoredRetryState>()
+            .assert_covers::<RetryState>();
     }
 }

@@ -7,48 +7,56 @@ use serde_json::value::RawValue;
 use crate::{
     event::{EmitRequest, Event, RoomName},
     handler::ClientEvent,
-    shard::target::{Act, Target},
+    shard::target::{SocketAction, Target},
 };
 
 /// Something to be done on all nodes.
 #[derive(Debug)]
-pub(super) enum Wish {
+pub(super) enum AdminCommand {
     /// Send an event.
     Emit(EmitRequest),
     /// Do something with sockets.
-    Act(Target, Act),
+    SocketAction(Target, SocketAction),
 }
 
-impl Wish {
+impl AdminCommand {
     /// What an event of the page asks for; nothing if it is not one of them, or is not well formed.
-    pub(super) fn of(event: &ClientEvent<'_>) -> Option<Self> {
+    pub(super) fn parse(event: &ClientEvent<'_>) -> Option<Self> {
         let args = &event.event.args[..];
         match &*event.event.name {
-            "emit" => emit(args, event.attachments),
+            "emit" => parse_emit(args, event.attachments),
             "join" => {
-                let (namespace, room, filter) = three(args)?;
-                act(namespace, filter, Act::Join(vec![room_name(room)?]))
+                let (namespace, room, filter) = parse_action_args(args)?;
+                act(
+                    namespace,
+                    filter,
+                    SocketAction::Join(vec![room_name(room)?]),
+                )
             }
             "leave" => {
-                let (namespace, room, filter) = three(args)?;
-                act(namespace, filter, Act::Leave(vec![room_name(room)?]))
+                let (namespace, room, filter) = parse_action_args(args)?;
+                act(
+                    namespace,
+                    filter,
+                    SocketAction::Leave(vec![room_name(room)?]),
+                )
             }
             "_disconnect" => {
-                let (namespace, close, filter) = three(args)?;
-                act(namespace, filter, Act::Disconnect { close })
+                let (namespace, close, filter) = parse_action_args(args)?;
+                act(namespace, filter, SocketAction::Disconnect { close })
             }
             _ => None,
         }
     }
 
     /// For the log: what is done, where, and to whom. Contents of events are not in it.
-    pub(super) fn said(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         match self {
-            Wish::Emit(request) => {
+            AdminCommand::Emit(request) => {
                 let (namespace, rooms) = (&request.namespace, &request.rooms);
                 format!("emit to {rooms:?} of {namespace}")
             }
-            Wish::Act(target, act) => {
+            AdminCommand::SocketAction(target, act) => {
                 let namespace = target.namespace.as_deref().unwrap_or_default();
                 format!("{act:?} for {:?} of {namespace}", target.rooms)
             }
@@ -56,18 +64,18 @@ impl Wish {
     }
 }
 
-fn emit(args: &[&RawValue], attachments: &[Bytes]) -> Option<Wish> {
+fn parse_emit(args: &[&RawValue], attachments: &[Bytes]) -> Option<AdminCommand> {
     let [namespace, filter, name, args @ ..] = args else {
         return None;
     };
     let event = Event {
-        name: read(name)?,
+        name: parse_arg(name)?,
         args: args.iter().map(|arg| (*arg).to_owned()).collect(),
         attachments: attachments.to_vec(),
     };
-    Some(Wish::Emit(EmitRequest {
-        namespace: read(namespace)?,
-        rooms: one(read(filter)?).into_iter().collect(),
+    Some(AdminCommand::Emit(EmitRequest {
+        namespace: parse_arg(namespace)?,
+        rooms: non_empty(parse_arg(filter)?).into_iter().collect(),
         except: Vec::new(),
         event,
         volatile: false,
@@ -76,28 +84,30 @@ fn emit(args: &[&RawValue], attachments: &[Bytes]) -> Option<Wish> {
     }))
 }
 
-fn act(namespace: String, filter: Option<String>, act: Act) -> Option<Wish> {
-    let room = one(filter);
+fn act(namespace: String, filter: Option<String>, act: SocketAction) -> Option<AdminCommand> {
+    let room = non_empty(filter);
     let target = Target {
         namespace: Some(namespace),
         everybody: room.is_none(),
         rooms: room.into_iter().collect(),
         ..Target::default()
     };
-    Some(Wish::Act(target, act))
+    Some(AdminCommand::SocketAction(target, act))
 }
 
 /// A namespace, a value and a filter, which may be left out.
-fn three<T: DeserializeOwned>(args: &[&RawValue]) -> Option<(String, T, Option<String>)> {
-    let (namespace, value) = (read(args.first()?)?, read(args.get(1)?)?);
+fn parse_action_args<T: DeserializeOwned>(
+    args: &[&RawValue],
+) -> Option<(String, T, Option<String>)> {
+    let (namespace, value) = (parse_arg(args.first()?)?, parse_arg(args.get(1)?)?);
     let filter = match args.get(2) {
-        Some(filter) => read(filter)?,
+        Some(filter) => parse_arg(filter)?,
         None => None,
     };
     Some((namespace, value, filter))
 }
 
-fn read<T: DeserializeOwned>(arg: &RawValue) -> Option<T> {
+fn parse_arg<T: DeserializeOwned>(arg: &RawValue) -> Option<T> {
     serde_json::from_str(arg.get()).ok()
 }
 
@@ -106,7 +116,7 @@ fn room_name(room: String) -> Option<String> {
 }
 
 /// As with the reference, an empty filter is none.
-fn one(filter: Option<String>) -> Option<String> {
+fn non_empty(filter: Option<String>) -> Option<String> {
     filter.filter(|filter| !filter.is_empty())
 }
 
@@ -115,8 +125,8 @@ mod tests {
     use super::*;
     use crate::{protocol::socket, test_table::cases};
 
-    fn wish(data: &str) -> Option<Wish> {
-        Wish::of(&ClientEvent {
+    fn parse_command(data: &str) -> Option<AdminCommand> {
+        AdminCommand::parse(&ClientEvent {
             event: socket::event(data).unwrap(),
             attachments: &[],
             ack: None,
@@ -124,8 +134,8 @@ mod tests {
     }
 
     #[test]
-    fn wishes_name_a_namespace_and_a_filter_or_everybody() {
-        for (data, said) in cases(
+    fn socket_actions_target_a_room_or_whole_namespace() {
+        for (data, description) in cases(
             r#"
             ["join","/","r","s"] => Join(["r"]) for ["s"] of /
             ["leave","/a","r"] => Leave(["r"]) for [] of /a
@@ -133,18 +143,22 @@ mod tests {
             ["_disconnect","/",true,"s"] => Disconnect { close: true } for ["s"] of /
             "#,
         ) {
-            let Some(wish @ Wish::Act(..)) = wish(data) else {
+            let Some(command @ AdminCommand::SocketAction(..)) = parse_command(data) else {
                 panic!("{data}");
             };
-            assert_eq!(wish.said(), said);
-            let everybody = said.contains("for []");
-            assert!(matches!(wish, Wish::Act(target, _) if target.everybody == everybody));
+            assert_eq!(command.describe(), description);
+            let everybody = description.contains("for []");
+            assert!(
+                matches!(command, AdminCommand::SocketAction(target, _) if target.everybody == everybody)
+            );
         }
     }
 
     #[test]
-    fn an_emit_keeps_its_arguments_as_they_are() {
-        let Some(Wish::Emit(request)) = wish(r#"["emit","/","r","e",1.50,{"a":[ ]}]"#) else {
+    fn emit_preserves_raw_arguments() {
+        let Some(AdminCommand::Emit(request)) =
+            parse_command(r#"["emit","/","r","e",1.50,{"a":[ ]}]"#)
+        else {
             panic!("no emit");
         };
         assert_eq!(
@@ -153,14 +167,14 @@ mod tests {
         );
         let args: Vec<&str> = request.event.args.iter().map(|arg| arg.get()).collect();
         assert_eq!(args, ["1.50", r#"{"a":[ ]}"#]);
-        let Some(Wish::Emit(request)) = wish(r#"["emit","/",null,"e"]"#) else {
+        let Some(AdminCommand::Emit(request)) = parse_command(r#"["emit","/",null,"e"]"#) else {
             panic!("no emit");
         };
         assert!(request.rooms.is_empty() && request.event.args.is_empty());
     }
 
     #[test]
-    fn what_is_not_well_formed_is_no_wish() {
+    fn malformed_commands_are_ignored() {
         for data in [
             r#"["join"]"#,
             r#"["join","/"]"#,
@@ -171,7 +185,7 @@ mod tests {
             r#"["emit","/",null]"#,
             r#"["subscribe:trades"]"#,
         ] {
-            assert!(wish(data).is_none(), "{data}");
+            assert!(parse_command(data).is_none(), "{data}");
         }
     }
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use serde_json::{json, value::RawValue};
 
 use super::{
-    command::Wish,
-    login::{Login, Operator},
-    monitor::Watch,
+    command::AdminCommand,
+    login::{Operator, OperatorAuth},
+    monitor::Monitor,
 };
 use crate::{
     admin_events::event,
@@ -16,64 +16,64 @@ use crate::{
     config::Config,
     event::RoomClass,
     handler::{
-        Admission, BoxFuture, ClientEvent, ConnectRequest, Effect, Handler, NamespaceRules,
-        Refusal, SocketContext, SocketView,
+        Admission, BoxFuture, ClientEvent, ConnectError, ConnectRequest, Effect, Handler,
+        NamespaceRules, SocketContext, SocketView,
     },
     limits::Limits,
-    protocol::{engine::Raw, reason::Reason},
+    protocol::{engine::RawMessage, reason::Reason},
     relay::Relay,
-    reloadable::Live,
+    reloadable::Reloadable,
 };
 
 /// A handler with the admin UI's namespace beside its own.
-pub struct AdminUi {
+pub struct AdminUiHandler {
     /// Decides over all other namespaces.
     inner: Arc<dyn Handler>,
-    watch: Arc<Watch>,
-    login: Arc<Login>,
+    monitor: Arc<Monitor>,
+    login: Arc<OperatorAuth>,
     /// Where what is asked for is done.
     relay: Arc<Relay>,
     read_only: bool,
 }
 
-impl AdminUi {
+impl AdminUiHandler {
     /// The admin UI beside a handler. Its logins are signed with `keyring` and counted against
     /// `limits`.
     pub fn new(
         config: &Config,
         inner: Arc<dyn Handler>,
         operator: Operator,
-        keyring: Live<Keyring>,
+        keyring: Reloadable<Keyring>,
         limits: Limits,
         relay: Arc<Relay>,
     ) -> Self {
-        let watch = Watch::new(config, relay.clone());
+        let monitor = Monitor::new(config, relay.clone());
         Self {
             inner,
-            watch: Arc::new(watch),
-            login: Arc::new(Login::new(operator, keyring, limits)),
+            monitor: Arc::new(monitor),
+            login: Arc::new(OperatorAuth::new(operator, keyring, limits)),
             relay,
             read_only: config.admin_ui.read_only,
         }
     }
 
     /// What the node's shards and task go by.
-    pub fn watch(&self) -> Arc<Watch> {
-        self.watch.clone()
+    pub fn monitor(&self) -> Arc<Monitor> {
+        self.monitor.clone()
     }
 
-    fn is_own(&self, namespace: &str) -> bool {
-        namespace == self.watch.notes.namespace
+    fn is_admin_namespace(&self, namespace: &str) -> bool {
+        namespace == self.monitor.events.namespace
     }
 
     /// What the page may show and ask for.
-    fn features(&self) -> Vec<&'static str> {
-        let mut features = vec!["AGGREGATED_EVENTS"];
-        if self.watch.detail {
-            features.push("ALL_EVENTS");
+    fn supported_features(&self) -> Vec<&'static str> {
+        let mut supported_features = vec!["AGGREGATED_EVENTS"];
+        if self.monitor.detailed {
+            supported_features.push("ALL_EVENTS");
         }
         if !self.read_only {
-            features.extend([
+            supported_features.extend([
                 "EMIT",
                 "JOIN",
                 "LEAVE",
@@ -83,27 +83,27 @@ impl AdminUi {
                 "MDISCONNECT",
             ]);
         }
-        features
+        supported_features
     }
 
     /// Does what the page asks for, on all nodes.
-    fn wish(&self, context: &mut SocketContext<'_>, event: &ClientEvent<'_>) {
+    fn handle_command(&self, context: &mut SocketContext<'_>, event: &ClientEvent<'_>) {
         let (ip, session) = (context.socket.handshake.ip, context.socket.session);
-        let Some(wish) = Wish::of(event) else {
+        let Some(admin_command) = AdminCommand::parse(event) else {
             return tracing::debug!(%ip, "the admin UI sent what is not known");
         };
-        let operator = self.login.name(session.map(|session| &**session));
+        let operator = self.login.operator_name(session.map(|session| &**session));
         if self.read_only {
-            let refused = wish.said();
+            let refused = admin_command.describe();
             return tracing::warn!(%ip, %operator, refused, "the admin UI is read-only");
         }
-        tracing::info!(%ip, %operator, act = wish.said(), "asked for by the admin UI");
-        match wish {
-            Wish::Emit(request) => context.ask(Effect::Broadcast(request)),
-            Wish::Act(target, act) => {
+        tracing::info!(%ip, %operator, act = admin_command.describe(), "asked for by the admin UI");
+        match admin_command {
+            AdminCommand::Emit(request) => context.push_effect(Effect::Broadcast(request)),
+            AdminCommand::SocketAction(target, act) => {
                 let relay = self.relay.clone();
-                context.ask(Effect::Later(Box::pin(async move {
-                    relay.act_everywhere(target, act).await;
+                context.push_effect(Effect::Spawn(Box::pin(async move {
+                    relay.apply_action_and_log(target, act).await;
                     Vec::new()
                 })));
             }
@@ -111,30 +111,30 @@ impl AdminUi {
     }
 }
 
-impl Handler for AdminUi {
+impl Handler for AdminUiHandler {
     fn namespace(&self, name: &str) -> Option<NamespaceRules> {
-        match self.is_own(name) {
+        match self.is_admin_namespace(name) {
             true => Some(NamespaceRules {
                 recoverable: false,
-                lasts: true,
+                is_static: true,
             }),
             false => self.inner.namespace(name),
         }
     }
 
     fn class(&self, namespace: &str, room: &str) -> RoomClass {
-        match self.is_own(namespace) {
+        match self.is_admin_namespace(namespace) {
             true => RoomClass::Live,
             false => self.inner.class(namespace, room),
         }
     }
 
     fn has_presence(&self, namespace: &str, room: &str) -> bool {
-        !self.is_own(namespace) && self.inner.has_presence(namespace, room)
+        !self.is_admin_namespace(namespace) && self.inner.has_presence(namespace, room)
     }
 
-    fn connect(&self, request: ConnectRequest) -> BoxFuture<Result<Admission, Refusal>> {
-        if !self.is_own(&request.namespace) {
+    fn connect(&self, request: ConnectRequest) -> BoxFuture<Result<Admission, ConnectError>> {
+        if !self.is_admin_namespace(&request.namespace) {
             return self.inner.connect(request);
         }
         let login = self.login.clone();
@@ -144,60 +144,60 @@ impl Handler for AdminUi {
         })
     }
 
-    fn connect_now(&self, request: &ConnectRequest) -> Option<Result<Admission, Refusal>> {
-        match self.is_own(&request.namespace) {
+    fn connect_now(&self, request: &ConnectRequest) -> Option<Result<Admission, ConnectError>> {
+        match self.is_admin_namespace(&request.namespace) {
             true => None,
             false => self.inner.connect_now(request),
         }
     }
 
-    fn asks_first(&self, namespace: &str) -> bool {
-        !self.is_own(namespace) && self.inner.asks_first(namespace)
+    fn requires_approval(&self, namespace: &str) -> bool {
+        !self.is_admin_namespace(namespace) && self.inner.requires_approval(namespace)
     }
 
-    fn arrives(&self, context: &mut SocketContext<'_>) {
-        self.inner.arrives(context);
+    fn approval_requested(&self, context: &mut SocketContext<'_>) {
+        self.inner.approval_requested(context);
     }
 
     fn connected(&self, context: &mut SocketContext<'_>) {
-        if !self.is_own(context.socket.namespace) {
+        if !self.is_admin_namespace(context.socket.namespace) {
             return self.inner.connected(context);
         }
         // Behind the answer to CONNECT, where the page listens for it; the reference sends it before.
         if let Some(session) = context.socket.session {
             context.emit(event("session", &(session,)));
         }
-        let config = json!({ "supportedFeatures": self.features() });
+        let config = json!({ "supportedFeatures": self.supported_features() });
         context.emit(event("config", &(config,)));
-        context.ask(Effect::Join(super::ROOM.into()));
-        context.ask(self.watch.look());
+        context.push_effect(Effect::Join(super::OPERATORS_ROOM.into()));
+        context.push_effect(self.monitor.snapshot_effect());
     }
 
     fn event(&self, context: &mut SocketContext<'_>, event: ClientEvent<'_>) {
-        match self.is_own(context.socket.namespace) {
-            true => self.wish(context, &event),
+        match self.is_admin_namespace(context.socket.namespace) {
+            true => self.handle_command(context, &event),
             false => self.inner.event(context, event),
         }
     }
 
     fn is_linked(&self, namespace: &str) -> bool {
-        !self.is_own(namespace) && self.inner.is_linked(namespace)
+        !self.is_admin_namespace(namespace) && self.inner.is_linked(namespace)
     }
 
-    fn expects_backends(&self) -> bool {
-        self.inner.expects_backends()
+    fn has_linked_namespaces(&self) -> bool {
+        self.inner.has_linked_namespaces()
     }
 
-    fn gives_way(&self) -> BoxFuture<bool> {
-        self.inner.gives_way()
+    fn yield_to_linked_server(&self) -> BoxFuture<bool> {
+        self.inner.yield_to_linked_server()
     }
 
-    fn answers(&self, namespace: &str, event: &str) -> bool {
-        self.inner.answers(namespace, event)
+    fn handles_event(&self, namespace: &str, event: &str) -> bool {
+        self.inner.handles_event(namespace, event)
     }
 
     fn disconnected(&self, socket: &SocketView<'_>, reason: Reason) {
-        if !self.is_own(socket.namespace) {
+        if !self.is_admin_namespace(socket.namespace) {
             self.inner.disconnected(socket, reason);
         }
     }
@@ -206,12 +206,12 @@ impl Handler for AdminUi {
         self.inner.server_event(event, args)
     }
 
-    fn raw(&self, message: Raw) -> Option<Raw> {
+    fn raw(&self, message: RawMessage) -> Option<RawMessage> {
         self.inner.raw(message)
     }
 
     fn keeps_handshake(&self) -> bool {
-        self.watch.detail || self.inner.keeps_handshake()
+        self.monitor.detailed || self.inner.keeps_handshake()
     }
 
     fn keeps_auth(&self) -> bool {

@@ -16,32 +16,32 @@ use subtle::ConstantTimeEq;
 use crate::{
     app::cookie::Keyring,
     config::Secret,
-    handler::{Admission, Refusal},
+    handler::{Admission, ConnectError},
     limits::Limits,
-    passwords::{PasswordError, Passwords},
+    passwords::{PasswordError, PasswordPool},
     protocol::reason::Reason,
     random,
-    reloadable::Live,
+    reloadable::Reloadable,
 };
 
 /// How long a login lasts; the reference's lasts as long.
-const TTL_MS: u64 = 24 * 60 * 60 * 1000;
+const SESSION_TTL_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// What the page asks to log in upon; it looks for exactly this.
-const REFUSED: &str = "invalid credentials";
+const INVALID_CREDENTIALS: &str = "invalid credentials";
 
 /// What signed texts of this kind begin with: other texts are signed with the same secrets.
-const KIND: &str = "admin-ui";
+const TOKEN_PREFIX: &str = "admin-ui";
 
 /// Tells an operator's password from others without telling it.
-type Stamp = String;
+type PasswordFingerprint = String;
 
 /// The one operator of the configuration.
 pub struct Operator {
     name: String,
     /// The argon2id hash of the password.
     hash: Secret,
-    passwords: Passwords,
+    passwords: PasswordPool,
 }
 
 impl Operator {
@@ -50,25 +50,29 @@ impl Operator {
         Self {
             name,
             hash,
-            passwords: Passwords::apart(),
+            passwords: PasswordPool::dedicated(),
         }
     }
 
     /// Whether it is the name, wherever it differs in the same time.
-    fn is_called(&self, name: &str) -> bool {
+    fn has_name(&self, name: &str) -> bool {
         let digest = |name: &str| Sha256::digest(name);
         digest(name).ct_eq(&digest(&self.name)).into()
     }
 
     /// Whether the password is the one of that name, after the same time whether there is such a
     /// name or not: the password's stamp if it is.
-    async fn check(&self, name: &str, password: &str) -> Result<Option<Stamp>, PasswordError> {
-        let hash = self.is_called(name).then(|| self.hash.expose());
-        let is_right = self.passwords.verify(password, hash).await?;
-        Ok(is_right.then(|| self.stamp()))
+    async fn verify_password(
+        &self,
+        name: &str,
+        password: &str,
+    ) -> Result<Option<PasswordFingerprint>, PasswordError> {
+        let hash = self.has_name(name).then(|| self.hash.expose());
+        let is_correct = self.passwords.verify(password, hash).await?;
+        Ok(is_correct.then(|| self.fingerprint()))
     }
 
-    fn stamp(&self) -> Stamp {
+    fn fingerprint(&self) -> PasswordFingerprint {
         BASE64_URL_SAFE_NO_PAD.encode(&Sha256::digest(self.hash.expose())[..12])
     }
 }
@@ -76,7 +80,7 @@ impl Operator {
 /// What the page shows.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Shown {
+struct AuthPayload {
     #[serde(default)]
     username: Option<String>,
     #[serde(default)]
@@ -87,22 +91,22 @@ struct Shown {
 
 /// What a signed text says.
 #[derive(Debug, PartialEq, Eq)]
-struct Pass {
+struct TokenClaims {
     name: String,
     expires_ms: u64,
-    stamp: Stamp,
+    fingerprint: PasswordFingerprint,
 }
 
 /// Lets operators in.
-pub(super) struct Login {
+pub(super) struct OperatorAuth {
     operator: Operator,
-    keyring: Live<Keyring>,
+    keyring: Reloadable<Keyring>,
     /// Counts attempts.
     limits: Limits,
 }
 
-impl Login {
-    pub(super) fn new(operator: Operator, keyring: Live<Keyring>, limits: Limits) -> Self {
+impl OperatorAuth {
+    pub(super) fn new(operator: Operator, keyring: Reloadable<Keyring>, limits: Limits) -> Self {
         Self {
             operator,
             keyring,
@@ -116,130 +120,142 @@ impl Login {
         auth: Option<&RawValue>,
         ip: IpAddr,
         now_ms: u64,
-    ) -> Result<Admission, Refusal> {
-        let shown = auth.and_then(|auth| serde_json::from_str(auth.get()).ok());
-        let shown: Shown = shown.unwrap_or_default();
-        if let Some(text) = shown.session_id {
-            let pass = read(&self.keyring.now(), &text).ok_or_else(refused)?;
-            let is_known =
-                self.operator.is_called(&pass.name) && self.operator.stamp() == pass.stamp;
-            if pass.expires_ms <= now_ms || !is_known {
-                return Err(refused());
+    ) -> Result<Admission, ConnectError> {
+        let payload = auth.and_then(|auth| serde_json::from_str(auth.get()).ok());
+        let payload: AuthPayload = payload.unwrap_or_default();
+        if let Some(token) = payload.session_id {
+            let claims =
+                verify_token(&self.keyring.load(), &token).ok_or_else(invalid_credentials)?;
+            let is_known = self.operator.has_name(&claims.name)
+                && self.operator.fingerprint() == claims.fingerprint;
+            if claims.expires_ms <= now_ms || !is_known {
+                return Err(invalid_credentials());
             }
-            return Ok(admission(text, pass.expires_ms));
+            return Ok(admission(token, claims.expires_ms));
         }
-        let (Some(name), Some(password)) = (shown.username, shown.password) else {
-            return Err(refused());
+        let (Some(name), Some(password)) = (payload.username, payload.password) else {
+            return Err(invalid_credentials());
         };
         // Clients have names, too; neither they nor whoever guesses elsewhere shall use up the
         // attempts of an operator. What is guessed in all is bounded by one hash at a time.
-        let counted = format!("{KIND}\0{ip}\0{name}");
-        if let Err(after) = self.limits.login(ip, &counted, now_ms) {
+        let limit_key = format!("{TOKEN_PREFIX}\0{ip}\0{name}");
+        if let Err(after) = self.limits.check_login(ip, &limit_key, now_ms) {
             tracing::warn!(%ip, %after, "too many attempts to log in to the admin UI");
-            return Err(refused());
+            return Err(invalid_credentials());
         }
-        match self.operator.check(&name, &password).await {
-            Ok(Some(stamp)) => {
+        match self.operator.verify_password(&name, &password).await {
+            Ok(Some(fingerprint)) => {
                 tracing::info!(%ip, operator = %name, "logged in to the admin UI");
-                let expires_ms = now_ms + TTL_MS;
-                let pass = Pass {
+                let expires_ms = now_ms + SESSION_TTL_MS;
+                let claims = TokenClaims {
                     name,
                     expires_ms,
-                    stamp,
+                    fingerprint,
                 };
-                Ok(admission(write(&self.keyring.now(), &pass), expires_ms))
+                Ok(admission(
+                    sign_token(&self.keyring.load(), &claims),
+                    expires_ms,
+                ))
             }
             Ok(None) => {
                 tracing::warn!(%ip, "a wrong name or password for the admin UI");
-                Err(refused())
+                Err(invalid_credentials())
             }
             Err(PasswordError::Busy) => {
-                self.limits.refund_login(ip, &counted, now_ms);
-                Err(Refusal::Passing(Reason::Unavailable))
+                self.limits.refund_login(ip, &limit_key, now_ms);
+                Err(ConnectError::Transient(Reason::Unavailable))
             }
             Err(error) => {
                 tracing::error!(%error, "the admin UI's password cannot be checked");
-                Err(refused())
+                Err(invalid_credentials())
             }
         }
     }
 
     /// Whose a session is.
-    pub(super) fn name(&self, session: Option<&str>) -> String {
-        let pass = session.and_then(|text| read(&self.keyring.now(), text));
-        pass.map(|pass| pass.name).unwrap_or_default()
+    pub(super) fn operator_name(&self, session: Option<&str>) -> String {
+        let claims = session.and_then(|token| verify_token(&self.keyring.load(), token));
+        claims.map(|claims| claims.name).unwrap_or_default()
     }
 }
 
 /// The socket lives no longer than its login.
-fn admission(text: String, expires_ms: u64) -> Admission {
+fn admission(token: String, expires_ms: u64) -> Admission {
     Admission {
         user: None,
-        session: Some(text.into()),
+        session: Some(token.into()),
         expires_ms: Some(expires_ms),
         rooms: Vec::new(),
     }
 }
 
 /// Always the same: why is nobody's business.
-fn refused() -> Refusal {
-    Refusal::Final {
-        message: REFUSED.to_owned(),
+fn invalid_credentials() -> ConnectError {
+    ConnectError::Permanent {
+        message: INVALID_CREDENTIALS.to_owned(),
         data: None,
     }
 }
 
-fn write(keyring: &Keyring, pass: &Pass) -> String {
-    let name = BASE64_URL_SAFE_NO_PAD.encode(&pass.name);
-    let Pass {
-        expires_ms, stamp, ..
-    } = pass;
+fn sign_token(keyring: &Keyring, claims: &TokenClaims) -> String {
+    let name = BASE64_URL_SAFE_NO_PAD.encode(&claims.name);
+    let TokenClaims {
+        expires_ms,
+        fingerprint,
+        ..
+    } = claims;
     let nonce = random::base62(12);
-    keyring.sign(&format!("{KIND}.{name}.{expires_ms}.{stamp}.{nonce}"))
+    keyring.sign(&format!(
+        "{TOKEN_PREFIX}.{name}.{expires_ms}.{fingerprint}.{nonce}"
+    ))
 }
 
-fn read(keyring: &Keyring, text: &str) -> Option<Pass> {
-    let signed = keyring.verify(text)?;
+fn verify_token(keyring: &Keyring, token: &str) -> Option<TokenClaims> {
+    let signed = keyring.verify(token)?;
     let mut parts = signed.split('.');
-    if parts.next() != Some(KIND) {
+    if parts.next() != Some(TOKEN_PREFIX) {
         return None;
     }
     let name = BASE64_URL_SAFE_NO_PAD.decode(parts.next()?).ok()?;
-    let pass = Pass {
+    let claims = TokenClaims {
         name: String::from_utf8(name).ok()?,
         expires_ms: parts.next()?.parse().ok()?,
-        stamp: parts.next()?.to_owned(),
+        fingerprint: parts.next()?.to_owned(),
     };
-    (parts.next().is_some() && parts.next().is_none()).then_some(pass)
+    (parts.next().is_some() && parts.next().is_none()).then_some(claims)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{limits::Rules, passwords::hash_now};
+    use crate::{limits::LimitRules, passwords::hash_blocking};
 
     const NOW: u64 = 1_000_000;
 
-    fn login(password: &str, limit: u32) -> Login {
-        let hash = Secret::new(hash_now(password).unwrap());
+    fn login(password: &str, limit: u32) -> OperatorAuth {
+        let hash = Secret::new(hash_blocking(password).unwrap());
         let keyring = Keyring::new(["a secret of cookies"]).unwrap();
-        let rules = Rules {
+        let rules = LimitRules {
             logins_per_ip: limit,
-            ..Rules::default()
+            ..LimitRules::default()
         };
-        Login::new(
+        OperatorAuth::new(
             Operator::new("admin".into(), hash),
-            Live::new(keyring),
+            Reloadable::new(keyring),
             Limits::new(rules),
         )
     }
 
-    async fn admit(login: &Login, auth: serde_json::Value, now_ms: u64) -> Option<Admission> {
+    async fn admit(
+        login: &OperatorAuth,
+        auth: serde_json::Value,
+        now_ms: u64,
+    ) -> Option<Admission> {
         let auth = RawValue::from_string(auth.to_string()).unwrap();
         let ip = [192, 0, 2, 1].into();
         match login.admit(Some(&auth), ip, now_ms).await {
             Ok(admission) => Some(admission),
-            Err(Refusal::Final { message, data }) => {
+            Err(ConnectError::Permanent { message, data }) => {
                 assert_eq!((&*message, data.is_none()), ("invalid credentials", true));
                 None
             }
@@ -252,21 +268,29 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_login_is_known_again_until_its_end_or_another_password() {
+    async fn token_is_valid_until_expiry_or_password_change() {
         let one = login("right", 0);
         let admission = admit(&one, password("admin", "right"), NOW).await.unwrap();
         assert_eq!(admission.user, None);
         let session = admission.session.unwrap();
-        assert_eq!(one.name(Some(&session)), "admin");
+        assert_eq!(one.operator_name(Some(&session)), "admin");
         let again = serde_json::json!({ "sessionId": *session });
-        assert!(admit(&one, again.clone(), NOW + TTL_MS - 1).await.is_some());
-        assert!(admit(&one, again.clone(), NOW + TTL_MS).await.is_none());
+        assert!(
+            admit(&one, again.clone(), NOW + SESSION_TTL_MS - 1)
+                .await
+                .is_some()
+        );
+        assert!(
+            admit(&one, again.clone(), NOW + SESSION_TTL_MS)
+                .await
+                .is_none()
+        );
         // The same password, hashed anew, is another one.
         assert!(admit(&login("right", 0), again, NOW).await.is_none());
     }
 
     #[tokio::test]
-    async fn whatever_else_is_shown_is_refused_alike() {
+    async fn bad_credentials_all_get_the_same_error() {
         let login = login("right", 0);
         let cookie = Keyring::new(["a secret of cookies"]).unwrap();
         let cookie = cookie.sign("some session id");
@@ -286,11 +310,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn attempts_of_an_address_are_limited() {
+    async fn login_attempts_are_rate_limited_per_ip() {
         let login = login("right", 2);
-        for (given, lets_in) in [("wrong", false), ("right", true), ("right", false)] {
+        for (given, expected) in [("wrong", false), ("right", true), ("right", false)] {
             let admitted = admit(&login, password("admin", given), NOW).await;
-            assert_eq!(admitted.is_some(), lets_in, "{given}");
+            assert_eq!(admitted.is_some(), expected, "{given}");
         }
     }
 }

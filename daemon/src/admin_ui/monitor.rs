@@ -15,162 +15,167 @@ use tokio::{
 };
 
 use super::{
-    ROOM,
-    stats::{Happened, Totals},
+    OPERATORS_ROOM,
+    stats::{AggregatedEvent, Totals},
 };
 use crate::{
-    admin_events::{Note, Notes, SHOWN, Seen, event},
+    admin_events::{AdminEvent, AdminEventQueue, AdminSocketView, MAX_LISTED_SOCKETS, event},
     clock::now_ms,
     config::{AdminUiMode, Config},
     event::{EmitRequest, Event},
     handler::{BoxFuture, Effect},
-    hub::Local,
+    hub::LocalNode,
     locks::lock,
-    relay::{Relay, Shows},
-    shard::state::State,
+    relay::{AdminView, Relay},
+    shard::state::ShardState,
 };
 
 /// Notes that the task takes at once.
-const AT_ONCE: usize = 256;
+const EVENT_BATCH_SIZE: usize = 256;
 
 /// Looks that wait for the task; nobody else fills this queue.
-const LOOKS: usize = 16;
+const SNAPSHOT_QUEUE_CAPACITY: usize = 16;
 
 /// How often figures are read.
-const SECOND: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Seconds between two reports of the figures.
-const REPORT: u32 = 2;
+const REPORT_INTERVAL_SECS: u32 = 2;
 
 /// How often at most everybody looks again because notes were lost.
-const AGAIN: Duration = Duration::from_secs(10);
+const MIN_RESYNC_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long shards may take until a look goes on without them.
-const PATIENCE: Duration = Duration::from_secs(2);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a node's shards and task go by.
-pub struct Watch {
+pub struct Monitor {
     /// Whether clients, rooms and events are shown, not figures alone.
-    pub(crate) detail: bool,
+    pub(crate) detailed: bool,
     /// Namespaces that are shown though nobody is in them.
     namespaces: Vec<String>,
     /// Bytes of sockets that one look shows: more would not fit into an outbox.
-    fits: usize,
+    max_snapshot_bytes: usize,
     relay: Arc<Relay>,
-    looks: mpsc::Sender<Look>,
+    snapshot_requests: mpsc::Sender<SnapshotRequest>,
     /// Where the shards say what happens.
-    pub(super) notes: Arc<Notes>,
+    pub(super) events: Arc<AdminEventQueue>,
     /// For the task, which takes it.
-    queues: Mutex<Option<Queues>>,
+    receivers: Mutex<Option<Receivers>>,
 }
 
 /// Somebody looks; what there is to see on this node.
-type Look = oneshot::Sender<Vec<Seen>>;
+type SnapshotRequest = oneshot::Sender<Vec<AdminSocketView>>;
 
-type Queues = (mpsc::Receiver<Look>, mpsc::Receiver<Note>);
+type Receivers = (mpsc::Receiver<SnapshotRequest>, mpsc::Receiver<AdminEvent>);
 
-impl Watch {
+impl Monitor {
     pub(super) fn new(config: &Config, relay: Arc<Relay>) -> Self {
-        let (looks, asked) = mpsc::channel(LOOKS);
+        let (snapshot_requests, request_rx) = mpsc::channel(SNAPSHOT_QUEUE_CAPACITY);
         let settings = &config.admin_ui;
         let own = &settings.namespace;
-        let (notes, told) = Notes::new(own.clone());
+        let (events, event_rx) = AdminEventQueue::new(own.clone());
         let namespaces = config.namespaces.iter().map(|it| &it.name).chain([own]);
         Self {
-            detail: settings.mode == AdminUiMode::Development,
+            detailed: settings.mode == AdminUiMode::Development,
             namespaces: namespaces.cloned().collect(),
-            fits: config.limits.outbox / 2,
+            max_snapshot_bytes: config.limits.outbox / 2,
             relay,
-            looks,
-            notes: Arc::new(notes),
-            queues: Mutex::new(Some((asked, told))),
+            snapshot_requests,
+            events: Arc::new(events),
+            receivers: Mutex::new(Some((request_rx, event_rx))),
         }
     }
 
     /// What a socket in the room of those who look is to be shown first, before what happens from
     /// now on.
-    pub(crate) fn look(&self) -> Effect {
-        let (relay, detail) = (self.relay.clone(), self.detail);
-        let (fits, rooms) = (self.fits, vec![ROOM.into()]);
+    pub(crate) fn snapshot_effect(&self) -> Effect {
+        let (relay, detailed) = (self.relay.clone(), self.detailed);
+        let (max_snapshot_bytes, rooms) = (self.max_snapshot_bytes, vec![OPERATORS_ROOM.into()]);
         let work = async move {
-            let sockets = within(relay.watch().await, fits);
-            let shown = detail.then(|| Effect::Emit(event("all_sockets", &(sockets,))));
-            shown.into_iter().collect()
+            let sockets = truncate_to_fit(relay.watch_cluster().await, max_snapshot_bytes);
+            let emit = detailed.then(|| Effect::Emit(event("all_sockets", &(sockets,))));
+            emit.into_iter().collect()
         };
-        Effect::Settled {
+        Effect::Snapshot {
             rooms,
             work: Box::pin(work),
         }
     }
 
-    async fn show(&self) -> Vec<Box<RawValue>> {
-        let (look, seen) = oneshot::channel();
-        let asked = async {
+    async fn local_snapshot(&self) -> Vec<Box<RawValue>> {
+        let (reply_tx, snapshot) = oneshot::channel();
+        let request = async {
             // The task ends with the node only.
-            let _ = self.looks.send(look).await;
-            seen.await.unwrap_or_default()
+            let _ = self.snapshot_requests.send(reply_tx).await;
+            snapshot.await.unwrap_or_default()
         };
-        let seen = tokio::time::timeout(PATIENCE, asked).await;
-        let seen = seen.unwrap_or_default();
-        let sockets = seen.iter().filter_map(|seen| {
-            let json = seen.json();
+        let snapshot = tokio::time::timeout(SNAPSHOT_TIMEOUT, request).await;
+        let snapshot = snapshot.unwrap_or_default();
+        let sockets = snapshot.iter().filter_map(|snapshot| {
+            let json = snapshot.json();
             serde_json::value::to_raw_value(&json).ok()
         });
-        within(sockets.collect(), self.fits)
+        truncate_to_fit(sockets.collect(), self.max_snapshot_bytes)
     }
 }
 
-impl Shows for Watch {
-    fn begin(self: Arc<Self>) -> BoxFuture<Vec<Box<RawValue>>> {
-        Box::pin(async move { self.show().await })
+impl AdminView for Monitor {
+    fn start_watching(self: Arc<Self>) -> BoxFuture<Vec<Box<RawValue>>> {
+        Box::pin(async move { self.local_snapshot().await })
     }
 
-    fn look_again(self: Arc<Self>) -> BoxFuture<()> {
+    fn refresh(self: Arc<Self>) -> BoxFuture<()> {
         Box::pin(async move {
             let Some(local) = self.relay.local() else {
                 return;
             };
-            let again = move |state: &mut State| {
-                state.apply_to_members(&self.notes.namespace, ROOM, || self.look());
+            let again = move |state: &mut ShardState| {
+                state.apply_to_members(&self.events.namespace, OPERATORS_ROOM, || {
+                    self.snapshot_effect()
+                });
             };
-            local.hub.ask_all(again).await;
+            local.hub.query_shards(again).await;
         })
     }
 }
 
 /// As many as are shown; one that does not fit keeps no other out.
-fn within(mut sockets: Vec<Box<RawValue>>, fits: usize) -> Vec<Box<RawValue>> {
-    let mut left = fits;
+fn truncate_to_fit(
+    mut sockets: Vec<Box<RawValue>>,
+    max_snapshot_bytes: usize,
+) -> Vec<Box<RawValue>> {
+    let mut left = max_snapshot_bytes;
     sockets.retain(|socket| {
         let rest = left.checked_sub(socket.get().len() + 1);
         left = rest.unwrap_or(left);
         rest.is_some()
     });
-    sockets.truncate(SHOWN);
+    sockets.truncate(MAX_LISTED_SOCKETS);
     sockets
 }
 
 /// Serves those who look for as long as the node lives.
-pub(crate) async fn run(local: Arc<Local>, watch: Arc<Watch>) {
-    let taken = lock(&watch.queues).take();
-    let Some((mut looks, mut notes)) = taken else {
+pub(crate) async fn run(local: Arc<LocalNode>, monitor: Arc<Monitor>) {
+    let taken = lock(&monitor.receivers).take();
+    let Some((mut snapshot_requests, mut notes)) = taken else {
         return;
     };
-    let mut second = tokio::time::interval(SECOND);
+    let mut second = tokio::time::interval(SAMPLE_INTERVAL);
     second.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut told = Vec::with_capacity(AT_ONCE);
-    let mut desk = Desk::new(local, watch);
+    let mut batch = Vec::with_capacity(EVENT_BATCH_SIZE);
+    let mut task = MonitorTask::new(local, monitor);
     loop {
         // All are cancel-safe.
         tokio::select! {
-            look = looks.recv() => match look {
-                Some(look) => desk.handle_look(look).await,
+            reply_tx = snapshot_requests.recv() => match reply_tx {
+                Some(reply_tx) => task.handle_snapshot_request(reply_tx).await,
                 None => return,
             },
-            _ = second.tick() => desk.handle_second().await,
-            _ = notes.recv_many(&mut told, AT_ONCE) => {
-                for note in told.drain(..) {
-                    desk.handle_note(note).await;
+            _ = second.tick() => task.handle_tick().await,
+            _ = notes.recv_many(&mut batch, EVENT_BATCH_SIZE) => {
+                for note in batch.drain(..) {
+                    task.forward_event(note).await;
                 }
             }
         }
@@ -178,134 +183,143 @@ pub(crate) async fn run(local: Arc<Local>, watch: Arc<Watch>) {
 }
 
 /// What the task has.
-struct Desk {
-    local: Arc<Local>,
-    watch: Arc<Watch>,
+struct MonitorTask {
+    local: Arc<LocalNode>,
+    monitor: Arc<Monitor>,
     /// Whether somebody looks.
     watching: bool,
     /// Seconds for which somebody was known to look who has not been shown anything.
-    unserved: u32,
+    unserved_secs: u32,
     /// Seconds since somebody looked.
-    seconds: u32,
+    watched_secs: u32,
     /// The figures at the last second.
-    before: Totals,
+    last_totals: Totals,
     /// What has happened since the last report.
-    happened: Vec<Happened>,
+    aggregated_events: Vec<AggregatedEvent>,
     /// When everybody looked again.
-    again: Option<Instant>,
+    last_resync_at: Option<Instant>,
 }
 
-impl Desk {
-    fn new(local: Arc<Local>, watch: Arc<Watch>) -> Self {
+impl MonitorTask {
+    fn new(local: Arc<LocalNode>, monitor: Arc<Monitor>) -> Self {
         Self {
             local,
-            watch,
+            monitor,
             watching: false,
-            unserved: 0,
-            seconds: 0,
-            before: Totals::default(),
-            happened: Vec::new(),
-            again: None,
+            unserved_secs: 0,
+            watched_secs: 0,
+            last_totals: Totals::default(),
+            aggregated_events: Vec::new(),
+            last_resync_at: None,
         }
     }
 
-    async fn handle_look(&mut self, look: Look) {
-        let seen = self.begin().await;
+    async fn handle_snapshot_request(&mut self, reply_tx: SnapshotRequest) {
+        let snapshot = self.start_watching().await;
         // Whoever asked may have gone.
-        let _ = look.send(seen);
+        let _ = reply_tx.send(snapshot);
     }
 
-    async fn handle_note(&mut self, note: Note) {
-        for event in note.events() {
+    async fn forward_event(&mut self, note: AdminEvent) {
+        for event in note.into_events() {
             self.emit(event).await;
         }
     }
 
-    async fn handle_second(&mut self) {
-        let Watch { notes, relay, .. } = &*self.watch;
-        let is_wanted = relay.is_wanted(&self.local, &notes.namespace, ROOM);
-        match (self.watching, is_wanted) {
-            (false, false) => self.unserved = 0,
-            (false, true) => self.serve_late().await,
-            (true, false) => self.end().await,
-            (true, true) => self.pass_second().await,
+    async fn handle_tick(&mut self) {
+        let Monitor { events, relay, .. } = &*self.monitor;
+        let has_operators = relay.has_members(&self.local, &events.namespace, OPERATORS_ROOM);
+        match (self.watching, has_operators) {
+            (false, false) => self.unserved_secs = 0,
+            (false, true) => self.serve_missed_operator().await,
+            (true, false) => self.stop_watching().await,
+            (true, true) => self.sample_stats().await,
         }
     }
 
     /// Shards note what happens from here on; returns what there is.
-    async fn begin(&mut self) -> Vec<Seen> {
+    async fn start_watching(&mut self) -> Vec<AdminSocketView> {
         let first = !std::mem::replace(&mut self.watching, true);
-        self.unserved = 0;
+        self.unserved_secs = 0;
         if first {
-            self.before = Totals::of(&self.local.shards);
-            self.seconds = 0;
-            self.happened.clear();
+            self.last_totals = Totals::from_shards(&self.local.shards);
+            self.watched_secs = 0;
+            self.aggregated_events.clear();
         }
-        let mut seen = Vec::new();
-        if self.watch.detail {
-            let notes = self.watch.notes.clone();
-            let look = move |state: &mut State| state.begin_watch(&notes);
-            let shards = self.local.hub.ask_all(look).await;
-            seen.extend(shards.into_iter().flatten().take(SHOWN));
+        let mut snapshot = Vec::new();
+        if self.monitor.detailed {
+            let notes = self.monitor.events.clone();
+            let start_watching = move |state: &mut ShardState| state.start_admin_watch(&notes);
+            let shards = self.local.hub.query_shards(start_watching).await;
+            snapshot.extend(shards.into_iter().flatten().take(MAX_LISTED_SOCKETS));
         }
         if first {
-            self.report().await;
+            self.emit_server_stats().await;
         }
-        seen
+        snapshot
     }
 
     /// Nobody looks any more.
-    async fn end(&mut self) {
+    async fn stop_watching(&mut self) {
         self.watching = false;
-        self.local.hub.ask_all(|state| state.end_watch()).await;
+        self.local
+            .hub
+            .query_shards(|state| state.stop_admin_watch())
+            .await;
     }
 
     /// Somebody looks and has not asked: this node joined its cluster later, or was not reached. One
     /// who comes just now will ask in a moment.
-    async fn serve_late(&mut self) {
-        self.unserved += 1;
-        if self.unserved > REPORT {
-            self.begin().await;
-            self.look_again();
+    async fn serve_missed_operator(&mut self) {
+        self.unserved_secs += 1;
+        if self.unserved_secs > REPORT_INTERVAL_SECS {
+            self.start_watching().await;
+            self.resync_operators();
         }
     }
 
-    async fn pass_second(&mut self) {
-        let now = Totals::of(&self.local.shards);
-        self.happened.extend(now.since(&self.before, now_ms()));
-        self.before = now;
-        self.seconds += 1;
-        if self.seconds.is_multiple_of(REPORT) {
-            self.report().await;
+    async fn sample_stats(&mut self) {
+        let now = Totals::from_shards(&self.local.shards);
+        self.aggregated_events
+            .extend(now.events_since(&self.last_totals, now_ms()));
+        self.last_totals = now;
+        self.watched_secs += 1;
+        if self.watched_secs.is_multiple_of(REPORT_INTERVAL_SECS) {
+            self.emit_server_stats().await;
         }
-        let rested = self.again.is_none_or(|again| again.elapsed() > AGAIN);
-        if rested && self.watch.notes.take_lost() {
-            self.look_again();
+        let may_resync = self
+            .last_resync_at
+            .is_none_or(|last_resync_at| last_resync_at.elapsed() > MIN_RESYNC_INTERVAL);
+        if may_resync && self.monitor.events.take_overflowed() {
+            self.resync_operators();
         }
     }
 
     /// Everybody looks again. Not waited for: this task is asked for it.
-    fn look_again(&mut self) {
-        self.again = Some(Instant::now());
-        let relay = self.watch.relay.clone();
-        tokio::spawn(async move { relay.look_again().await });
+    fn resync_operators(&mut self) {
+        self.last_resync_at = Some(Instant::now());
+        let relay = self.monitor.relay.clone();
+        tokio::spawn(async move { relay.refresh_admin_views().await });
     }
 
     /// Tells how the node is.
-    async fn report(&mut self) {
-        let happened = std::mem::take(&mut self.happened);
+    async fn emit_server_stats(&mut self) {
+        let aggregated_events = std::mem::take(&mut self.aggregated_events);
         let local = &self.local;
-        let own = self.watch.namespaces.iter();
+        let own = self.monitor.namespaces.iter();
         let mut namespaces: BTreeMap<Arc<str>, usize> =
             own.map(|name| (Arc::from(name.as_str()), 0)).collect();
-        let sizes = local.hub.ask_all(|state| state.namespace_sizes()).await;
+        let sizes = local
+            .hub
+            .query_shards(|state| state.namespace_sizes())
+            .await;
         for (name, sockets) in sizes.into_iter().flatten() {
             *namespaces.entry(name).or_default() += sockets;
         }
         let namespaces = namespaces
             .into_iter()
             .map(|(name, sockets)| json!({ "name": name, "socketsCount": sockets }));
-        let polling = |it: &crate::shard::command::ShardHandle| it.load.polling.load(Relaxed);
+        let polling = |it: &crate::shard::command::ShardHandle| it.metrics.polling.load(Relaxed);
         let machine = rustix::system::uname();
         let stats = json!({
             "serverId": local.name(),
@@ -314,7 +328,7 @@ impl Desk {
             "uptime": local.uptime().as_secs_f64(),
             "clientsCount": local.connections(),
             "pollingClientsCount": local.shards.iter().map(polling).sum::<usize>(),
-            "aggregatedEvents": happened,
+            "aggregatedEvents": aggregated_events,
             "namespaces": namespaces.collect::<Vec<_>>(),
         });
         self.emit(event("server_stats", &(stats,))).await;
@@ -322,15 +336,15 @@ impl Desk {
 
     async fn emit(&self, event: Event) {
         let request = EmitRequest {
-            namespace: self.watch.notes.namespace.clone(),
-            rooms: vec![ROOM.to_owned()],
+            namespace: self.monitor.events.namespace.clone(),
+            rooms: vec![OPERATORS_ROOM.to_owned()],
             except: Vec::new(),
             event,
             volatile: false,
             id: None,
             local: false,
         };
-        if let Err(error) = self.local.hub.begin(&self.local, request).await.map(drop) {
+        if let Err(error) = self.local.hub.publish(&self.local, request).await.map(drop) {
             tracing::debug!(%error, "the admin UI could not be told");
         }
     }
@@ -341,11 +355,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_look_shows_what_fits() {
+    fn snapshot_is_truncated_to_limits() {
         let socket = || RawValue::from_string("{\"id\":1}".into()).unwrap();
         let sockets = |count| (0..count).map(|_| socket()).collect::<Vec<_>>();
-        assert_eq!(within(sockets(3), 100).len(), 3);
-        assert_eq!(within(sockets(3), 18).len(), 2);
-        assert_eq!(within(sockets(SHOWN + 5), usize::MAX).len(), SHOWN);
+        assert_eq!(truncate_to_fit(sockets(3), 100).len(), 3);
+        assert_eq!(truncate_to_fit(sockets(3), 18).len(), 2);
+        assert_eq!(
+            truncate_to_fit(sockets(MAX_LISTED_SOCKETS + 5), usize::MAX).len(),
+            MAX_LISTED_SOCKETS
+        );
     }
 }

@@ -6,16 +6,16 @@ use serde::Serialize;
 
 use crate::{
     protocol::reason::Reason,
-    shard::command::{Load, ShardHandle},
+    shard::command::{ShardHandle, ShardMetrics},
 };
 
 /// What a node's shards have done since its start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Totals {
     /// Connections that are open.
-    open: u64,
+    open_connections: u64,
     /// Connections that ended, by [`Reason::ALL`].
-    closes: [u64; Reason::ALL.len()],
+    closes_by_reason: [u64; Reason::ALL.len()],
     packets_in: u64,
     packets_out: u64,
     bytes_in: u64,
@@ -25,7 +25,7 @@ pub(super) struct Totals {
 /// What has happened in one second, in the form that the page knows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Happened {
+pub(super) struct AggregatedEvent {
     /// The second, Unix milliseconds.
     timestamp: u64,
     #[serde(rename = "type")]
@@ -37,11 +37,13 @@ pub(super) struct Happened {
 
 impl Totals {
     /// As they are now.
-    pub(super) fn of(shards: &[ShardHandle]) -> Self {
-        let sum = |figure: &dyn Fn(&Load) -> u64| shards.iter().map(|it| figure(&it.load)).sum();
+    pub(super) fn from_shards(shards: &[ShardHandle]) -> Self {
+        let sum = |counter: &dyn Fn(&ShardMetrics) -> u64| {
+            shards.iter().map(|it| counter(&it.metrics)).sum()
+        };
         Self {
-            open: sum(&|load| load.connections.load(Relaxed) as u64),
-            closes: Reason::ALL.map(|reason| sum(&|load| load.closes(reason))),
+            open_connections: sum(&|load| load.connections.load(Relaxed) as u64),
+            closes_by_reason: Reason::ALL.map(|reason| sum(&|load| load.closes(reason))),
             packets_in: sum(&|load| load.packets_in.load(Relaxed)),
             packets_out: sum(&|load| load.packets_out.load(Relaxed)),
             bytes_in: sum(&|load| load.bytes_in.load(Relaxed)),
@@ -50,33 +52,33 @@ impl Totals {
     }
 
     /// What has happened since `before`; what has not is left out.
-    pub(super) fn since(&self, before: &Self, now_ms: u64) -> Vec<Happened> {
+    pub(super) fn events_since(&self, before: &Self, now_ms: u64) -> Vec<AggregatedEvent> {
         let timestamp = now_ms - now_ms % 1000;
-        let happened = |kind, sub_type, count| Happened {
+        let event = |kind, sub_type, count| AggregatedEvent {
             timestamp,
             kind,
             sub_type,
             count,
         };
-        let closes = self.closes.iter().zip(&before.closes);
-        let closes: Vec<u64> = closes
+        let closes_by_reason = self.closes_by_reason.iter().zip(&before.closes_by_reason);
+        let closes_by_reason: Vec<u64> = closes_by_reason
             .map(|(now, then)| now.saturating_sub(*then))
             .collect();
-        let closed: u64 = closes.iter().sum();
-        let opened = (self.open + closed).saturating_sub(before.open);
-        let mut all = vec![happened("rawConnection", None, opened)];
+        let closed: u64 = closes_by_reason.iter().sum();
+        let opened = (self.open_connections + closed).saturating_sub(before.open_connections);
+        let mut all = vec![event("rawConnection", None, opened)];
         for (kind, now, then) in [
             ("packetsIn", self.packets_in, before.packets_in),
             ("packetsOut", self.packets_out, before.packets_out),
             ("bytesIn", self.bytes_in, before.bytes_in),
             ("bytesOut", self.bytes_out, before.bytes_out),
         ] {
-            all.push(happened(kind, None, now.saturating_sub(then)));
+            all.push(event(kind, None, now.saturating_sub(then)));
         }
-        for (reason, count) in Reason::ALL.into_iter().zip(closes) {
-            all.push(happened("rawDisconnection", Some(reason.name()), count));
+        for (reason, count) in Reason::ALL.into_iter().zip(closes_by_reason) {
+            all.push(event("rawDisconnection", Some(reason.name()), count));
         }
-        all.retain(|happened| happened.count > 0);
+        all.retain(|event| event.count > 0);
         all
     }
 }
@@ -86,19 +88,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_has_what_is_new_in_it() {
+    fn reports_only_nonzero_deltas() {
         let mut before = Totals {
-            open: 5,
+            open_connections: 5,
             packets_in: 10,
             ..Totals::default()
         };
-        before.closes[0] = 3;
+        before.closes_by_reason[0] = 3;
         let mut after = before.clone();
-        after.open = 4;
-        after.closes[0] = 5;
+        after.open_connections = 4;
+        after.closes_by_reason[0] = 5;
         after.packets_in = 17;
-        let happened = after.since(&before, 61_999);
-        let text = serde_json::to_value(&happened).unwrap();
+        let event = after.events_since(&before, 61_999);
+        let text = serde_json::to_value(&event).unwrap();
         let expected = serde_json::json!([
             { "timestamp": 61_000, "type": "rawConnection", "count": 1 },
             { "timestamp": 61_000, "type": "packetsIn", "count": 7 },
@@ -108,6 +110,6 @@ mod tests {
             },
         ]);
         assert_eq!(text, expected);
-        assert_eq!(after.since(&after, 0), []);
+        assert_eq!(after.events_since(&after, 0), []);
     }
 }

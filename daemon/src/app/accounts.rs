@@ -19,26 +19,26 @@ mod replicated;
 mod secrets;
 mod sessions;
 
-use super::{admins::Admins, cookie::Keyring, keys::Keys};
+use super::{admins::Admins, cookie::Keyring, keys::ApiKeys};
 use crate::{
     config::Secret,
-    passwords::{PasswordError, Passwords},
-    relay::{AccountObserver, LookError, Relay},
-    reloadable::Live,
+    passwords::{PasswordError, PasswordPool},
+    relay::{AccountObserver, Relay, SessionLookupError},
+    reloadable::Reloadable,
 };
-pub use changes::Gone;
-use changes::finished;
+pub use changes::RevokedSessions;
+use changes::run_to_completion;
 use serde::Serialize;
 pub use sessions::SessionView;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
-use tidings_storage::{AccountTable, SYNCHRONIZED, Session, Store, StoreError, User};
+use tidings_storage::{AccountTable, SYNCHRONIZED_KEY, Session, Store, StoreError, User};
 use tokio::sync::Mutex;
 
 /// The end of the year 9999, which is as far as RFC 3339 goes.
-pub(crate) const LAST_TIME_MS: u64 = 253_402_300_799_999;
-const MAX_NAME: usize = 128;
-const MAX_SESSION_ID: usize = 256;
+pub(crate) const MAX_TIMESTAMP_MS: u64 = 253_402_300_799_999;
+const MAX_NAME_CHARS: usize = 128;
+const MAX_SESSION_ID_LEN: usize = 256;
 
 /// What [`Accounts::open`] needs to know.
 #[derive(Clone, Default)]
@@ -50,7 +50,7 @@ pub struct AccountOptions {
     /// An API key with all scopes.
     pub api_key: Option<Secret>,
     /// Whether other nodes may have copies of the sessions.
-    pub is_shared: bool,
+    pub is_clustered: bool,
     /// The way to the sockets and to the other nodes; none where no node runs.
     pub relay: Option<Arc<Relay>>,
 }
@@ -60,10 +60,10 @@ pub struct AccountOptions {
 #[derive(Debug, thiserror::Error)]
 pub enum AccountError {
     /// What was asked for cannot be.
-    #[error("{what} must be {allowed}")]
+    #[error("{field} must be {allowed}")]
     Invalid {
         /// Which part of it.
-        what: &'static str,
+        field: &'static str,
         /// What it may be.
         allowed: &'static str,
     },
@@ -81,13 +81,13 @@ pub enum AccountError {
     Busy,
     /// A password could not be hashed or checked.
     #[error("cannot check passwords: {0}")]
-    Passwords(String),
+    PasswordHashing(String),
     /// The store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
     /// Another node may know, and did not say.
     #[error(transparent)]
-    Look(LookError),
+    Lookup(SessionLookupError),
 }
 
 /// A user, without the password.
@@ -105,46 +105,50 @@ pub struct Accounts(Arc<Inner>);
 
 struct Inner {
     store: Store,
-    passwords: Passwords,
-    keys: Keys,
+    passwords: PasswordPool,
+    keys: ApiKeys,
     admins: Admins,
-    keyring: Live<Keyring>,
+    keyring: Reloadable<Keyring>,
     session_ttl: Duration,
-    is_shared: bool,
+    is_clustered: bool,
     relay: Option<Arc<Relay>>,
     /// Makes read-then-write one step, and keeps logins out while sessions are being ended.
-    changes: Mutex<()>,
+    write_lock: Mutex<()>,
 }
 
 impl Accounts {
     /// Takes up the accounts in `store`. Makes the secret that signs cookies if there is none; a node of a
     /// cluster does so once it has synchronized.
     pub async fn open(store: Store, options: AccountOptions) -> Result<Self, AccountError> {
-        let passwords = Passwords::default();
-        secrets::migrate(&store).await?;
+        let passwords = PasswordPool::default();
+        secrets::migrate_legacy_secret(&store).await?;
         let keyring = match configured_keyring(&options.cookie_secrets) {
             Some(keyring) => keyring,
-            None if options.is_shared => secrets::stored(&store).await?,
-            None => secrets::generated(&store, None).await?,
+            None if options.is_clustered => secrets::load_keyring(&store).await?,
+            None => secrets::load_or_generate(&store, None).await?,
         };
         // A store that has been in a cluster may return to it.
-        let is_shared = options.is_shared || store.meta(SYNCHRONIZED).await?.is_some();
+        let is_clustered = options.is_clustered || store.meta(SYNCHRONIZED_KEY).await?.is_some();
         let inner = Arc::new(Inner {
             // Whoever floods the public login keeps neither backends nor admins waiting.
-            admins: Admins::new(store.clone(), Passwords::apart(), options.relay.clone()),
-            keys: Keys::new(
+            admins: Admins::new(
                 store.clone(),
-                Passwords::apart(),
+                PasswordPool::dedicated(),
+                options.relay.clone(),
+            ),
+            keys: ApiKeys::new(
+                store.clone(),
+                PasswordPool::dedicated(),
                 options.api_key.as_ref().map(Secret::expose),
                 options.relay.clone(),
             ),
             store,
             passwords,
-            keyring: Live::new(keyring),
+            keyring: Reloadable::new(keyring),
             session_ttl: options.session_ttl,
-            is_shared,
+            is_clustered,
             relay: options.relay,
-            changes: Mutex::new(()),
+            write_lock: Mutex::new(()),
         });
         if let Some(relay) = &inner.relay {
             let observer: Arc<dyn AccountObserver> = inner.clone();
@@ -154,7 +158,7 @@ impl Accounts {
     }
 
     /// The API keys.
-    pub fn keys(&self) -> &Keys {
+    pub fn keys(&self) -> &ApiKeys {
         &self.0.keys
     }
 
@@ -164,16 +168,16 @@ impl Accounts {
     }
 
     /// What signs and verifies session cookies.
-    pub fn keyring(&self) -> &Live<Keyring> {
+    pub fn keyring(&self) -> &Reloadable<Keyring> {
         &self.0.keyring
     }
 
     /// The ring of these secrets, for [`Accounts::keyring`] to go by; of the generated secrets, if
     /// there are none.
-    pub async fn ring_of(&self, secrets: &[Secret]) -> Result<Keyring, AccountError> {
+    pub async fn build_keyring(&self, secrets: &[Secret]) -> Result<Keyring, AccountError> {
         match configured_keyring(secrets) {
             Some(keyring) => Ok(keyring),
-            None => Ok(secrets::generated(&self.0.store, self.0.relay.as_ref()).await?),
+            None => Ok(secrets::load_or_generate(&self.0.store, self.0.relay.as_ref()).await?),
         }
     }
 
@@ -184,9 +188,9 @@ impl Accounts {
         password: &str,
         now_ms: u64,
     ) -> Result<UserView, AccountError> {
-        check_user(name)?;
+        validate_user_id(name)?;
         let password_hash = self.0.passwords.hash(password).await?;
-        let changes = self.0.changes.lock().await;
+        let changes = self.0.write_lock.lock().await;
         if self.0.store.user(name).await?.is_some() {
             return Err(AccountError::Conflict("user"));
         }
@@ -207,39 +211,43 @@ impl Accounts {
         name: &str,
         password: &str,
         now_ms: u64,
-    ) -> Result<Gone, AccountError> {
+    ) -> Result<RevokedSessions, AccountError> {
         let password_hash = self.0.passwords.hash(password).await?;
         let (this, name) = (self.clone(), name.to_owned());
-        finished(async move {
+        run_to_completion(async move {
             let ended = {
-                let _changes = this.0.changes.lock().await;
-                let user = this.known_user(&name).await?;
+                let _changes = this.0.write_lock.lock().await;
+                let user = this.require_user(&name).await?;
                 let user = User {
                     password_hash,
                     ..user
                 };
                 this.0.store.put_user(user, now_ms).await?;
-                this.end_all(&name, now_ms).await?
+                this.revoke_all_sessions(&name, now_ms).await?
             };
-            Ok(tokio::join!(this.replicate_user(&name), this.tell_ended(ended)).1)
+            Ok(tokio::join!(this.replicate_user(&name), this.broadcast_revocation(ended)).1)
         })
         .await
     }
 
     /// Removes a user, and ends the user's sessions.
-    pub async fn remove_user(&self, name: &str, now_ms: u64) -> Result<Gone, AccountError> {
+    pub async fn remove_user(
+        &self,
+        name: &str,
+        now_ms: u64,
+    ) -> Result<RevokedSessions, AccountError> {
         let (this, name) = (self.clone(), name.to_owned());
-        finished(async move {
+        run_to_completion(async move {
             let ended = {
-                let _changes = this.0.changes.lock().await;
-                this.known_user(&name).await?;
+                let _changes = this.0.write_lock.lock().await;
+                this.require_user(&name).await?;
                 // The user last: if the store fails in between, there is still a user to be removed
                 // again.
-                let ended = this.end_all(&name, now_ms).await?;
+                let ended = this.revoke_all_sessions(&name, now_ms).await?;
                 this.0.store.delete_user(&name, now_ms).await?;
                 ended
             };
-            Ok(tokio::join!(this.replicate_user(&name), this.tell_ended(ended)).1)
+            Ok(tokio::join!(this.replicate_user(&name), this.broadcast_revocation(ended)).1)
         })
         .await
     }
@@ -263,17 +271,17 @@ impl Accounts {
         if !self.0.passwords.verify(password, hash).await? {
             return Err(AccountError::WrongCredentials);
         }
-        let _changes = self.0.changes.lock().await;
+        let _changes = self.0.write_lock.lock().await;
         if self.user(name).await? != user {
             return Err(AccountError::WrongCredentials);
         }
         let session = self.new_session(name, self.0.session_ttl, None, now_ms)?;
         // Nobody who logs in waits for a peer that hangs: what it was not told it asks for.
-        let (session, _told) = self.begin(session, None).await?;
+        let (session, _replication) = self.store_session(session, None).await?;
         Ok(session)
     }
 
-    async fn known_user(&self, name: &str) -> Result<User, AccountError> {
+    async fn require_user(&self, name: &str) -> Result<User, AccountError> {
         let user = self.user(name).await?;
         user.ok_or(AccountError::NotFound("user"))
     }
@@ -292,7 +300,7 @@ impl Accounts {
 
     /// An illegal name is that of nobody.
     async fn user(&self, name: &str) -> Result<Option<User>, StoreError> {
-        if is_user(name) {
+        if is_valid_user_id(name) {
             self.0.store.user(name).await
         } else {
             Ok(None)
@@ -303,39 +311,41 @@ impl Accounts {
 /// Whether this can be a user id: 1 to 128 characters, none of them a control character. Anything
 /// else may be in it, as applications bring the ids they have (e-mail addresses, `auth0|…`); room
 /// names take it in as it is.
-pub fn is_user(user: &str) -> bool {
-    !user.is_empty() && user.chars().count() <= MAX_NAME && !user.chars().any(char::is_control)
+pub fn is_valid_user_id(user: &str) -> bool {
+    !user.is_empty()
+        && user.chars().count() <= MAX_NAME_CHARS
+        && !user.chars().any(char::is_control)
 }
 
 /// Whether this can be a session id: 1 to 256 printable ASCII characters.
-pub fn is_session_id(id: &str) -> bool {
+pub fn is_valid_session_id(id: &str) -> bool {
     let printable = |b: u8| b == b' ' || b.is_ascii_graphic();
-    (1..=MAX_SESSION_ID).contains(&id.len()) && id.bytes().all(printable)
+    (1..=MAX_SESSION_ID_LEN).contains(&id.len()) && id.bytes().all(printable)
 }
 
 /// A time as RFC 3339 in UTC, with milliseconds.
 pub fn rfc3339(ms: u64) -> String {
-    let time = UNIX_EPOCH + Duration::from_millis(ms.min(LAST_TIME_MS));
+    let time = UNIX_EPOCH + Duration::from_millis(ms.min(MAX_TIMESTAMP_MS));
     humantime::format_rfc3339_millis(time).to_string()
 }
 
-pub(in crate::app) fn check_user(user: &str) -> Result<(), AccountError> {
-    check_name("a user", user)
+pub(in crate::app) fn validate_user_id(user: &str) -> Result<(), AccountError> {
+    validate_name("a user", user)
 }
 
 /// What is called as a user may be, names of keys among them.
-pub(in crate::app) fn check_name(what: &'static str, name: &str) -> Result<(), AccountError> {
-    match is_user(name) {
+pub(in crate::app) fn validate_name(field: &'static str, name: &str) -> Result<(), AccountError> {
+    match is_valid_user_id(name) {
         true => Ok(()),
-        false => invalid(what, "1 to 128 characters without control characters"),
+        false => invalid(field, "1 to 128 characters without control characters"),
     }
 }
 
 pub(in crate::app) fn invalid<T>(
-    what: &'static str,
+    field: &'static str,
     allowed: &'static str,
 ) -> Result<T, AccountError> {
-    Err(AccountError::Invalid { what, allowed })
+    Err(AccountError::Invalid { field, allowed })
 }
 
 fn configured_keyring(secrets: &[Secret]) -> Option<Keyring> {
@@ -350,8 +360,8 @@ impl AccountError {
             Self::NotFound(_) => "not_found",
             Self::Conflict(_) => "conflict",
             Self::WrongCredentials => "invalid_credentials",
-            Self::Busy | Self::Store(_) | Self::Look(_) => "unavailable",
-            Self::Passwords(_) => "internal",
+            Self::Busy | Self::Store(_) | Self::Lookup(_) => "unavailable",
+            Self::PasswordHashing(_) => "internal",
         }
     }
 
@@ -362,8 +372,8 @@ impl AccountError {
             Self::NotFound(_) => 404,
             Self::Conflict(_) => 409,
             Self::WrongCredentials => 401,
-            Self::Busy | Self::Store(_) | Self::Look(_) => 503,
-            Self::Passwords(_) => 500,
+            Self::Busy | Self::Store(_) | Self::Lookup(_) => 503,
+            Self::PasswordHashing(_) => 500,
         }
     }
 }
@@ -372,11 +382,11 @@ impl From<PasswordError> for AccountError {
     fn from(error: PasswordError) -> Self {
         match error {
             PasswordError::Busy => Self::Busy,
-            PasswordError::Short | PasswordError::Length => Self::Invalid {
-                what: "a password",
+            PasswordError::TooShort | PasswordError::InvalidLength => Self::Invalid {
+                field: "a password",
                 allowed: "1 to 1024 bytes long",
             },
-            PasswordError::Hash(error) => Self::Passwords(error.to_string()),
+            PasswordError::Hash(error) => Self::PasswordHashing(error.to_string()),
         }
     }
 }

@@ -16,15 +16,15 @@ use std::sync::{Arc, Mutex};
 
 use tidings_storage::{AccountTable, Store, StoreError, User};
 
-use super::accounts::{AccountError, UserView, check_user, invalid, is_user};
+use super::accounts::{AccountError, UserView, invalid, is_valid_user_id, validate_user_id};
 use crate::clock::now_ms;
 use crate::locks::lock;
-use crate::passwords::{LONG, Passwords};
+use crate::passwords::{PasswordPool, STRONG_PASSWORD_BYTES};
 use crate::relay::Relay;
-pub use lockout::Locked;
-use lockout::Locks;
+pub use lockout::Lockout;
+use lockout::Lockouts;
 use sessions::Sessions;
-pub use sessions::{ABSOLUTE_MS, Opened, Signed};
+pub use sessions::{AdminSession, MAX_LIFETIME_MS, NewAdminSession};
 
 /// The admins; a cheap handle.
 #[derive(Clone)]
@@ -32,21 +32,21 @@ pub struct Admins(Arc<Inner>);
 
 struct Inner {
     store: Store,
-    passwords: Passwords,
+    passwords: PasswordPool,
     /// The way to the other nodes; none where no node runs.
     relay: Option<Arc<Relay>>,
     sessions: Mutex<Sessions>,
-    locks: Mutex<Locks>,
+    lockouts: Mutex<Lockouts>,
     /// Makes read-then-write one step.
-    changes: tokio::sync::Mutex<()>,
+    write_lock: tokio::sync::Mutex<()>,
 }
 
 /// Why somebody is not let in.
 #[derive(Debug, thiserror::Error)]
 pub enum LoginError {
     /// Too many attempts failed; this one was not looked at.
-    #[error("too many failed attempts: {}", .0.after)]
-    Locked(Locked),
+    #[error("too many failed attempts: {}", .0.retry_after)]
+    Locked(Lockout),
     /// The name or the password is wrong, or it could not be told.
     #[error(transparent)]
     Account(#[from] AccountError),
@@ -54,14 +54,14 @@ pub enum LoginError {
 
 impl Admins {
     /// The admins in `store`.
-    pub fn new(store: Store, passwords: Passwords, relay: Option<Arc<Relay>>) -> Self {
+    pub fn new(store: Store, passwords: PasswordPool, relay: Option<Arc<Relay>>) -> Self {
         Self(Arc::new(Inner {
             store,
             passwords,
             relay,
             sessions: Mutex::default(),
-            locks: Mutex::default(),
-            changes: tokio::sync::Mutex::new(()),
+            lockouts: Mutex::default(),
+            write_lock: tokio::sync::Mutex::new(()),
         }))
     }
 
@@ -72,9 +72,9 @@ impl Admins {
         password: &str,
         now_ms: u64,
     ) -> Result<UserView, AccountError> {
-        check_user(name)?;
+        validate_user_id(name)?;
         let password_hash = self.hash(password).await?;
-        let _changes = self.0.changes.lock().await;
+        let _changes = self.0.write_lock.lock().await;
         if self.0.store.admin(name).await?.is_some() {
             return Err(AccountError::Conflict("name"));
         }
@@ -92,7 +92,7 @@ impl Admins {
     /// Gives an admin another password; says how many sessions ended with the old one.
     pub async fn set_password(&self, name: &str, password: &str) -> Result<usize, AccountError> {
         let password_hash = self.hash(password).await?;
-        let _changes = self.0.changes.lock().await;
+        let _changes = self.0.write_lock.lock().await;
         let admin = self.account(name).await?;
         let admin = admin.ok_or(AccountError::NotFound("admin"))?;
         let admin = User {
@@ -108,8 +108,8 @@ impl Admins {
 
     /// Removes an admin; says how many sessions ended.
     pub async fn remove(&self, name: &str) -> Result<usize, AccountError> {
-        let _changes = self.0.changes.lock().await;
-        if !(is_user(name) && self.0.store.delete_admin(name, now_ms()).await?) {
+        let _changes = self.0.write_lock.lock().await;
+        if !(is_valid_user_id(name) && self.0.store.delete_admin(name, now_ms()).await?) {
             return Err(AccountError::NotFound("admin"));
         }
         tracing::info!(target: "tidings::audit", admin = ?name, "an admin was removed");
@@ -121,7 +121,7 @@ impl Admins {
     /// Ends the sessions of an admin whose account has changed, here or on another node; returns their number.
     pub(super) fn invalidate(&self, name: &str) -> usize {
         // Whoever tried to guess the old password shall not keep its owner out.
-        lock(&self.0.locks).forget(name);
+        lock(&self.0.lockouts).reset_name(name);
         lock(&self.0.sessions).end_all(name)
     }
 
@@ -145,26 +145,31 @@ impl Admins {
         password: &str,
         from: IpAddr,
         now_ms: u64,
-    ) -> Result<Opened, LoginError> {
-        if !LONG.contains(&password.len()) {
+    ) -> Result<NewAdminSession, LoginError> {
+        if !STRONG_PASSWORD_BYTES.contains(&password.len()) {
             // No admin's: it costs no work, and guesses nothing.
             return Err(AccountError::WrongCredentials.into());
         }
         // One lock for all names that nobody can have.
-        let named = if is_user(name) { name } else { "" };
-        let attempt = lock(&self.0.locks).attempt(named, from, now_ms);
+        let lockout_key = if is_valid_user_id(name) { name } else { "" };
+        let attempt = lock(&self.0.lockouts).try_attempt(lockout_key, from, now_ms);
         attempt.map_err(LoginError::Locked)?;
-        let judged = self.judge(name, password, now_ms).await;
-        match &judged {
-            Ok(_) => lock(&self.0.locks).succeeded(named, from),
+        let result = self.verify_and_open_session(name, password, now_ms).await;
+        match &result {
+            Ok(_) => lock(&self.0.lockouts).record_success(lockout_key, from),
             Err(AccountError::WrongCredentials) => {}
             // It was not looked at, so nothing was guessed.
-            Err(_) => lock(&self.0.locks).took_back(named, from),
+            Err(_) => lock(&self.0.lockouts).refund_attempt(lockout_key, from),
         }
-        Ok(judged?)
+        Ok(result?)
     }
 
-    async fn judge(&self, name: &str, password: &str, now_ms: u64) -> Result<Opened, AccountError> {
+    async fn verify_and_open_session(
+        &self,
+        name: &str,
+        password: &str,
+        now_ms: u64,
+    ) -> Result<NewAdminSession, AccountError> {
         let admin = self.account(name).await?;
         let hash = admin.as_ref().map(|admin| admin.password_hash.as_str());
         if !self.0.passwords.verify(password, hash).await? {
@@ -179,17 +184,17 @@ impl Admins {
     }
 
     /// Whether an account of this name exists, for the log alone.
-    pub async fn is_known(&self, name: &str) -> bool {
+    pub async fn exists(&self, name: &str) -> bool {
         matches!(self.account(name).await, Ok(Some(_)))
     }
 
     /// Whose session a token opens, if it has not ended.
-    pub fn session(&self, token: &str, now_ms: u64) -> Option<Signed> {
+    pub fn session(&self, token: &str, now_ms: u64) -> Option<AdminSession> {
         lock(&self.0.sessions).find(token, now_ms)
     }
 
     /// The admin is there: the session goes on, up to its absolute end.
-    pub fn renew(&self, token: &str, now_ms: u64) -> Option<Signed> {
+    pub fn renew(&self, token: &str, now_ms: u64) -> Option<AdminSession> {
         lock(&self.0.sessions).renew(token, now_ms)
     }
 
@@ -199,7 +204,7 @@ impl Admins {
     }
 
     async fn hash(&self, password: &str) -> Result<String, AccountError> {
-        if !LONG.contains(&password.len()) {
+        if !STRONG_PASSWORD_BYTES.contains(&password.len()) {
             return invalid("an admin's password", "12 to 1024 bytes long");
         }
         Ok(self.0.passwords.hash(password).await?)
@@ -207,7 +212,7 @@ impl Admins {
 
     /// An illegal name is that of nobody.
     async fn account(&self, name: &str) -> Result<Option<User>, StoreError> {
-        if is_user(name) {
+        if is_valid_user_id(name) {
             self.0.store.admin(name).await
         } else {
             Ok(None)

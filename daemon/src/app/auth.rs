@@ -5,19 +5,19 @@
 //! away after a CONNECT_ERROR, so only a [`AuthRefusal::Final`] may become one.
 
 use super::{
-    accounts::{is_session_id, is_user},
+    accounts::{is_valid_session_id, is_valid_user_id},
     cookie::Keyring,
-    mongo_sessions::SharedSessions,
+    mongo_sessions::MongoSessionCache,
 };
 use crate::{
     cookies,
     ids::ANONYMOUS,
-    relay::{LookError, Relay},
-    reloadable::Live,
+    relay::{Relay, SessionLookupError},
+    reloadable::Reloadable,
 };
 use serde_json::value::RawValue;
 use std::sync::Arc;
-use tidings_storage::{SESSION_KEPT_MS, Session, Store, json};
+use tidings_storage::{EXPIRED_SESSION_RETENTION_MS, Session, Store, json};
 
 /// What a client shows.
 #[derive(Clone, Default)]
@@ -32,7 +32,7 @@ pub struct Credentials {
 
 /// Whom a socket belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Login {
+pub struct Identity {
     /// The session's id; empty where nobody is asked for one.
     pub session: Arc<str>,
     /// The user's id.
@@ -43,23 +43,23 @@ pub struct Login {
 
 /// Why a client is not let in. Nothing changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum AuthRefusal {
+pub enum AuthError {
     /// What was shown is no good and will not become good: CONNECT_ERROR.
     #[error("{message}")]
-    Final {
+    Rejected {
         /// What `data.code` says.
-        code: FinalCode,
+        code: RejectionCode,
         /// What was wrong and what is allowed.
         message: String,
     },
     /// It could not be told: the transport closes, and the client comes again.
     #[error("sessions cannot be checked: {0}")]
-    Unavailable(LookError),
+    Unavailable(SessionLookupError),
 }
 
 /// The codes of a final refusal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FinalCode {
+pub enum RejectionCode {
     /// Session id or user id is not there, or not a string.
     MissingCredentials,
     /// There is no such session, or nobody here signed the cookie.
@@ -78,68 +78,68 @@ enum Mode {
     /// Everyone is who they say.
     Open,
     /// A session is asked for.
-    Sessions(Sources),
+    Sessions(SessionSources),
 }
 
 /// Where sessions are found.
-struct Sources {
+struct SessionSources {
     store: Store,
-    cookie: String,
-    keyring: Live<Keyring>,
+    cookie_name: String,
+    keyring: Reloadable<Keyring>,
     /// Finds sessions of other nodes.
     relay: Option<Arc<Relay>>,
     /// Finds sessions that an application keeps in MongoDB.
-    shared: Option<SharedSessions>,
+    mongo_sessions: Option<MongoSessionCache>,
 }
 
 impl Authenticator {
     /// Lets in whoever has a session in `store`. `cookie` is the name of the session cookie.
     /// With a relay, sessions that other nodes made count as well; with shared ones, those too.
-    pub fn sessions(
+    pub fn with_sessions(
         store: Store,
         cookie: impl Into<String>,
-        keyring: Live<Keyring>,
+        keyring: Reloadable<Keyring>,
         relay: Option<Arc<Relay>>,
-        shared: Option<SharedSessions>,
+        mongo_sessions: Option<MongoSessionCache>,
     ) -> Self {
-        Self(Arc::new(Mode::Sessions(Sources {
+        Self(Arc::new(Mode::Sessions(SessionSources {
             store,
-            cookie: cookie.into(),
+            cookie_name: cookie.into(),
             keyring,
             relay,
-            shared,
+            mongo_sessions,
         })))
     }
 
     /// Lets everyone in, as the user they say they are (`auth.mode = "none"`).
-    pub fn open() -> Self {
+    pub fn allow_all() -> Self {
         Self(Arc::new(Mode::Open))
     }
 
     /// Judges a CONNECT by its `auth` object, as raw JSON, and the handshake's `Cookie` header.
-    pub async fn connect(
+    pub async fn authenticate(
         &self,
         auth: Option<&str>,
         cookie: Option<String>,
         now_ms: u64,
-    ) -> Result<Login, AuthRefusal> {
+    ) -> Result<Identity, AuthError> {
         let credentials = Credentials::parse(auth, cookie);
         match &*self.0 {
-            Mode::Open => Ok(anyone(&credentials.unwrap_or_default())),
+            Mode::Open => Ok(unverified_identity(&credentials.unwrap_or_default())),
             Mode::Sessions(_) => self.check(&credentials?, now_ms).await,
         }
     }
 
     /// The same without waiting; `None` where the store has to be asked.
-    pub fn connect_now(
+    pub fn try_authenticate(
         &self,
         auth: Option<&str>,
         cookie: Option<&str>,
         now_ms: u64,
-    ) -> Option<Result<Login, AuthRefusal>> {
+    ) -> Option<Result<Identity, AuthError>> {
         let credentials = Credentials::parse(auth, cookie.map(str::to_owned));
         let Mode::Sessions(sources) = &*self.0 else {
-            return Some(Ok(anyone(&credentials.unwrap_or_default())));
+            return Some(Ok(unverified_identity(&credentials.unwrap_or_default())));
         };
         let found = credentials.and_then(|credentials| {
             let id = sources.session_id(&credentials)?;
@@ -147,26 +147,29 @@ impl Authenticator {
         });
         match found {
             Ok((id, user)) => {
-                let Some(session) = sources.store.recent_session(&id) else {
-                    let session = sources.shared.as_ref()?.recent(&id, now_ms)?;
+                let Some(session) = sources.store.cached_session(&id) else {
+                    let session = sources.mongo_sessions.as_ref()?.get_cached(&id, now_ms)?;
                     if user.as_ref().is_some_and(|user| *user != session.user) {
                         // It may have become another's.
                         return None;
                     }
-                    return Some(judge(Some(session), user.as_deref(), now_ms));
+                    return Some(validate_session(Some(session), user.as_deref(), now_ms));
                 };
                 // Another node may have given it another end.
                 let relay = sources.relay.as_ref();
-                let is_shared = relay.is_some_and(|it| it.cluster().is_some());
+                let is_clustered = relay.is_some_and(|it| it.cluster().is_some());
                 // The store may have forgotten it.
-                let is_gone = session.expires_ms.saturating_add(SESSION_KEPT_MS) <= now_ms;
-                if is_gone || is_shared && session.expires_ms <= now_ms {
+                let is_gone = session
+                    .expires_ms
+                    .saturating_add(EXPIRED_SESSION_RETENTION_MS)
+                    <= now_ms;
+                if is_gone || is_clustered && session.expires_ms <= now_ms {
                     return None;
                 }
-                Some(judge(Some(session), user.as_deref(), now_ms))
+                Some(validate_session(Some(session), user.as_deref(), now_ms))
             }
-            Err(AuthRefusal::Unavailable(_)) => None,
-            Err(refusal) => Some(Err(refusal)),
+            Err(AuthError::Unavailable(_)) => None,
+            Err(error) => Some(Err(error)),
         }
     }
 
@@ -175,64 +178,74 @@ impl Authenticator {
         &self,
         credentials: &Credentials,
         now_ms: u64,
-    ) -> Result<Login, AuthRefusal> {
+    ) -> Result<Identity, AuthError> {
         let Mode::Sessions(sources) = &*self.0 else {
-            return Ok(anyone(credentials));
+            return Ok(unverified_identity(credentials));
         };
         let id = sources.session_id(credentials)?;
-        let session = match &sources.shared {
-            None => elsewhere(sources, &id).await,
-            Some(shared) => match sources.store.session(&id).await {
+        let session = match &sources.mongo_sessions {
+            None => find_embedded_session(sources, &id).await,
+            Some(mongo_sessions) => match sources.store.session(&id).await {
                 Ok(Some(own)) if own.expires_ms > now_ms => Ok(Some(own)),
-                _ => match shared.session(&id, credentials.user_id.as_deref()).await {
+                _ => match mongo_sessions
+                    .session(&id, credentials.user_id.as_deref())
+                    .await
+                {
                     Ok(Some(session)) => Ok(Some(session)),
-                    found => match elsewhere(sources, &id).await {
+                    found => match find_embedded_session(sources, &id).await {
                         // Whether it is in MongoDB is not known.
-                        Ok(None) => found.map_err(LookError::Shared),
+                        Ok(None) => found.map_err(SessionLookupError::Mongo),
                         session => session,
                     },
                 },
             },
         };
-        let session = session.map_err(AuthRefusal::Unavailable)?;
-        judge(session, credentials.user_id.as_deref(), now_ms)
+        let session = session.map_err(AuthError::Unavailable)?;
+        validate_session(session, credentials.user_id.as_deref(), now_ms)
     }
 }
 
-impl Sources {
+impl SessionSources {
     /// Returns the id of the session that a client presents.
-    fn session_id(&self, credentials: &Credentials) -> Result<String, AuthRefusal> {
-        let keyring = self.keyring.now();
-        let id = credentials.session(&self.cookie, &keyring);
+    fn session_id(&self, credentials: &Credentials) -> Result<String, AuthError> {
+        let keyring = self.keyring.load();
+        let id = credentials.presented_session_id(&self.cookie_name, &keyring);
         let is_unsigned = credentials.session_id.is_none()
             && matches!(
                 id,
-                Err(AuthRefusal::Final {
-                    code: FinalCode::InvalidSession,
+                Err(AuthError::Rejected {
+                    code: RejectionCode::InvalidSession,
                     ..
                 })
             );
         // A node out of reach may have generated the secret that signed it.
         let is_isolated = || self.relay.as_ref().is_some_and(|it| !it.is_authoritative());
         if is_unsigned && keyring.is_generated() && is_isolated() {
-            return Err(AuthRefusal::Unavailable(LookError::Isolated));
+            return Err(AuthError::Unavailable(SessionLookupError::Isolated));
         }
         id
     }
 }
 
 /// An embedded session, of this node or another.
-async fn elsewhere(sources: &Sources, id: &str) -> Result<Option<Session>, LookError> {
+async fn find_embedded_session(
+    sources: &SessionSources,
+    id: &str,
+) -> Result<Option<Session>, SessionLookupError> {
     match &sources.relay {
         Some(relay) => relay.session(id).await,
-        None => sources.store.session(id).await.map_err(LookError::Store),
+        None => sources
+            .store
+            .session(id)
+            .await
+            .map_err(SessionLookupError::Store),
     }
 }
 
 impl Credentials {
     /// Takes the `auth` object of a CONNECT apart. `null` counts as not there.
-    pub fn parse(auth: Option<&str>, cookie: Option<String>) -> Result<Self, AuthRefusal> {
-        let no_object = || not_strings("auth must be an object with");
+    pub fn parse(auth: Option<&str>, cookie: Option<String>) -> Result<Self, AuthError> {
+        let no_object = || invalid_auth_payload("auth must be an object with");
         let [session_id, user_id] = match auth {
             None => [None; 2],
             // Clients put others in as well.
@@ -242,97 +255,103 @@ impl Credentials {
             Some(_) => return Err(no_object()),
         };
         Ok(Self {
-            session_id: string("sessionID", session_id)?,
-            user_id: string("userId", user_id)?,
+            session_id: optional_string("sessionID", session_id)?,
+            user_id: optional_string("userId", user_id)?,
             cookie,
         })
     }
 
     /// The id of the session that is shown, which may not exist.
-    fn session(&self, cookie: &str, keyring: &Keyring) -> Result<String, AuthRefusal> {
+    fn presented_session_id(&self, cookie: &str, keyring: &Keyring) -> Result<String, AuthError> {
         let id = match &self.session_id {
-            Some(_) if self.user_id.is_none() => return Err(missing("userId is")),
+            Some(_) if self.user_id.is_none() => return Err(missing_credentials("userId is")),
             Some(id) => id.clone(),
-            None => self.cookie_session(cookie, keyring)?,
+            None => self.session_id_from_cookie(cookie, keyring)?,
         };
-        is_session_id(&id).then_some(id).ok_or_else(unknown_session)
+        is_valid_session_id(&id)
+            .then_some(id)
+            .ok_or_else(unknown_session)
     }
 
     /// The session id of the first cookie of this name that is signed.
-    fn cookie_session(&self, name: &str, keyring: &Keyring) -> Result<String, AuthRefusal> {
+    fn session_id_from_cookie(&self, name: &str, keyring: &Keyring) -> Result<String, AuthError> {
         let mut values = cookies::values(self.cookie.as_deref().unwrap_or_default(), name);
         let first = values.next().ok_or_else(|| match self.user_id {
-            Some(_) => missing("sessionID is"),
-            None => missing("sessionID and userId are"),
+            Some(_) => missing_credentials("sessionID is"),
+            None => missing_credentials("sessionID and userId are"),
         })?;
         let signed = std::iter::once(first)
             .chain(values)
             .find_map(|value| keyring.verify(value));
         signed.ok_or_else(|| {
             let message = format!("the cookie {name} is not signed with a secret of this server");
-            refused(FinalCode::InvalidSession, message)
+            rejected(RejectionCode::InvalidSession, message)
         })
     }
 }
 
-fn string(name: &str, value: Option<&RawValue>) -> Result<Option<String>, AuthRefusal> {
+fn optional_string(name: &str, value: Option<&RawValue>) -> Result<Option<String>, AuthError> {
     let text = value
         .filter(|value| value.get() != "null")
-        .map(|value| tidings_base::id::text(value).ok_or(()))
+        .map(|value| tidings_base::id::from_json(value).ok_or(()))
         .transpose();
-    text.map_err(|()| not_strings(&format!("{name} is not a string: auth needs")))
+    text.map_err(|()| invalid_auth_payload(&format!("{name} is not a string: auth needs")))
 }
 
-fn judge(session: Option<Session>, user: Option<&str>, now_ms: u64) -> Result<Login, AuthRefusal> {
+fn validate_session(
+    session: Option<Session>,
+    user: Option<&str>,
+    now_ms: u64,
+) -> Result<Identity, AuthError> {
     let session = session.ok_or_else(unknown_session)?;
     if user.is_some_and(|user| user != session.user) {
         let message = "the session belongs to another user";
-        return Err(refused(FinalCode::UserMismatch, message));
+        return Err(rejected(RejectionCode::UserMismatch, message));
     }
     if session.expires_ms <= now_ms {
         let message = "the session has expired, log in again";
-        return Err(refused(FinalCode::ExpiredSession, message));
+        return Err(rejected(RejectionCode::ExpiredSession, message));
     }
-    Ok(Login {
+    Ok(Identity {
         session: session.id.into(),
         user: session.user.into(),
         expires_ms: session.expires_ms,
     })
 }
 
-fn anyone(credentials: &Credentials) -> Login {
+fn unverified_identity(credentials: &Credentials) -> Identity {
     let user = credentials
         .user_id
         .as_deref()
-        .filter(|user| is_user(user))
+        .filter(|user| is_valid_user_id(user))
         .unwrap_or(ANONYMOUS);
-    Login {
+    Identity {
         session: "".into(),
         user: user.into(),
         expires_ms: u64::MAX,
     }
 }
 
-fn missing(what: &str) -> AuthRefusal {
-    not_strings(&format!("{what} missing: auth needs"))
+fn missing_credentials(prefix: &str) -> AuthError {
+    invalid_auth_payload(&format!("{prefix} missing: auth needs"))
 }
 
-fn not_strings(what: &str) -> AuthRefusal {
-    let message = format!("{what} the strings sessionID and userId");
-    refused(FinalCode::MissingCredentials, message)
+fn invalid_auth_payload(prefix: &str) -> AuthError {
+    let message = format!("{prefix} the strings sessionID and userId");
+    rejected(RejectionCode::MissingCredentials, message)
 }
 
-fn refused(code: FinalCode, message: impl Into<String>) -> AuthRefusal {
+fn rejected(code: RejectionCode, message: impl Into<String>) -> AuthError {
     let message = message.into();
-    AuthRefusal::Final { code, message }
+    AuthError::Rejected { code, message }
 }
 
-fn unknown_session() -> AuthRefusal {
+fn unknown_session() -> AuthError {
     let message = "there is no such session, log in again";
-    refused(FinalCode::InvalidSession, message)
+    rejected(RejectionCode::InvalidSession, message)
 }
 
-impl FinalCode {
+impl RejectionCode {
     /// The code as clients see it.
     pub fn as_str(self) -> &'static str {
         match self {

@@ -33,48 +33,48 @@ use std::{
 
 use serde_json::{json, value::RawValue};
 
-use counted::Ledger;
-pub use linked::Linked;
-use params::Failure;
-use pending::Pending;
-use reply::{error_event, raw, refused};
-pub use snapshot::Snapshots;
+use counted::CountedSubscriptions;
+pub use linked::LinkedNamespaces;
+use params::EventError;
+use pending::PendingSubscriptions;
+use reply::{error_event, error_reply, to_raw_json};
+pub use snapshot::SnapshotReader;
 use subscribe::Outcome;
 
-use super::auth::{AuthRefusal, Authenticator, Login};
+use super::auth::{AuthError, Authenticator, Identity};
 use crate::{
     clock::now_ms,
     config::{Channel, Class},
     event::RoomClass,
     handler::{
-        Admission, BoxFuture, ClientEvent, ConnectRequest, Effect, Handler, Handshake,
-        NamespaceRules, Refusal, SocketContext, SocketView,
+        Admission, BoxFuture, ClientEvent, ConnectError, ConnectRequest, Effect, Handler,
+        Handshake, NamespaceRules, SocketContext, SocketView,
     },
     hooks::Hooks,
-    ids::{ANONYMOUS, stranger},
+    ids::{ANONYMOUS, anonymous_user},
     limits::Limits,
     protocol::reason::Reason,
     rejection_log::{self, Cause},
-    reloadable::Live,
+    reloadable::Reloadable,
 };
 
 /// The default handler; a cheap handle.
 #[derive(Clone)]
 pub struct Channels {
     /// A reload may change them, but not what an existing room promises.
-    channels: Live<BTreeMap<String, Channel>>,
+    channels: Reloadable<BTreeMap<String, Channel>>,
     namespaces: Arc<BTreeSet<String>>,
     /// Whether recoverable rooms are recovered.
-    recovery: bool,
+    recovery_enabled: bool,
     authenticator: Authenticator,
     limits: Limits,
-    ledger: Ledger,
-    snapshots: Option<Snapshots>,
-    linked: Linked,
+    counted: CountedSubscriptions,
+    snapshots: Option<SnapshotReader>,
+    linked: LinkedNamespaces,
     hooks: Hooks,
-    pending: Pending,
+    pending: PendingSubscriptions,
     /// Requests that were answered later.
-    claims: Arc<AtomicU64>,
+    next_claim_id: Arc<AtomicU64>,
 }
 
 impl Channels {
@@ -82,29 +82,29 @@ impl Channels {
     /// `snapshots` is where those come from.
     pub fn new(
         namespaces: impl IntoIterator<Item = String>,
-        channels: Live<BTreeMap<String, Channel>>,
+        channels: Reloadable<BTreeMap<String, Channel>>,
         authenticator: Authenticator,
         limits: Limits,
-        recovery: bool,
-        snapshots: Option<Snapshots>,
+        recovery_enabled: bool,
+        snapshots: Option<SnapshotReader>,
     ) -> Self {
         Self {
             channels,
             namespaces: Arc::new(namespaces.into_iter().collect()),
-            recovery,
+            recovery_enabled,
             authenticator,
             limits,
-            ledger: Ledger::default(),
+            counted: CountedSubscriptions::default(),
             snapshots,
-            linked: Linked::default(),
+            linked: LinkedNamespaces::default(),
             hooks: Hooks::default(),
-            pending: Pending::default(),
-            claims: Arc::default(),
+            pending: PendingSubscriptions::default(),
+            next_claim_id: Arc::default(),
         }
     }
 
     /// The same, with namespaces whose clients belong to linked backends.
-    pub fn with_linked(self, linked: Linked) -> Self {
+    pub fn with_linked(self, linked: LinkedNamespaces) -> Self {
         Self { linked, ..self }
     }
 
@@ -114,58 +114,62 @@ impl Channels {
     }
 
     /// Whether a channel is offered in a namespace. The built-in ones go when a backend gets theirs.
-    fn is_in(&self, channel: &Channel, namespace: &str) -> bool {
-        channel.namespace == namespace && !self.linked.has_unnamed(namespace)
+    fn is_offered_in(&self, channel: &Channel, namespace: &str) -> bool {
+        channel.namespace == namespace && !self.linked.is_implicitly_linked(namespace)
     }
 
     /// Whether a room is one that a channel leads to, and so counts as a subscription.
     fn is_subscription(&self, namespace: &str, room: &str) -> bool {
         self.channels
-            .now()
+            .load()
             .values()
-            .filter(|channel| self.is_in(channel, namespace))
+            .filter(|channel| self.is_offered_in(channel, namespace))
             .any(|channel| channel.rooms.iter().any(|template| template.matches(room)))
     }
 
     /// Counts an event of a user; refused events are told, and abuse ends the socket.
-    fn count(&self, context: &mut SocketContext<'_>) -> Result<(), Failure> {
+    fn check_rate_limit(&self, context: &mut SocketContext<'_>) -> Result<(), EventError> {
         let user = context.socket.user.map_or(ANONYMOUS, |user| user);
-        let Err(refused) = self.limits.event(user, now_ms()) else {
+        let Err(refused) = self.limits.check_event(user, now_ms()) else {
             return Ok(());
         };
         let seconds = refused.retry_after.seconds();
-        if refused.abuse {
+        if refused.is_abuse {
             let message = "disconnected: events went on long after the limit was reached";
-            let failure = Failure {
+            let failure = EventError {
                 retry_after: Some(seconds),
-                ..Failure::new("rate_limited", message)
+                ..EventError::new("rate_limited", message)
             };
             context.emit(error_event(&failure));
-            context.ask(Effect::Disconnect { close: false });
+            context.push_effect(Effect::Disconnect { close: false });
         }
         let message = format!("too many events, try again in {seconds} s");
-        Err(Failure {
+        Err(EventError {
             retry_after: Some(seconds),
-            ..Failure::new("rate_limited", message)
+            ..EventError::new("rate_limited", message)
         })
     }
 }
 
 impl Handler for Channels {
     fn namespace(&self, name: &str) -> Option<NamespaceRules> {
-        let is_recoverable =
-            |channel: &Channel| self.is_in(channel, name) && channel.class == Class::Recoverable;
-        let lasts = self.namespaces.contains(name);
-        let is_known = lasts || self.linked.has(name);
+        let is_recoverable = |channel: &Channel| {
+            self.is_offered_in(channel, name) && channel.class == Class::Recoverable
+        };
+        let is_static = self.namespaces.contains(name);
+        let is_known = is_static || self.linked.contains(name);
         is_known.then(|| NamespaceRules {
-            recoverable: self.recovery && self.channels.now().values().any(is_recoverable),
-            lasts,
+            recoverable: self.recovery_enabled && self.channels.load().values().any(is_recoverable),
+            is_static,
         })
     }
 
     fn class(&self, namespace: &str, room: &str) -> RoomClass {
-        let channels = self.channels.now();
-        for channel in channels.values().filter(|it| self.is_in(it, namespace)) {
+        let channels = self.channels.load();
+        for channel in channels
+            .values()
+            .filter(|it| self.is_offered_in(it, namespace))
+        {
             if channel.rooms.iter().any(|template| template.matches(room)) {
                 return match channel.class {
                     Class::Live => RoomClass::Live,
@@ -178,14 +182,14 @@ impl Handler for Channels {
     }
 
     fn has_presence(&self, namespace: &str, room: &str) -> bool {
-        let channels = self.channels.now();
-        let mut told = channels
+        let channels = self.channels.load();
+        let mut with_presence = channels
             .values()
-            .filter(|channel| channel.presence && self.is_in(channel, namespace));
-        told.any(|channel| channel.rooms.iter().any(|template| template.matches(room)))
+            .filter(|channel| channel.presence && self.is_offered_in(channel, namespace));
+        with_presence.any(|channel| channel.rooms.iter().any(|template| template.matches(room)))
     }
 
-    fn connect(&self, request: ConnectRequest) -> BoxFuture<Result<Admission, Refusal>> {
+    fn connect(&self, request: ConnectRequest) -> BoxFuture<Result<Admission, ConnectError>> {
         if let Some(admission) = self.linked.admission(&request.namespace) {
             return Box::pin(std::future::ready(Ok(admission)));
         }
@@ -194,45 +198,48 @@ impl Handler for Channels {
             let auth = request.auth.as_deref().map(RawValue::get);
             let cookie = request.handshake.cookie.clone();
             let login = authenticator
-                .connect(auth, cookie, now_ms())
+                .authenticate(auth, cookie, now_ms())
                 .await
-                .map_err(|it| refusal(it, &request.handshake))?;
+                .map_err(|it| connect_error(it, &request.handshake))?;
             Ok(admission(login))
         })
     }
 
-    fn connect_now(&self, request: &ConnectRequest) -> Option<Result<Admission, Refusal>> {
+    fn connect_now(&self, request: &ConnectRequest) -> Option<Result<Admission, ConnectError>> {
         if let Some(admission) = self.linked.admission(&request.namespace) {
             return Some(Ok(admission));
         }
         let auth = request.auth.as_deref().map(RawValue::get);
         let cookie = request.handshake.cookie.as_deref();
-        let decided = self.authenticator.connect_now(auth, cookie, now_ms())?;
-        let refused = |it| refusal(it, &request.handshake);
-        Some(decided.map(admission).map_err(refused))
+        let result = self
+            .authenticator
+            .try_authenticate(auth, cookie, now_ms())?;
+        let refused = |it| connect_error(it, &request.handshake);
+        Some(result.map(admission).map_err(refused))
     }
 
-    fn asks_first(&self, namespace: &str) -> bool {
-        self.hooks.decide(namespace)
+    fn requires_approval(&self, namespace: &str) -> bool {
+        self.hooks.has_connect_hook(namespace)
     }
 
-    fn arrives(&self, context: &mut SocketContext<'_>) {
-        self.hooks.arrives(context, Self::turn_away);
+    fn approval_requested(&self, context: &mut SocketContext<'_>) {
+        self.hooks
+            .request_admission(context, Self::reject_connection);
     }
 
     fn connected(&self, context: &mut SocketContext<'_>) {
-        self.hooks.came(&context.socket);
+        self.hooks.on_connect(&context.socket);
         // A recovered socket is in rooms that were counted on its earlier connection.
         let Some(user) = context.socket.user else {
             return;
         };
         for room in context.rooms {
             if self.is_subscription(context.socket.namespace, room)
-                && self.ledger.add(context.socket.id, room)
+                && self.counted.add(context.socket.id, room)
                 && self.limits.subscribe(user, room, now_ms()).is_err()
             {
                 // The limit was lowered: the room stays, uncounted.
-                self.ledger.remove(context.socket.id, room);
+                self.counted.remove(context.socket.id, room);
             }
         }
         if !context.socket.recovered {
@@ -241,54 +248,54 @@ impl Handler for Channels {
     }
 
     fn event(&self, context: &mut SocketContext<'_>, event: ClientEvent<'_>) {
-        let decided = match self.count(context) {
-            Ok(()) => match self.is_of_channel(context.socket.namespace, &event.event.name) {
-                true => self.decide(context, &event),
-                false => match self.pass_on(context, &event) {
-                    Ok(true) => Ok(Outcome::Later),
-                    Ok(false) => self.decide(context, &event),
+        let result = match self.check_rate_limit(context) {
+            Ok(()) => match self.is_channel_event(context.socket.namespace, &event.event.name) {
+                true => self.handle_channel_event(context, &event),
+                false => match self.forward_to_hook(context, &event) {
+                    Ok(true) => Ok(Outcome::Deferred),
+                    Ok(false) => self.handle_channel_event(context, &event),
                     Err(failure) => Err(failure),
                 },
             },
             Err(failure) => Err(failure),
         };
-        match (decided, event.ack) {
-            (Ok(Outcome::Done(answer)), Some(id)) => context.ack(id, answer),
+        match (result, event.ack) {
+            (Ok(Outcome::Reply(reply)), Some(id)) => context.ack(id, reply),
             (Ok(_), _) => {}
             (Err(failure), Some(id)) => {
-                context.ack(id, refused(&failure));
+                context.ack(id, error_reply(&failure));
             }
             (Err(failure), None) => context.emit(error_event(&failure)),
         }
     }
 
     fn is_linked(&self, namespace: &str) -> bool {
-        self.linked.has(namespace)
+        self.linked.contains(namespace)
     }
 
-    fn answers(&self, namespace: &str, event: &str) -> bool {
-        self.is_of_channel(namespace, event)
+    fn handles_event(&self, namespace: &str, event: &str) -> bool {
+        self.is_channel_event(namespace, event)
     }
 
-    fn expects_backends(&self) -> bool {
-        self.linked.is_any()
+    fn has_linked_namespaces(&self) -> bool {
+        self.linked.any_linked()
     }
 
-    fn gives_way(&self) -> BoxFuture<bool> {
-        self.linked.meet(&self.channels.now())
+    fn yield_to_linked_server(&self) -> BoxFuture<bool> {
+        self.linked.yield_to_server(&self.channels.load())
     }
 
     fn keeps_handshake(&self) -> bool {
-        self.linked.is_any()
+        self.linked.any_linked()
     }
 
     fn server_event(&self, event: &str, args: &[Box<RawValue>]) -> Option<Box<RawValue>> {
-        self.hooks.answer_peer(event, args)
+        self.hooks.handle_peer_query(event, args)
     }
 
     fn disconnected(&self, socket: &SocketView<'_>, reason: Reason) {
-        self.hooks.went(socket, reason);
-        let rooms = self.ledger.clear(socket.id);
+        self.hooks.on_disconnect(socket, reason);
+        let rooms = self.counted.clear(socket.id);
         if let Some(user) = socket.user {
             rooms
                 .iter()
@@ -303,11 +310,11 @@ pub fn user_room(user: &str) -> Arc<str> {
 }
 
 /// Whom a client is let in as, and into which rooms.
-fn admission(login: Login) -> Admission {
+fn admission(login: Identity) -> Admission {
     let has_session = !login.session.is_empty();
     let user: Arc<str> = match &*login.user {
         // Strangers must not share limits.
-        ANONYMOUS if !has_session => stranger(),
+        ANONYMOUS if !has_session => anonymous_user(),
         _ => login.user,
     };
     Admission {
@@ -319,21 +326,21 @@ fn admission(login: Login) -> Admission {
 }
 
 /// A refusal at CONNECT as the protocol reports it. The log hears why: a page often shows nothing.
-fn refusal(refusal: AuthRefusal, client: &Handshake) -> Refusal {
-    match refusal {
-        AuthRefusal::Final { code, message } => {
+fn connect_error(error: AuthError, client: &Handshake) -> ConnectError {
+    match error {
+        AuthError::Rejected { code, message } => {
             let code = code.as_str();
             let example = || format!("{code}: {message}, from {}", client.ip);
-            rejection_log::refused(Cause::Session, example);
+            rejection_log::log_rejection(Cause::InvalidSession, example);
             let data = json!({ "code": code });
-            Refusal::Final {
+            ConnectError::Permanent {
                 message,
-                data: Some(raw(&data)),
+                data: Some(to_raw_json(&data)),
             }
         }
-        AuthRefusal::Unavailable(error) => {
+        AuthError::Unavailable(error) => {
             tracing::warn!(%error, "a session could not be checked");
-            Refusal::Passing(Reason::Unavailable)
+            ConnectError::Transient(Reason::Unavailable)
         }
     }
 }

@@ -12,9 +12,9 @@ use sha2::Sha256;
 use std::fmt::{self, Debug, Formatter};
 use subtle::{Choice, ConstantTimeEq};
 
-const PREFIX: &str = "s:";
+const SIGNED_PREFIX: &str = "s:";
 /// What `encodeURIComponent` escapes (ECMA-262, 19.2.6.4).
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+const URI_COMPONENT_ESCAPE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
     .remove(b'.')
@@ -30,7 +30,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
 #[derive(Clone)]
 pub struct Keyring {
     signer: Hmac<Sha256>,
-    others: Vec<Hmac<Sha256>>,
+    verifiers: Vec<Hmac<Sha256>>,
     /// Whether nodes generated the secrets, so that another node may have more.
     is_generated: bool,
 }
@@ -43,7 +43,7 @@ impl Keyring {
         });
         Some(Self {
             signer: keys.next()?,
-            others: keys.collect(),
+            verifiers: keys.collect(),
             is_generated: false,
         })
     }
@@ -63,16 +63,16 @@ impl Keyring {
 
     /// The cookie's value for a session id.
     pub fn sign(&self, id: &str) -> String {
-        let signed = format!("{PREFIX}{id}.{}", signature(&self.signer, id));
-        utf8_percent_encode(&signed, ESCAPED).to_string()
+        let signed = format!("{SIGNED_PREFIX}{id}.{}", signature(&self.signer, id));
+        utf8_percent_encode(&signed, URI_COMPONENT_ESCAPE_SET).to_string()
     }
 
     /// The session id in a cookie's value, if one of the secrets signed it. Takes the same time
     /// whichever secret did, and wherever a wrong signature differs.
     pub fn verify(&self, value: &str) -> Option<String> {
         let decoded = percent_decode_str(value).decode_utf8().ok()?;
-        let (id, given) = decoded.strip_prefix(PREFIX)?.rsplit_once('.')?;
-        let keys = std::iter::once(&self.signer).chain(&self.others);
+        let (id, given) = decoded.strip_prefix(SIGNED_PREFIX)?.rsplit_once('.')?;
+        let keys = std::iter::once(&self.signer).chain(&self.verifiers);
         let found = keys.fold(Choice::from(0), |found, key| {
             found | signature(key, id).as_bytes().ct_eq(given.as_bytes())
         });
@@ -82,7 +82,7 @@ impl Keyring {
 
 impl Debug for Keyring {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        write!(f, "Keyring({} secrets)", 1 + self.others.len())
+        write!(f, "Keyring({} secrets)", 1 + self.verifiers.len())
     }
 }
 
@@ -101,7 +101,7 @@ mod tests {
 
     /// Made with Node's own crypto: `'s:' + id + '.' + createHmac('sha256', secret).update(id)
     /// .digest('base64')` without padding, through `encodeURIComponent`.
-    const FROM_NODE: [(&str, &str, &str); 3] = [
+    const NODE_TEST_VECTORS: [(&str, &str, &str); 3] = [
         (
             "keyboard cat",
             "Xc8qWv1nB0pZ_aR-7yTt3LkMdEfGhJ2u",
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn signs_and_verifies_as_express_session_does() {
-        for (secret, id, value) in FROM_NODE {
+        for (secret, id, value) in NODE_TEST_VECTORS {
             let ring = Keyring::new([secret]).unwrap();
             assert_eq!(ring.sign(id), value);
             assert_eq!(ring.verify(value).as_deref(), Some(id));
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unsigned_value_is_no_session() {
+    fn unsigned_values_are_rejected() {
         let ring = Keyring::new(["secret"]).unwrap();
         let good = ring.sign("abc");
         let unpadded = good.strip_prefix("s%3Aabc.").unwrap();
@@ -175,7 +175,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_signed_is_verified(secret in any::<String>(), id in any::<String>()) {
+        fn sign_and_verify_round_trip(secret in any::<String>(), id in any::<String>()) {
             let ring = Keyring::new([&secret]).unwrap();
             let value = ring.sign(&id);
             prop_assert!(value.bytes().all(|b| b.is_ascii_graphic() && !b"\";,\\".contains(&b)));
@@ -183,7 +183,7 @@ mod tests {
         }
 
         #[test]
-        fn no_changed_byte_verifies(
+        fn tampered_cookie_is_rejected(
             id in "[a-zA-Z0-9_-]{1,40}",
             at in any::<Index>(),
             by in 1..64_u8,
@@ -200,9 +200,9 @@ mod tests {
         }
 
         #[test]
-        fn whatever_comes_takes_little_memory(value in "(s%3A|s:)?(%41|%ff|a|[.]|=){0,200}", times in 1..90_usize) {
+        fn verify_uses_bounded_memory(value in "(s%3A|s:)?(%41|%ff|a|[.]|=){0,200}", times in 1..90_usize) {
             let (ring, value) = (Keyring::new(["secret"]).unwrap(), value.repeat(times));
-            tidings_bounds::within(10, value.as_bytes(), || ring.verify(&value));
+            tidings_bounds::assert_memory_bound(10, value.as_bytes(), || ring.verify(&value));
         }
 
         #[test]

@@ -8,18 +8,18 @@
 mod machine;
 mod scopes;
 
-use super::accounts::{AccountError, check_name, invalid, rfc3339};
+use super::accounts::{AccountError, invalid, rfc3339, validate_name};
 use crate::{
     clock::now_ms,
     limits::{
         RetryAfter,
-        window::{SlidingWindow, Verdict},
+        window::{HitResult, SlidingWindow},
     },
     locks::lock,
-    passwords::Passwords,
+    passwords::PasswordPool,
     random,
-    relay::{LookError, Relay},
-    reloadable::Live,
+    relay::{Relay, SessionLookupError},
+    reloadable::Reloadable,
 };
 pub use scopes::{Scope, Scopes};
 use serde::Serialize;
@@ -29,42 +29,42 @@ use std::sync::{Arc, Mutex, OnceLock};
 use subtle::ConstantTimeEq;
 use tidings_storage::{AccountTable, ApiKey, Store};
 
-const PREFIX: &str = "tk_";
+const KEY_PREFIX: &str = "tk_";
 /// 59 random bits: keys do not meet by chance.
 const ID_LEN: usize = 10;
 /// 190 random bits.
 const SECRET_LEN: usize = 32;
 /// How many wrong secrets are hashed for one key in a minute.
-const CHECKS_PER_MINUTE: u32 = 10;
+const MAX_HASH_CHECKS_PER_MINUTE: u32 = 10;
 /// The id of the key that the configuration brings.
-const CONFIGURED: &str = "configured";
+const CONFIGURED_KEY_ID: &str = "configured";
 
 /// The API keys; a cheap handle.
 #[derive(Clone)]
-pub struct Keys(Arc<Inner>);
+pub struct ApiKeys(Arc<Inner>);
 
 struct Inner {
     store: Store,
-    passwords: Passwords,
+    passwords: PasswordPool,
     /// The way to the other nodes; none where no node runs.
     relay: Option<Arc<Relay>>,
     /// The configured key, if there is one.
-    configured: Live<Option<Fingerprint>>,
+    configured: Reloadable<Option<Fingerprint>>,
     /// The one that is in a file.
-    of_machine: OnceLock<machine::OfMachine>,
-    known: Mutex<Known>,
+    machine_key: OnceLock<machine::MachineKey>,
+    cache: Mutex<KeyCache>,
     /// Held while a secret is hashed: those who come with the same key meanwhile find it
     /// remembered.
-    slow: tokio::sync::Mutex<()>,
+    hash_lock: tokio::sync::Mutex<()>,
 }
 
 /// What is remembered of stored keys, and so no larger than their number.
 #[derive(Default)]
-struct Known {
+struct KeyCache {
     /// Keys that have been used.
     verified: HashMap<String, (Fingerprint, Caller)>,
     /// Checks of keys that have not.
-    checks: HashMap<String, SlidingWindow>,
+    attempts: HashMap<String, SlidingWindow>,
 }
 
 /// The SHA-256 of a secret with so many random bits that nobody can go back from it.
@@ -81,7 +81,7 @@ pub struct Caller {
 
 /// Why a request is not let in.
 #[derive(Debug, thiserror::Error)]
-pub enum KeyRefusal {
+pub enum KeyError {
     /// There is no such key.
     #[error("the API key is missing, wrong or revoked")]
     Unauthorized,
@@ -90,7 +90,7 @@ pub enum KeyRefusal {
     Forbidden(Scope),
     /// Too many wrong keys were tried.
     #[error("too many wrong API keys: {0}")]
-    Limited(RetryAfter),
+    RateLimited(RetryAfter),
     /// It cannot be told now.
     #[error("the API key cannot be checked: {0}")]
     Unavailable(AccountError),
@@ -117,11 +117,11 @@ pub struct NewKey {
     pub view: KeyView,
 }
 
-impl Keys {
+impl ApiKeys {
     /// The keys in `store`, and one that the configuration brings, which has all scopes.
     pub fn new(
         store: Store,
-        passwords: Passwords,
+        passwords: PasswordPool,
         configured: Option<&str>,
         relay: Option<Arc<Relay>>,
     ) -> Self {
@@ -129,32 +129,32 @@ impl Keys {
             store,
             passwords,
             relay,
-            configured: Live::new(configured.map(fingerprint)),
-            of_machine: OnceLock::new(),
-            known: Mutex::default(),
-            slow: tokio::sync::Mutex::new(()),
+            configured: Reloadable::new(configured.map(fingerprint)),
+            machine_key: OnceLock::new(),
+            cache: Mutex::default(),
+            hash_lock: tokio::sync::Mutex::new(()),
         }))
     }
 
     /// Whose key this is.
-    pub async fn verify(&self, token: &str, now_ms: u64) -> Result<Caller, KeyRefusal> {
+    pub async fn verify(&self, token: &str, now_ms: u64) -> Result<Caller, KeyError> {
         if self.is_configured(token) {
             return Ok(Caller {
-                key: CONFIGURED.into(),
+                key: CONFIGURED_KEY_ID.into(),
                 scopes: Scopes::ALL,
             });
         }
-        if let Some(caller) = self.of_machine(token) {
+        if let Some(caller) = self.verify_machine_key(token) {
             return Ok(caller);
         }
-        let (id, secret) = split(token).ok_or(KeyRefusal::Unauthorized)?;
-        if let Some(judged) = self.recall(id, secret) {
-            return judged;
+        let (id, secret) = parse_token(token).ok_or(KeyError::Unauthorized)?;
+        if let Some(result) = self.verify_cached(id, secret) {
+            return result;
         }
-        let _slow = self.0.slow.lock().await;
-        match self.recall(id, secret) {
-            Some(judged) => judged,
-            None => self.check(id, secret, now_ms).await,
+        let _hash_guard = self.0.hash_lock.lock().await;
+        match self.verify_cached(id, secret) {
+            Some(result) => result,
+            None => self.verify_hash(id, secret, now_ms).await,
         }
     }
 
@@ -164,9 +164,9 @@ impl Keys {
     }
 
     fn is_configured(&self, token: &str) -> bool {
-        let configured = self.0.configured.now();
-        let right = |right: &Fingerprint| same(right, &fingerprint(token));
-        configured.as_ref().as_ref().is_some_and(right)
+        let configured = self.0.configured.load();
+        let matches = |matches: &Fingerprint| constant_time_eq(matches, &fingerprint(token));
+        configured.as_ref().as_ref().is_some_and(matches)
     }
 
     /// Makes a key.
@@ -176,9 +176,9 @@ impl Keys {
         scopes: Scopes,
         now_ms: u64,
     ) -> Result<NewKey, AccountError> {
-        check_name("the name of a key", name)?;
+        validate_name("the name of a key", name)?;
         if scopes == Scopes::NONE {
-            return wrong_scopes();
+            return invalid_scopes();
         }
         let (id, secret) = (random::base62(ID_LEN), random::base62(SECRET_LEN));
         let key = ApiKey {
@@ -191,7 +191,7 @@ impl Keys {
             created_ms: now_ms,
             id,
         };
-        let token = format!("{PREFIX}{}_{secret}", key.id);
+        let token = format!("{KEY_PREFIX}{}_{secret}", key.id);
         let view = KeyView::from(&key);
         self.0.store.put_key(key).await?;
         self.replicate(&view.id).await;
@@ -206,8 +206,8 @@ impl Keys {
 
     /// Ends a key: once this returns, it lets nobody in.
     pub async fn revoke(&self, id: &str) -> Result<(), AccountError> {
-        let deleted = is_id(id) && self.0.store.delete_key(id, now_ms()).await?;
-        self.forget(id);
+        let deleted = is_key_id(id) && self.0.store.delete_key(id, now_ms()).await?;
+        self.invalidate(id);
         if !deleted {
             return Err(AccountError::NotFound("key"));
         }
@@ -222,87 +222,91 @@ impl Keys {
     }
 
     /// What is known without hashing; nothing of a key that has not been used.
-    fn recall(&self, id: &str, secret: &str) -> Option<Result<Caller, KeyRefusal>> {
-        let known = lock(&self.0.known);
-        let (right, caller) = known.verified.get(id)?;
-        let right = same(right, &fingerprint(secret));
-        Some(if right {
+    fn verify_cached(&self, id: &str, secret: &str) -> Option<Result<Caller, KeyError>> {
+        let cache = lock(&self.0.cache);
+        let (expected, caller) = cache.verified.get(id)?;
+        let expected = constant_time_eq(expected, &fingerprint(secret));
+        Some(if expected {
             Ok(caller.clone())
         } else {
-            Err(KeyRefusal::Unauthorized)
+            Err(KeyError::Unauthorized)
         })
     }
 
-    async fn check(&self, id: &str, secret: &str, now_ms: u64) -> Result<Caller, KeyRefusal> {
-        let key = self.stored(id).await?;
-        self.count_check(id, now_ms)?;
-        let right = self.0.passwords.verify(secret, Some(&key.hash)).await;
-        if !right.map_err(|error| KeyRefusal::Unavailable(error.into()))? {
-            return Err(KeyRefusal::Unauthorized);
+    async fn verify_hash(&self, id: &str, secret: &str, now_ms: u64) -> Result<Caller, KeyError> {
+        let key = self.stored_key(id).await?;
+        self.count_attempt(id, now_ms)?;
+        let is_valid = self.0.passwords.verify(secret, Some(&key.hash)).await;
+        if !is_valid.map_err(|error| KeyError::Unavailable(error.into()))? {
+            return Err(KeyError::Unauthorized);
         }
         let caller = Caller {
             key: id.into(),
             scopes: Scopes::from_names(&key.scopes),
         };
-        self.remember(id, secret, caller.clone());
+        self.cache_verified(id, secret, caller.clone());
         // Revoked meanwhile, it may have been forgotten before it was remembered.
-        self.stored(id).await.inspect_err(|_| self.forget(id))?;
+        self.stored_key(id)
+            .await
+            .inspect_err(|_| self.invalidate(id))?;
         Ok(caller)
     }
 
-    async fn stored(&self, id: &str) -> Result<ApiKey, KeyRefusal> {
+    async fn stored_key(&self, id: &str) -> Result<ApiKey, KeyError> {
         let is_synchronized = self.0.relay.as_ref().is_none_or(|it| it.is_synchronized());
         let stored = self.0.store.key(id).await;
-        let stored = stored.map_err(|error| KeyRefusal::Unavailable(error.into()))?;
+        let stored = stored.map_err(|error| KeyError::Unavailable(error.into()))?;
         stored.ok_or(match is_synchronized {
-            true => KeyRefusal::Unauthorized,
-            false => KeyRefusal::Unavailable(AccountError::Look(LookError::Isolated)),
+            true => KeyError::Unauthorized,
+            false => KeyError::Unavailable(AccountError::Lookup(SessionLookupError::Isolated)),
         })
     }
 
-    fn count_check(&self, id: &str, now_ms: u64) -> Result<(), KeyRefusal> {
-        let mut known = lock(&self.0.known);
-        let window = known.checks.entry(id.to_owned()).or_default();
-        match window.hit(now_ms, CHECKS_PER_MINUTE) {
-            Verdict::Allowed { .. } => Ok(()),
-            Verdict::Refused { retry_after } => Err(KeyRefusal::Limited(RetryAfter(retry_after))),
+    fn count_attempt(&self, id: &str, now_ms: u64) -> Result<(), KeyError> {
+        let mut cache = lock(&self.0.cache);
+        let window = cache.attempts.entry(id.to_owned()).or_default();
+        match window.hit(now_ms, MAX_HASH_CHECKS_PER_MINUTE) {
+            HitResult::Allowed { .. } => Ok(()),
+            HitResult::Rejected { retry_after } => {
+                Err(KeyError::RateLimited(RetryAfter(retry_after)))
+            }
         }
     }
 
-    fn remember(&self, id: &str, secret: &str, caller: Caller) {
-        let mut known = lock(&self.0.known);
-        known.checks.remove(id);
-        known
+    fn cache_verified(&self, id: &str, secret: &str, caller: Caller) {
+        let mut cache = lock(&self.0.cache);
+        cache.attempts.remove(id);
+        cache
             .verified
             .insert(id.to_owned(), (fingerprint(secret), caller));
     }
 
     /// Drops what is cached of a key.
-    pub(super) fn forget(&self, id: &str) {
-        let mut known = lock(&self.0.known);
-        known.checks.remove(id);
-        known.verified.remove(id);
+    pub(super) fn invalidate(&self, id: &str) {
+        let mut cache = lock(&self.0.cache);
+        cache.attempts.remove(id);
+        cache.verified.remove(id);
     }
 }
 
 impl Caller {
     /// Lets the caller on only with a scope.
-    pub fn require(&self, scope: Scope) -> Result<(), KeyRefusal> {
+    pub fn require(&self, scope: Scope) -> Result<(), KeyError> {
         if self.scopes.contains(scope) {
             Ok(())
         } else {
-            Err(KeyRefusal::Forbidden(scope))
+            Err(KeyError::Forbidden(scope))
         }
     }
 }
 
-impl KeyRefusal {
+impl KeyError {
     /// The code for an answer over HTTP.
     pub fn code(&self) -> &'static str {
         match self {
             Self::Unauthorized => "unauthorized",
             Self::Forbidden(_) => "forbidden",
-            Self::Limited(_) => "rate_limited",
+            Self::RateLimited(_) => "rate_limited",
             Self::Unavailable(_) => "unavailable",
         }
     }
@@ -312,7 +316,7 @@ impl KeyRefusal {
         match self {
             Self::Unauthorized => 401,
             Self::Forbidden(_) => 403,
-            Self::Limited(_) => 429,
+            Self::RateLimited(_) => 429,
             Self::Unavailable(_) => 503,
         }
     }
@@ -329,17 +333,17 @@ impl From<&ApiKey> for KeyView {
     }
 }
 
-fn split(token: &str) -> Option<(&str, &str)> {
-    let (id, secret) = token.strip_prefix(PREFIX)?.split_once('_')?;
-    (is_id(id) && secret.len() == SECRET_LEN).then_some((id, secret))
+fn parse_token(token: &str) -> Option<(&str, &str)> {
+    let (id, secret) = token.strip_prefix(KEY_PREFIX)?.split_once('_')?;
+    (is_key_id(id) && secret.len() == SECRET_LEN).then_some((id, secret))
 }
 
-fn is_id(id: &str) -> bool {
+fn is_key_id(id: &str) -> bool {
     id.len() == ID_LEN && id.bytes().all(|b| b.is_ascii_alphanumeric())
 }
 
 /// What is answered to who names no scope, or one that does not exist.
-pub(super) fn wrong_scopes<T>() -> Result<T, AccountError> {
+pub(super) fn invalid_scopes<T>() -> Result<T, AccountError> {
     invalid(
         "the scopes of a key",
         "one or more of emit, read, admin and backend",
@@ -350,7 +354,7 @@ fn fingerprint(secret: &str) -> Fingerprint {
     Sha256::digest(secret).into()
 }
 
-fn same(one: &Fingerprint, other: &Fingerprint) -> bool {
+fn constant_time_eq(one: &Fingerprint, other: &Fingerprint) -> bool {
     one.ct_eq(other).into()
 }
 

@@ -12,11 +12,13 @@ use serde_json::Value;
 use super::{
     CliError,
     args::{self, Key, Session, Target},
-    output::{pairs, table},
+    output::{key_value_lines, table},
     password,
 };
 use crate::{
-    app::admin_rpc::{AdminCall, BACKUP, DETAILED, HERE_ONLY, People},
+    app::admin_rpc::{
+        AccountKind, AdminCall, BACKUP_PATH, DETAILED_HEALTH_PATH, THIS_NODE_ONLY_FIELD,
+    },
     config::{self, Config, ConfigError},
 };
 
@@ -25,8 +27,8 @@ mod direct;
 
 use client::Client;
 pub(super) use client::ClientError;
-use direct::Direct;
-pub(super) use direct::{DirectError, check_folder};
+use direct::DirectStore;
+pub(super) use direct::{DirectError, check_data_dir};
 
 /// Why users, sessions and keys are as they were.
 #[derive(Debug, thiserror::Error)]
@@ -52,7 +54,7 @@ impl AdminError {
     /// Whether neither the daemon nor the store could be reached.
     pub(super) fn is_unavailable(&self) -> bool {
         match self {
-            Self::Client(error) => !matches!(error, ClientError::Refused { .. }),
+            Self::Client(error) => !matches!(error, ClientError::Rejected { .. }),
             Self::Direct(error) => error.is_unavailable(),
             Self::Write(_) | Self::Settings(_) => false,
             Self::Runtime(_) => true,
@@ -61,70 +63,95 @@ impl AdminError {
 }
 
 /// Performs a `tidings user` or `tidings admin` command, and answers what to print.
-pub(super) fn people(of: People, command: args::People) -> Result<String, CliError> {
+pub(super) fn run_account_command(
+    kind: AccountKind,
+    command: args::AccountCommand,
+) -> Result<String, CliError> {
     match command {
-        args::People::Add {
+        args::AccountCommand::Add {
             name,
             password,
             target,
         } => {
             let password = password::read(password.password_stdin)?;
             let added = format!("added {name}\n");
-            answer(&target, AdminCall::Add { of, name, password }, |said| {
-                added + &here_only(said, of.name())
-            })
+            perform_and_format(
+                &target,
+                AdminCall::AddAccount {
+                    kind,
+                    name,
+                    password,
+                },
+                |response| added + &legacy_peers_note(response, kind.name()),
+            )
         }
-        args::People::Passwd {
+        args::AccountCommand::Passwd {
             name,
             password,
             target,
         } => {
             let password = password::read(password.password_stdin)?;
             let changed = format!("changed the password of {name}");
-            let call = AdminCall::SetPassword { of, name, password };
-            answer(&target, call, |said| ended(&changed, said, of))
+            let call = AdminCall::SetPassword {
+                kind,
+                name,
+                password,
+            };
+            perform_and_format(&target, call, |response| {
+                format_revocation(&changed, response, kind)
+            })
         }
-        args::People::List(target) => answer(&target, AdminCall::People(of), |said| {
-            let rows = rows(said, of.name(), ["name", "created"]);
-            table(["NAME", "CREATED"], &rows)
-        }),
-        args::People::Remove { name, target } => {
+        args::AccountCommand::List(target) => {
+            perform_and_format(&target, AdminCall::ListAccounts(kind), |response| {
+                let rows = table_rows(response, kind.name(), ["name", "created"]);
+                table(["NAME", "CREATED"], &rows)
+            })
+        }
+        args::AccountCommand::Remove { name, target } => {
             let removed = format!("removed {name}");
-            let call = AdminCall::Remove { of, name };
-            answer(&target, call, |said| ended(&removed, said, of))
+            let call = AdminCall::RemoveAccount { kind, name };
+            perform_and_format(&target, call, |response| {
+                format_revocation(&removed, response, kind)
+            })
         }
     }
 }
 
 /// Performs a `tidings session` command, and answers what to print.
-pub(super) fn session(command: Session) -> Result<String, CliError> {
+pub(super) fn run_session_command(command: Session) -> Result<String, CliError> {
     match command {
         Session::Create { user, ttl, target } => {
             let ttl = ttl.as_ref().map(Duration::as_secs);
-            answer(&target, AdminCall::CreateSession { user, ttl }, |said| {
-                let fields = ["sessionID", "userId", "expires"];
-                pairs(&fields.map(|name| (name, field(said, name))))
-            })
+            perform_and_format(
+                &target,
+                AdminCall::CreateSession { user, ttl },
+                |response| {
+                    let fields = ["sessionID", "userId", "expires"];
+                    key_value_lines(&fields.map(|name| (name, field(response, name))))
+                },
+            )
         }
-        Session::List { user, target } => {
-            answer(&target, AdminCall::Sessions { user, after: None }, |said| {
+        Session::List { user, target } => perform_and_format(
+            &target,
+            AdminCall::ListSessions { user, after: None },
+            |response| {
                 let columns = ["sessionID", "userId", "expires"];
                 table(
                     ["SESSION ID", "USER", "EXPIRES"],
-                    &rows(said, "sessions", columns),
+                    &table_rows(response, "sessions", columns),
                 )
-            })
-        }
+            },
+        ),
         Session::Revoke { id, target } => {
-            answer(&target, AdminCall::RevokeSession { id }, |said| {
-                format!("ended the session{}\n", late(said))
+            perform_and_format(&target, AdminCall::RevokeSession { id }, |response| {
+                format!("ended the session{}\n", unreachable_nodes_note(response))
             })
         }
     }
 }
 
 /// Performs a `tidings key` command, and answers what to print.
-pub(super) fn key(command: Key) -> Result<String, CliError> {
+pub(super) fn run_key_command(command: Key) -> Result<String, CliError> {
     match command {
         Key::Create {
             name,
@@ -135,78 +162,88 @@ pub(super) fn key(command: Key) -> Result<String, CliError> {
                 .iter()
                 .map(|scope| scope.as_str().to_owned())
                 .collect();
-            answer(&target, AdminCall::CreateKey { name, scopes }, |said| {
-                let key = pairs(&["id", "key"].map(|name| (name, field(said, name))));
-                let note = here_only(said, "keys");
+            perform_and_format(&target, AdminCall::CreateKey { name, scopes }, |response| {
+                let key = key_value_lines(&["id", "key"].map(|name| (name, field(response, name))));
+                let note = legacy_peers_note(response, "keys");
                 format!("{key}Keep the key now: it cannot be shown again.\n{note}")
             })
         }
-        Key::List(target) => answer(&target, AdminCall::Keys, |said| {
+        Key::List(target) => perform_and_format(&target, AdminCall::ListKeys, |response| {
             let columns = ["id", "name", "scopes", "created"];
             table(
                 ["ID", "NAME", "SCOPES", "CREATED"],
-                &rows(said, "keys", columns),
+                &table_rows(response, "keys", columns),
             )
         }),
-        Key::Revoke { id, target } => answer(&target, AdminCall::RevokeKey { id }, |_| {
-            "ended the key\n".to_owned()
-        }),
+        Key::Revoke { id, target } => {
+            perform_and_format(&target, AdminCall::RevokeKey { id }, |_| {
+                "ended the key\n".to_owned()
+            })
+        }
     }
 }
 
 /// Asks the running daemon at a path; `text` puts the answer into words for people.
-pub(super) fn running(
+pub(super) fn query_running_node(
     target: &Target,
     method: &'static str,
     path: &str,
-    text: impl FnOnce(&Value) -> String,
+    format_text: impl FnOnce(&Value) -> String,
 ) -> Result<String, CliError> {
-    Ok(shown(target, &ask_running(target, method, path)?, text))
+    Ok(format_output(
+        target,
+        &request_running_node(target, method, path)?,
+        format_text,
+    ))
 }
 
-fn ask_running(target: &Target, method: &'static str, path: &str) -> Result<Value, AdminError> {
-    let meant = Meant::by(target)?;
-    let asked = on_runtime(async {
-        let mut client = Client::connect(&meant.socket).await?;
-        Ok::<_, AdminError>(client.ask(method, path).await?)
+fn request_running_node(
+    target: &Target,
+    method: &'static str,
+    path: &str,
+) -> Result<Value, AdminError> {
+    let node = TargetNode::resolve(target)?;
+    let result = block_on(async {
+        let mut client = Client::connect(&node.socket).await?;
+        Ok::<_, AdminError>(client.request_path(method, path).await?)
     });
-    if let Err(AdminError::Client(ClientError::NotRunning(_))) = asked {
+    if let Err(AdminError::Client(ClientError::NotRunning(_))) = result {
         // Perhaps it is another that was meant.
-        meant.settings()?;
+        node.settings()?;
     }
-    asked
+    result
 }
 
 /// What the node that keeps its socket there says of itself; none if none runs.
-pub(super) async fn look(socket: &Path) -> Result<Option<Value>, ClientError> {
+pub(super) async fn fetch_detailed_health(socket: &Path) -> Result<Option<Value>, ClientError> {
     /// It has all at hand.
-    const PATIENCE: Duration = Duration::from_secs(10);
-    let asked = async {
+    const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
+    let result = async {
         let mut client = Client::connect(socket).await?;
-        client.ask("GET", DETAILED).await
+        client.request_path("GET", DETAILED_HEALTH_PATH).await
     };
-    match tokio::time::timeout(PATIENCE, asked).await {
-        Ok(Ok(said)) => Ok(Some(said)),
+    match tokio::time::timeout(HEALTH_TIMEOUT, result).await {
+        Ok(Ok(response)) => Ok(Some(response)),
         Ok(Err(ClientError::NotRunning(_))) => Ok(None),
         Ok(Err(error)) => Err(error),
-        Err(_) => Err(ClientError::Lost {
+        Err(_) => Err(ClientError::NoResponse {
             socket: socket.to_owned(),
-            reason: format!("no answer within {PATIENCE:?}"),
+            reason: format!("no answer within {HEALTH_TIMEOUT:?}"),
         }),
     }
 }
 
 /// Takes a backup into a file: of the running daemon, or of the store that none has open.
-pub(super) fn backup(meant: &Meant, out: &mut File) -> Result<(), AdminError> {
-    on_runtime(async {
-        match Client::connect(&meant.socket).await {
-            Ok(mut client) => client.download(BACKUP, out).await,
+pub(super) fn backup(node: &TargetNode, out: &mut File) -> Result<(), AdminError> {
+    block_on(async {
+        match Client::connect(&node.socket).await {
+            Ok(mut client) => client.download(BACKUP_PATH, out).await,
             Err(ClientError::NotRunning(_)) => {
-                let config = meant.settings()?;
-                let direct = Direct::open(config).await?;
-                let taken = direct.backup(config, out).await;
+                let config = node.settings()?;
+                let direct = DirectStore::open(config).await?;
+                let result = direct.backup(config, out).await;
                 direct.close().await?;
-                taken
+                result
             }
             Err(error) => Err(error.into()),
         }
@@ -214,46 +251,50 @@ pub(super) fn backup(meant: &Meant, out: &mut File) -> Result<(), AdminError> {
 }
 
 /// Performs the call where the target says; `text` puts the answer into words for people.
-fn answer(
+fn perform_and_format(
     target: &Target,
     call: AdminCall,
-    text: impl FnOnce(&Value) -> String,
+    format_text: impl FnOnce(&Value) -> String,
 ) -> Result<String, CliError> {
-    Ok(shown(target, &perform_at(target, call)?, text))
+    Ok(format_output(
+        target,
+        &perform_at(target, call)?,
+        format_text,
+    ))
 }
 
 fn perform_at(target: &Target, call: AdminCall) -> Result<Value, AdminError> {
-    let meant = Meant::by(target)?;
-    on_runtime(async {
-        let mut backend = Backend::open(&meant).await?;
-        let said = all_pages(&mut backend, call).await;
-        backend.close().await?;
-        said
+    let node = TargetNode::resolve(target)?;
+    block_on(async {
+        let mut connection = AdminConnection::open(&node).await?;
+        let response = perform_all_pages(&mut connection, call).await;
+        connection.close().await?;
+        response
     })
 }
 
 /// The node that is meant. While it runs only its folder has to be known: the settings may be half
 /// edited, or lack the secrets that systemd hands to the service alone.
-pub(super) struct Meant {
+pub(super) struct TargetNode {
     /// Where it is asked.
     pub(super) socket: PathBuf,
     settings: Result<Config, ConfigError>,
 }
 
-impl Meant {
-    pub(super) fn by(target: &Target) -> Result<Self, AdminError> {
+impl TargetNode {
+    pub(super) fn resolve(target: &Target) -> Result<Self, AdminError> {
         let file = target.settings.config.as_deref();
         let mut settings = Config::load(file, config::environment());
-        let folder = match (&target.data_dir, &settings) {
-            (Some(folder), _) => folder.clone(),
+        let dir = match (&target.data_dir, &settings) {
+            (Some(dir), _) => dir.clone(),
             (None, Ok(config)) => config.node.data_dir.clone(),
             (None, Err(error)) => config::data_dir(file, config::environment())
                 .ok_or_else(|| AdminError::Settings(error.to_string()))?,
         };
         let mut node = Config::default().node;
-        node.data_dir.clone_from(&folder);
+        node.data_dir.clone_from(&dir);
         if let Ok(config) = &mut settings {
-            config.node.data_dir = folder;
+            config.node.data_dir = dir;
         }
         Ok(Self {
             socket: node.admin_socket(),
@@ -268,15 +309,19 @@ impl Meant {
     }
 }
 
-pub(super) fn shown(target: &Target, said: &Value, text: impl FnOnce(&Value) -> String) -> String {
+pub(super) fn format_output(
+    target: &Target,
+    response: &Value,
+    format_text: impl FnOnce(&Value) -> String,
+) -> String {
     if target.json {
-        format!("{said}\n")
+        format!("{response}\n")
     } else {
-        text(said)
+        format_text(response)
     }
 }
 
-fn on_runtime<T>(work: impl Future<Output = Result<T, AdminError>>) -> Result<T, AdminError> {
+fn block_on<T>(work: impl Future<Output = Result<T, AdminError>>) -> Result<T, AdminError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
@@ -284,19 +329,19 @@ fn on_runtime<T>(work: impl Future<Output = Result<T, AdminError>>) -> Result<T,
 }
 
 /// Who performs calls.
-enum Backend {
+enum AdminConnection {
     /// The running daemon.
     Socket(Client),
     /// The store, opened here.
-    Direct(Direct),
+    Direct(DirectStore),
 }
 
-impl Backend {
-    async fn open(meant: &Meant) -> Result<Self, AdminError> {
-        match Client::connect(&meant.socket).await {
+impl AdminConnection {
+    async fn open(node: &TargetNode) -> Result<Self, AdminError> {
+        match Client::connect(&node.socket).await {
             Ok(client) => Ok(Self::Socket(client)),
             Err(ClientError::NotRunning(_)) => {
-                let direct = Direct::open(meant.settings()?).await?;
+                let direct = DirectStore::open(node.settings()?).await?;
                 Ok(Self::Direct(direct))
             }
             Err(error) => Err(error.into()),
@@ -319,64 +364,79 @@ impl Backend {
 }
 
 /// Sessions come in pages; the rest in one piece.
-async fn all_pages(backend: &mut Backend, call: AdminCall) -> Result<Value, AdminError> {
-    let mut said = backend.perform(&call).await?;
-    while let (AdminCall::Sessions { user, .. }, Some(next)) = (&call, said["next"].as_str()) {
-        let call = AdminCall::Sessions {
+async fn perform_all_pages(
+    connection: &mut AdminConnection,
+    call: AdminCall,
+) -> Result<Value, AdminError> {
+    let mut response = connection.perform(&call).await?;
+    while let (AdminCall::ListSessions { user, .. }, Some(next)) =
+        (&call, response["next"].as_str())
+    {
+        let call = AdminCall::ListSessions {
             user: user.clone(),
             after: Some(next.to_owned()),
         };
-        let mut page = backend.perform(&call).await?;
+        let mut page = connection.perform(&call).await?;
         if let (Some(all), Some(more)) = (
-            said["sessions"].as_array_mut(),
+            response["sessions"].as_array_mut(),
             page["sessions"].as_array_mut(),
         ) {
             all.append(more);
         }
-        said["next"] = page["next"].take();
+        response["next"] = page["next"].take();
     }
-    if let Some(said) = said.as_object_mut() {
-        said.remove("next");
+    if let Some(response) = response.as_object_mut() {
+        response.remove("next");
     }
-    Ok(said)
+    Ok(response)
 }
 
-fn field<'v>(said: &'v Value, name: &str) -> &'v str {
-    said[name].as_str().unwrap_or_default()
+fn field<'v>(response: &'v Value, name: &str) -> &'v str {
+    response[name].as_str().unwrap_or_default()
 }
 
 /// What was done to an account, and how many sessions ended by it.
-fn ended(done: &str, said: &Value, of: People) -> String {
-    let (late, note) = (late(said), here_only(said, of.name()));
-    match said["sessionsEnded"].as_u64() {
-        Some(1) => format!("{done}; 1 session ended{late}\n{note}"),
+fn format_revocation(action: &str, response: &Value, kind: AccountKind) -> String {
+    let (unreachable, note) = (
+        unreachable_nodes_note(response),
+        legacy_peers_note(response, kind.name()),
+    );
+    match response["sessionsEnded"].as_u64() {
+        Some(1) => format!("{action}; 1 session ended{unreachable}\n{note}"),
         count => format!(
-            "{done}; {} sessions ended{late}\n{note}",
+            "{action}; {} sessions ended{unreachable}\n{note}",
             count.unwrap_or_default()
         ),
     }
 }
 
 /// What is to be known of a change where there are other nodes.
-fn here_only(said: &Value, what: &str) -> String {
-    match said[HERE_ONLY] == true {
+fn legacy_peers_note(response: &Value, noun: &str) -> String {
+    match response[THIS_NODE_ONLY_FIELD] == true {
         true => {
-            format!("Not on all nodes: those of an earlier release have {what} of their own.\n")
+            format!("Not on all nodes: those of an earlier release have {noun} of their own.\n")
         }
         false => String::new(),
     }
 }
 
 /// Where sessions may go on for a while, if anywhere.
-fn late(said: &Value) -> String {
-    match cell(&said["unreachable"]) {
+fn unreachable_nodes_note(response: &Value) -> String {
+    match cell(&response["unreachable"]) {
         nodes if nodes.is_empty() => nodes,
         nodes => format!("; no answer from {nodes}, where they end once it is reached"),
     }
 }
 
-fn rows<const N: usize>(said: &Value, list: &str, columns: [&str; N]) -> Vec<[String; N]> {
-    let items = said[list].as_array().map(Vec::as_slice).unwrap_or_default();
+fn table_rows<const N: usize>(
+    response: &Value,
+    list: &str,
+    columns: [&str; N],
+) -> Vec<[String; N]> {
+    let items = response[list]
+        .as_array()
+        .map(Vec::as_slice)
+        .unwrap_or_default();
     items
         .iter()
         .map(|item| columns.map(|column| cell(&item[column])))

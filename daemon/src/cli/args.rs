@@ -7,7 +7,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::app::keys::Scope;
 
-const WHERE_TO_BEGIN: &str = "\
+const AFTER_HELP: &str = "\
 Where to begin:
   tidings demo                              see it work: a page with live quotes, nothing to set up
   tidings config > tidings.toml             write down every setting with its default and reason
@@ -44,7 +44,7 @@ Exit codes: 0 done, 1 refused or failed, 64 wrong usage or configuration, 69 nod
 
 /// Live events for browsers and apps, over Socket.IO.
 #[derive(Debug, Parser)]
-#[command(name = "tidings", version, after_help = WHERE_TO_BEGIN, subcommand_required = true)]
+#[command(name = "tidings", version, after_help = AFTER_HELP, subcommand_required = true)]
 #[command(arg_required_else_help = false, disable_help_subcommand = true)]
 pub(super) struct Cli {
     #[command(subcommand)]
@@ -80,7 +80,7 @@ pub(super) enum Command {
     Doctor(Target),
     /// Users who log in with a password
     #[command(subcommand)]
-    User(People),
+    User(AccountCommand),
     /// Sessions: what a client connects with
     #[command(subcommand)]
     Session(Session),
@@ -88,8 +88,8 @@ pub(super) enum Command {
     #[command(subcommand)]
     Key(Key),
     /// Admins: who may use the admin page of the private listener
-    #[command(subcommand, mut_subcommands(for_admins))]
-    Admin(People),
+    #[command(subcommand, mut_subcommands(reword_for_admins))]
+    Admin(AccountCommand),
     /// Several nodes that behave as one
     #[command(subcommand)]
     Cluster(Cluster),
@@ -205,7 +205,7 @@ pub(super) struct Target {
 
 // For users and for admins.
 #[derive(Debug, Subcommand)]
-pub(super) enum People {
+pub(super) enum AccountCommand {
     /// Add a user, on all nodes; the password is asked for
     Add {
         /// What the user logs in as
@@ -243,7 +243,7 @@ pub(super) struct Password {
 }
 
 /// The same for admins, in words of their own.
-fn for_admins(command: clap::Command) -> clap::Command {
+fn reword_for_admins(command: clap::Command) -> clap::Command {
     let about = match command.get_name() {
         "add" => {
             let name = |name: clap::Arg| name.help("What the admin logs in as");
@@ -323,12 +323,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn cli_definition_is_valid() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn a_session_id_may_look_like_an_option() {
+    fn session_id_may_start_with_hyphen() {
         for arguments in [["-EKtLz", "--json"], ["--json", "-EKtLz"]] {
             let cli =
                 Cli::try_parse_from(["tidings", "session", "revoke"].iter().chain(&arguments));

@@ -8,28 +8,29 @@ use std::{
 
 use serde_json::{Value, json};
 use tidings_storage::{
-    About, BackupError, Choice, Contents, RestoreError, Restored, check_backup, restore as refill,
+    BackupContents, BackupError, BackupInfo, RestoreError, RestoreOptions, RestoreReport,
+    check_backup, restore as refill,
 };
 
 use super::{
     CliError,
     admin::{self, AdminError, DirectError},
     args::{Restore, Sessions, Target},
-    output::pairs,
+    output::key_value_lines,
 };
 use crate::{
     app::accounts::rfc3339,
     backup,
     config::Config,
-    files::{self, if_there},
+    files::{self, ignore_not_found},
 };
 
 /// What the first bytes of every backup are.
-const BEGINNING: &[u8] = b"tidings-backup ";
+const BACKUP_MAGIC: &[u8] = b"tidings-backup ";
 
 /// Why there is no backup, or nothing was restored from one.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum BackupProblem {
+pub(super) enum BackupCommandError {
     /// Neither the daemon nor the store gave one.
     #[error(transparent)]
     Source(#[from] AdminError),
@@ -38,10 +39,10 @@ pub(super) enum BackupProblem {
     Write { file: PathBuf, error: io::Error },
     /// The file in whose place the backup would be is something else.
     #[error("{} exists and is no backup: it is not replaced", .0.display())]
-    Taken(PathBuf),
+    NotABackup(PathBuf),
     /// What came is not whole.
     #[error("the backup {} cannot be used: {error}", file.display())]
-    Bad {
+    Corrupt {
         file: PathBuf,
         /// What is wrong with it.
         error: BackupError,
@@ -53,56 +54,59 @@ pub(super) enum BackupProblem {
     #[error(
         "{} is not empty: it has {entry:?}. Stop the node, move the folder away, and restore into \
          an empty one",
-        folder.display()
+        dir.display()
     )]
     NotEmpty {
-        folder: PathBuf,
+        dir: PathBuf,
         /// Something in it.
         entry: String,
     },
     /// Files that root makes could not be read by the daemon.
     #[error(transparent)]
-    NotOurs(DirectError),
+    WrongOwner(DirectError),
 }
 
-impl BackupProblem {
+impl BackupCommandError {
     pub(super) fn is_unavailable(&self) -> bool {
         matches!(self, Self::Source(error) if error.is_unavailable())
     }
 }
 
 /// Takes a backup, and answers what to print.
-pub(super) fn take(file: &Path, target: &Target) -> Result<String, CliError> {
-    let (about, contents) = write(&admin::Meant::by(target)?, file)?;
-    Ok(admin::shown(
+pub(super) fn create(file: &Path, target: &Target) -> Result<String, CliError> {
+    let (header, contents) = write_backup_file(&admin::TargetNode::resolve(target)?, file)?;
+    Ok(admin::format_output(
         target,
-        &summary(file, &about, &contents),
-        |said| format!("wrote {}\n{}", file.display(), words(said)),
+        &summary(file, &header, &contents),
+        |report| format!("wrote {}\n{}", file.display(), format_report(report)),
     ))
 }
 
 /// The file is there at the end, whole and checked, or as it was.
-fn write(meant: &admin::Meant, file: &Path) -> Result<(About, Contents), BackupProblem> {
-    let failed = |error| BackupProblem::Write {
+fn write_backup_file(
+    node: &admin::TargetNode,
+    file: &Path,
+) -> Result<(BackupInfo, BackupContents), BackupCommandError> {
+    let failed = |error| BackupCommandError::Write {
         file: file.to_owned(),
         error,
     };
-    refuse_others(file)?;
+    check_overwritable(file)?;
     // New, and of a name of its own: another backup may be under way, and nobody shall have laid
     // out a file or a link for what is secret.
-    let partial = with_ending(file, &format!(".{}.partial", std::process::id()));
-    let mut out = files::make(&partial).map_err(failed)?;
-    let written = admin::backup(meant, &mut out)
-        .map_err(BackupProblem::from)
+    let partial = with_suffix(file, &format!(".{}.partial", std::process::id()));
+    let mut out = files::create_private(&partial).map_err(failed)?;
+    let written = admin::backup(node, &mut out)
+        .map_err(BackupCommandError::from)
         .and_then(|()| out.sync_all().map_err(failed))
         .and_then(|()| {
-            check_backup(&partial).map_err(|error| BackupProblem::Bad {
+            check_backup(&partial).map_err(|error| BackupCommandError::Corrupt {
                 file: file.to_owned(),
                 error,
             })
         })
         .and_then(|found| {
-            files::replace(&partial, file).map_err(failed)?;
+            files::rename_durably(&partial, file).map_err(failed)?;
             Ok(found)
         });
     if written.is_err() {
@@ -112,16 +116,18 @@ fn write(meant: &admin::Meant, file: &Path) -> Result<(About, Contents), BackupP
     written
 }
 
-fn refuse_others(file: &Path) -> Result<(), BackupProblem> {
+fn check_overwritable(file: &Path) -> Result<(), BackupCommandError> {
     let mut found = Vec::new();
-    let read = if_there(File::open(file).and_then(|open| {
-        let beginning = BEGINNING.len() as u64;
-        open.take(beginning).read_to_end(&mut found)
+    let read = ignore_not_found(File::open(file).and_then(|open| {
+        let magic_len = BACKUP_MAGIC.len() as u64;
+        open.take(magic_len).read_to_end(&mut found)
     }));
     match read {
-        Ok(Some(_)) if found != BEGINNING => Err(BackupProblem::Taken(file.to_owned())),
+        Ok(Some(_)) if found != BACKUP_MAGIC => {
+            Err(BackupCommandError::NotABackup(file.to_owned()))
+        }
         Ok(_) => Ok(()),
-        Err(error) => Err(BackupProblem::Write {
+        Err(error) => Err(BackupCommandError::Write {
             file: file.to_owned(),
             error,
         }),
@@ -132,103 +138,113 @@ fn refuse_others(file: &Path) -> Result<(), BackupProblem> {
 pub(super) fn restore(command: &Restore) -> Result<String, CliError> {
     let (file, target) = (&command.file, &command.target);
     if command.check {
-        let (about, contents) = check_backup(file).map_err(|error| BackupProblem::Bad {
-            file: file.clone(),
-            error,
-        })?;
-        let said = summary(file, &about, &contents);
-        return Ok(admin::shown(target, &said, |said| {
-            format!("{} is whole\n{}", file.display(), words(said))
+        let (header, contents) =
+            check_backup(file).map_err(|error| BackupCommandError::Corrupt {
+                file: file.clone(),
+                error,
+            })?;
+        let report = summary(file, &header, &contents);
+        return Ok(admin::format_output(target, &report, |report| {
+            format!("{} is whole\n{}", file.display(), format_report(report))
         }));
     }
-    let meant = admin::Meant::by(target)?;
-    let config = meant.settings()?;
+    let node = admin::TargetNode::resolve(target)?;
+    let config = node.settings()?;
     // Of the sessions that have ended since, the other nodes know; of a node alone nobody does.
     let in_cluster = config.cluster.key.is_some();
     let sessions = match command.sessions {
         Some(choice) => choice == Sessions::Keep,
         None => !in_cluster,
     };
-    let restored = refill_folder(config, file, sessions)?;
-    let mut said = summary(file, &restored.about, &restored.contents);
-    said["sessionsKept"] = json!(sessions);
-    let old = restored.left.get(backup::NODE);
+    let restored = restore_into_data_dir(config, file, sessions)?;
+    let mut report = summary(file, &restored.info, &restored.contents);
+    report["sessionsKept"] = json!(sessions);
+    let old = restored.skipped_meta.get(backup::NODE_ID_KEY);
     let old = old.and_then(|id| id.as_slice().try_into().ok());
-    said["formerId"] = json!(old.map(|id| format!("{:016x}", u64::from_be_bytes(id))));
-    Ok(admin::shown(target, &said, |said| {
-        let folder = config.node.data_dir.display();
+    report["formerId"] = json!(old.map(|id| format!("{:016x}", u64::from_be_bytes(id))));
+    Ok(admin::format_output(target, &report, |report| {
+        let dir = config.node.data_dir.display();
         format!(
-            "restored {} into {folder}\n{}\n{}",
+            "restored {} into {dir}\n{}\n{}",
             file.display(),
-            words(said),
-            advice(said, in_cluster)
+            format_report(report),
+            post_restore_notes(report, in_cluster)
         )
     }))
 }
 
-fn refill_folder(config: &Config, file: &Path, sessions: bool) -> Result<Restored, BackupProblem> {
-    let folder = &config.node.data_dir;
-    let failed = |error| BackupProblem::Write {
-        file: folder.clone(),
+fn restore_into_data_dir(
+    config: &Config,
+    file: &Path,
+    include_sessions: bool,
+) -> Result<RestoreReport, BackupCommandError> {
+    let dir = &config.node.data_dir;
+    let failed = |error| BackupCommandError::Write {
+        file: dir.clone(),
         error,
     };
-    let broken = |error| BackupProblem::Restore {
+    let broken = |error| BackupCommandError::Restore {
         file: file.to_owned(),
         error,
     };
-    prepare(folder)?;
-    let choice = Choice {
-        sessions,
-        leave: &[backup::NODE],
+    prepare_data_dir(dir)?;
+    let choice = RestoreOptions {
+        include_sessions,
+        skip_meta_keys: &[backup::NODE_ID_KEY],
     };
     let restored = refill(file, &config.node.store_dir(), choice).map_err(broken)?;
     // Last: should they be lost, new ones are made.
-    backup::put_others(folder, &restored.others).map_err(failed)?;
+    backup::restore_extra_files(dir, &restored.extra_files).map_err(failed)?;
     Ok(restored)
 }
 
 /// The folder is there and empty, and files made in it are the daemon's.
-fn prepare(folder: &Path) -> Result<(), BackupProblem> {
-    let failed = |error| BackupProblem::Write {
-        file: folder.to_owned(),
+fn prepare_data_dir(dir: &Path) -> Result<(), BackupCommandError> {
+    let failed = |error| BackupCommandError::Write {
+        file: dir.to_owned(),
         error,
     };
-    files::make_folder(folder).map_err(failed)?;
-    if let Some(entry) = fs::read_dir(folder).map_err(failed)?.next() {
+    files::create_private_dir(dir).map_err(failed)?;
+    if let Some(entry) = fs::read_dir(dir).map_err(failed)?.next() {
         let entry = entry.map_err(failed)?.file_name();
-        return Err(BackupProblem::NotEmpty {
-            folder: folder.to_owned(),
+        return Err(BackupCommandError::NotEmpty {
+            dir: dir.to_owned(),
             entry: entry.to_string_lossy().into_owned(),
         });
     }
-    admin::check_folder(folder).map_err(BackupProblem::NotOurs)
+    admin::check_data_dir(dir).map_err(BackupCommandError::WrongOwner)
 }
 
-fn summary(file: &Path, about: &About, contents: &Contents) -> Value {
+fn summary(file: &Path, header: &BackupInfo, contents: &BackupContents) -> Value {
     json!({
         "file": file,
-        "node": about.node,
-        "version": about.program,
-        "taken": rfc3339(about.taken_ms),
-        "running": about.running,
+        "node": header.node,
+        "version": header.program_version,
+        "taken": rfc3339(header.started_at_ms),
+        "running": header.was_running,
         "bytes": contents.bytes,
         "rows": contents.rows,
         "files": contents.files,
     })
 }
 
-fn words(said: &Value) -> String {
-    let text = |name: &str| said[name].as_str().unwrap_or_default().to_owned();
-    let rows = |tree: &str| said["rows"][tree].as_u64().unwrap_or_default().to_string();
-    let state = match said["running"] == true {
+fn format_report(report: &Value) -> String {
+    let text = |name: &str| report[name].as_str().unwrap_or_default().to_owned();
+    let rows = |tree: &str| {
+        report["rows"][tree]
+            .as_u64()
+            .unwrap_or_default()
+            .to_string()
+    };
+    let state = match report["running"] == true {
         true => "running",
         false => "stopped",
     };
-    pairs(&[
+    key_value_lines(&[
         ("node", &format!("{} ({state})", text("node"))),
         ("taken", &text("taken")),
         ("version", &text("version")),
-        ("bytes", &said["bytes"].to_string()),
+        ("bytes", &report["bytes"].to_string()),
         ("users", &rows("users")),
         ("keys", &rows("keys")),
         ("sessions", &rows("sessions")),
@@ -236,38 +252,38 @@ fn words(said: &Value) -> String {
 }
 
 /// What follows from a restore that nobody else can do.
-fn advice(said: &Value, in_cluster: bool) -> String {
-    let mut advice = "The history of recoverable rooms begins anew: clients are told \
+fn post_restore_notes(report: &Value, in_cluster: bool) -> String {
+    let mut restore_notes = "The history of recoverable rooms begins anew: clients are told \
                       `recovered: false` once.\n"
         .to_owned();
     if in_cluster {
-        advice += "What follows holds only until the node meets another one, whose later changes \
+        restore_notes += "What follows holds only until the node meets another one, whose later changes \
                    win.\n";
     }
-    advice += "Keys and users that were removed since are there again: see `tidings key list` and \
+    restore_notes += "Keys and users that were removed since are there again: see `tidings key list` and \
                `tidings user list`.\n";
-    advice += match said["sessionsKept"] == true {
+    restore_notes += match report["sessionsKept"] == true {
         true => {
             "Sessions that were ended since are alive again: end them, or restore with \
              --sessions drop.\n"
         }
         false => "Sessions were left out.\n",
     };
-    if let (true, Some(id)) = (in_cluster, said["formerId"].as_str()) {
-        advice += &format!(
+    if let (true, Some(id)) = (in_cluster, report["formerId"].as_str()) {
+        restore_notes += &format!(
             "To the other nodes this is a new node. They remove its former id {id} by themselves.\n"
         );
     }
-    advice
+    restore_notes
 }
 
-fn with_ending(file: &Path, ending: &str) -> PathBuf {
+fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
-    name.push(ending);
+    name.push(suffix);
     PathBuf::from(name)
 }
 
 /// Writes what comes, as it comes.
-pub(super) fn put(out: &mut File, bytes: &[u8]) -> Result<(), AdminError> {
+pub(super) fn write_chunk(out: &mut File, bytes: &[u8]) -> Result<(), AdminError> {
     out.write_all(bytes).map_err(AdminError::Write)
 }

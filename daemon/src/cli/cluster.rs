@@ -18,7 +18,7 @@ pub(super) enum ClusterError {
     #[error(transparent)]
     Key(#[from] tidings_cluster::KeyError),
     /// It could not be written; a file that was there is as it was.
-    #[error("cannot write {}: {error}{}", file.display(), advice(error))]
+    #[error("cannot write {}: {error}{}", file.display(), overwrite_hint(error))]
     Write { file: PathBuf, error: io::Error },
 }
 
@@ -28,7 +28,8 @@ pub(super) fn run(command: Cluster) -> Result<String, CliError> {
         Cluster::Key { file: None } => Ok(ClusterKey::generate().map_err(ClusterError::from)?),
         Cluster::Key { file: Some(file) } => {
             let text = ClusterKey::generate().map_err(ClusterError::from)?;
-            let written = files::make(&file).and_then(|mut it| it.write_all(text.as_bytes()));
+            let written =
+                files::create_private(&file).and_then(|mut it| it.write_all(text.as_bytes()));
             written.map_err(|error| ClusterError::Write {
                 file: file.clone(),
                 error,
@@ -39,13 +40,17 @@ pub(super) fn run(command: Cluster) -> Result<String, CliError> {
                 file.display()
             ))
         }
-        Cluster::Status(target) => admin::running(&target, "GET", admin_rpc::CLUSTER, words),
-        Cluster::Slots(target) => admin::running(&target, "GET", admin_rpc::SLOTS, slots),
+        Cluster::Status(target) => {
+            admin::query_running_node(&target, "GET", admin_rpc::CLUSTER_PATH, format_status)
+        }
+        Cluster::Slots(target) => {
+            admin::query_running_node(&target, "GET", admin_rpc::SLOTS_PATH, format_slots)
+        }
         Cluster::Forget { id, target } => {
-            let path = admin_rpc::FORGET.to_owned() + &id;
-            admin::running(&target, "POST", &path, |said| {
-                let id = said["forgotten"].as_str().unwrap_or_default();
-                match said["wasCounted"].as_bool() {
+            let path = admin_rpc::FORGET_PATH_PREFIX.to_owned() + &id;
+            admin::query_running_node(&target, "POST", &path, |response| {
+                let id = response["forgotten"].as_str().unwrap_or_default();
+                match response["wasCounted"].as_bool() {
                     Some(false) => {
                         format!("{id} was not counted; compare it with `tidings cluster slots`\n")
                     }
@@ -56,7 +61,7 @@ pub(super) fn run(command: Cluster) -> Result<String, CliError> {
     }
 }
 
-fn advice(error: &io::Error) -> &'static str {
+fn overwrite_hint(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::AlreadyExists => "; a key that nodes may be using is never overwritten",
         _ => "",
@@ -64,13 +69,13 @@ fn advice(error: &io::Error) -> &'static str {
 }
 
 /// Who holds the slots, in words: a line for each node that is counted.
-fn slots(said: &Value) -> String {
+fn format_slots(response: &Value) -> String {
     let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();
     let owned_by = |id: &Value| {
-        let slots = said["slots"].as_array().into_iter().flatten();
+        let slots = response["slots"].as_array().into_iter().flatten();
         slots.filter(|slot| slot["owner"] == *id).count()
     };
-    let nodes = said["counted"].as_array().into_iter().flatten();
+    let nodes = response["counted"].as_array().into_iter().flatten();
     let rows: Vec<_> = nodes
         .map(|node| {
             let state = match (node["ready"] == true, node["alive"] == true) {
@@ -87,24 +92,26 @@ fn slots(said: &Value) -> String {
             ]
         })
         .collect();
-    let mut words = table(["ID", "NODE", "STATE", "SLOTS"], &rows);
-    let nobodys = owned_by(&Value::Null);
-    if nobodys > 0 {
-        words += &format!("{nobodys} slots have no owner\n");
+    let mut output = table(["ID", "NODE", "STATE", "SLOTS"], &rows);
+    let unowned = owned_by(&Value::Null);
+    if unowned > 0 {
+        output += &format!("{unowned} slots have no owner\n");
     }
-    let under = said["figures"]["underCopiedSlots"]
+    let under_replicated = response["figures"]["underCopiedSlots"]
         .as_f64()
         .unwrap_or_default();
-    if under > 0.0 {
-        words += &format!("{under} slots of this node have fewer copies than there should be\n");
+    if under_replicated > 0.0 {
+        output += &format!(
+            "{under_replicated} slots of this node have fewer copies than there should be\n"
+        );
     }
-    words
+    output
 }
 
 /// The answer in words.
-fn words(said: &Value) -> String {
-    let own = &said["node"];
-    if said["clustered"] != true {
+fn format_status(response: &Value) -> String {
+    let own = &response["node"];
+    if response["clustered"] != true {
         let name = own["name"].as_str().unwrap_or_default();
         return format!("{name} is alone: cluster.key is not set\n");
     }
@@ -125,7 +132,7 @@ fn words(said: &Value) -> String {
         yes_or_no(&own["acknowledgedByAll"]),
         "-".to_owned(),
     ]];
-    for peer in said["peers"]
+    for peer in response["peers"]
         .as_array()
         .map(Vec::as_slice)
         .unwrap_or_default()

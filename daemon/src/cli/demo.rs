@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use super::args::Demo;
 use crate::{
     config::{Config, Node},
-    demo::trader::Plan,
+    demo::trader::TraderSetup,
 };
 
 /// New connections a minute that one browser may open while somebody plays with the page.
@@ -24,42 +24,45 @@ pub(super) enum DemoError {
     Running(PathBuf),
     /// Temporary folders are shared; another user could have put this one there.
     #[error("{} is not a folder of yours; remove it, or set TMPDIR", .0.display())]
-    Foreign(PathBuf),
+    NotOwned(PathBuf),
     /// The folder cannot be made, looked at or emptied.
-    #[error("cannot {what} {}: {error}", folder.display())]
+    #[error("cannot {action} {}: {error}", dir.display())]
     Io {
-        what: &'static str,
-        folder: PathBuf,
+        action: &'static str,
+        dir: PathBuf,
         error: io::Error,
     },
 }
 
 /// Makes the demo's folder, emptied if so asked, and the settings for it; and a plan for orders, if there is
 /// an executor.
-pub(super) fn prepare(options: &Demo, config: Config) -> Result<(Config, Option<Plan>), DemoError> {
-    let mut config = settings(
+pub(super) fn prepare(
+    options: &Demo,
+    config: Config,
+) -> Result<(Config, Option<TraderSetup>), DemoError> {
+    let mut config = demo_config(
         config,
         std::env::temp_dir().join("tidings-demo"),
         options.port,
     );
-    make(&config.node, options.fresh)?;
-    let mut executor = Plan::new(&config.node.data_dir);
-    if let Some(plan) = &mut executor {
-        plan.node_key = config
+    prepare_data_dir(&config.node, options.fresh)?;
+    let mut trader = TraderSetup::new(&config.node.data_dir);
+    if let Some(plan) = &mut trader {
+        plan.node_api_key = config
             .auth
             .api_key
-            .get_or_insert(plan.node_key.clone())
+            .get_or_insert(plan.node_api_key.clone())
             .clone();
         config.hooks.push(plan.hook());
     }
-    Ok((config, executor))
+    Ok((config, trader))
 }
 
-fn settings(mut config: Config, folder: PathBuf, port: Option<u16>) -> Config {
+fn demo_config(mut config: Config, dir: PathBuf, port: Option<u16>) -> Config {
     let port = port.unwrap_or(config.listen.public.port());
-    config.node.data_dir = folder;
+    config.node.data_dir = dir;
     config.listen.public = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    config.listen.private = SocketAddr::from((Ipv4Addr::LOCALHOST, next(port)));
+    config.listen.private = SocketAddr::from((Ipv4Addr::LOCALHOST, api_port(port)));
     config.tls = None;
     config.acme.domains.clear();
     config.limits.connections_per_minute_per_ip = Some(CONNECTIONS_PER_MINUTE);
@@ -69,7 +72,7 @@ fn settings(mut config: Config, folder: PathBuf, port: Option<u16>) -> Config {
 }
 
 /// The port of the API: the one after the page's, or any.
-fn next(port: u16) -> u16 {
+fn api_port(port: u16) -> u16 {
     if port == 0 {
         0
     } else {
@@ -77,41 +80,41 @@ fn next(port: u16) -> u16 {
     }
 }
 
-fn make(node: &Node, fresh: bool) -> Result<(), DemoError> {
-    let folder = &node.data_dir;
-    let io = |what| {
+fn prepare_data_dir(node: &Node, fresh: bool) -> Result<(), DemoError> {
+    let dir = &node.data_dir;
+    let io = |action| {
         move |error| DemoError::Io {
-            what,
-            folder: folder.to_owned(),
+            action,
+            dir: dir.to_owned(),
             error,
         }
     };
-    if fresh && is_own(folder)? {
+    if fresh && exists_and_is_owned(dir)? {
         if UnixStream::connect(node.admin_socket()).is_ok() {
-            return Err(DemoError::Running(folder.to_owned()));
+            return Err(DemoError::Running(dir.to_owned()));
         }
-        fs::remove_dir_all(folder).map_err(io("empty"))?;
+        fs::remove_dir_all(dir).map_err(io("empty"))?;
     }
-    if !is_own(folder)? {
+    if !exists_and_is_owned(dir)? {
         DirBuilder::new()
             .mode(0o700)
-            .create(folder)
+            .create(dir)
             .map_err(io("make"))?;
     }
     Ok(())
 }
 
 /// Whether the folder is there; an error if it is not this user's alone.
-fn is_own(folder: &Path) -> Result<bool, DemoError> {
-    let me = rustix::process::geteuid().as_raw();
+fn exists_and_is_owned(dir: &Path) -> Result<bool, DemoError> {
+    let uid = rustix::process::geteuid().as_raw();
     // A link is not followed: it could lead to any folder of this user.
-    match fs::symlink_metadata(folder) {
-        Ok(found) if found.is_dir() && found.uid() == me => Ok(true),
-        Ok(_) => Err(DemoError::Foreign(folder.to_owned())),
+    match fs::symlink_metadata(dir) {
+        Ok(found) if found.is_dir() && found.uid() == uid => Ok(true),
+        Ok(_) => Err(DemoError::NotOwned(dir.to_owned())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(DemoError::Io {
-            what: "look at",
-            folder: folder.to_owned(),
+            action: "look at",
+            dir: dir.to_owned(),
             error,
         }),
     }
@@ -123,46 +126,52 @@ mod tests {
 
     use super::*;
 
-    fn node(temporary: &tempfile::TempDir, folder: &str) -> Node {
+    fn node(temporary: &tempfile::TempDir, dir: &str) -> Node {
         Node {
-            data_dir: temporary.path().join(folder),
+            data_dir: temporary.path().join(dir),
             ..Node::default()
         }
     }
 
     #[test]
-    fn keeps_its_folder_unless_told_otherwise() {
+    fn data_dir_is_kept_unless_fresh() {
         let temporary = tempfile::tempdir().unwrap();
         let node = node(&temporary, "tidings-demo");
-        make(&node, true).unwrap();
+        prepare_data_dir(&node, true).unwrap();
         assert_eq!(fs::metadata(&node.data_dir).unwrap().mode() & 0o777, 0o700);
         let data = node.data_dir.join("data");
         fs::write(&data, "x").unwrap();
-        make(&node, false).unwrap();
+        prepare_data_dir(&node, false).unwrap();
         assert!(data.exists());
-        make(&node, true).unwrap();
+        prepare_data_dir(&node, true).unwrap();
         assert!(!data.exists());
     }
 
     #[test]
-    fn does_not_empty_what_is_in_use_or_not_its_own() {
+    fn fresh_refuses_running_demo_and_symlink() {
         let temporary = tempfile::tempdir().unwrap();
         let used = node(&temporary, "tidings-demo");
-        make(&used, false).unwrap();
+        prepare_data_dir(&used, false).unwrap();
         let _running = UnixListener::bind(used.admin_socket()).unwrap();
-        assert!(matches!(make(&used, true), Err(DemoError::Running(_))));
-        make(&used, false).unwrap();
+        assert!(matches!(
+            prepare_data_dir(&used, true),
+            Err(DemoError::Running(_))
+        ));
+        prepare_data_dir(&used, false).unwrap();
 
         let link = node(&temporary, "link");
         std::os::unix::fs::symlink(&used.data_dir, &link.data_dir).unwrap();
-        assert!(matches!(make(&link, true), Err(DemoError::Foreign(_))));
+        assert!(matches!(
+            prepare_data_dir(&link, true),
+            Err(DemoError::NotOwned(_))
+        ));
         assert!(used.data_dir.exists());
     }
 
     #[test]
-    fn listens_to_this_machine_only() {
+    fn listens_on_loopback_only() {
         let listen = |port| {
-            let config = settings(Config::default(), "/tmp/demo".into(), port);
+            let config = demo_config(Config::default(), "/tmp/demo".into(), port);
             assert_eq!(config.warnings(), [""; 0]);
             [config.listen.public, config.listen.private].map(|address| address.to_string())
         };

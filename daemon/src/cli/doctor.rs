@@ -37,178 +37,181 @@ mod machine;
 mod mongo;
 mod ports;
 
-use finding::{Finding, Mark};
+use finding::{Finding, Severity};
 
 /// How long a disk may take to answer.
-const DISK: Duration = Duration::from_secs(10);
+const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What is looked at.
-struct Patient {
+struct CheckContext {
     config: Config,
-    node: Seen,
+    node: NodeProbe,
     now: i64,
 }
 
 /// What was seen of a node on the data folder.
-enum Seen {
+enum NodeProbe {
     /// None runs.
-    None,
+    NotRunning,
     /// Whether one runs cannot be seen.
     Unknown,
     /// One runs and does not say how it is.
-    Silent,
+    Unresponsive,
     /// One runs, and this is what it says of itself.
-    Says(Value),
+    Responding(Value),
 }
 
-impl Seen {
-    fn is_there(&self) -> bool {
-        matches!(self, Self::Silent | Self::Says(_))
+impl NodeProbe {
+    fn is_running(&self) -> bool {
+        matches!(self, Self::Unresponsive | Self::Responding(_))
     }
 
-    fn says(&self) -> Option<&Value> {
+    fn report(&self) -> Option<&Value> {
         match self {
-            Self::Says(said) => Some(said),
-            Self::None | Self::Unknown | Self::Silent => None,
+            Self::Responding(report) => Some(report),
+            Self::NotRunning | Self::Unknown | Self::Unresponsive => None,
         }
     }
 }
 
 /// A part of which nothing can be said as long as it is not known whether a node runs.
-fn unseen(about: &'static str) -> Finding {
+fn skipped(about: &'static str) -> Finding {
     Finding::warning(about, "not looked at: whether a node runs is not known")
-        .advise("see what is said of the node")
+        .with_advice("see what is said of the node")
 }
 
 /// Looks at one part, and may wait for a disk.
-type Look = fn(&Patient) -> Vec<Finding>;
+type BlockingCheck = fn(&CheckContext) -> Vec<Finding>;
 
 /// Looks at everything; gives what to print, and whether nothing is a problem.
 pub(super) fn run(target: &Target) -> Result<(String, bool), CliError> {
-    let meant = admin::Meant::by(target);
+    let target_node = admin::TargetNode::resolve(target);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build();
     let runtime = runtime.map_err(admin::AdminError::Runtime)?;
     let findings = runtime.block_on(async {
-        match &meant {
-            Ok(meant) => match meant.settings() {
-                Ok(config) => examine(config.clone()).await,
-                Err(error) => vec![unsettled(&error), node(&meant.socket).await.1],
+        match &target_node {
+            Ok(target_node) => match target_node.settings() {
+                Ok(config) => run_checks(config.clone()).await,
+                Err(error) => vec![
+                    invalid_settings(&error),
+                    probe_node(&target_node.socket).await.1,
+                ],
             },
-            Err(error) => vec![unsettled(error)],
+            Err(error) => vec![invalid_settings(error)],
         }
     });
     // A disk that hangs shall not hold up the exit.
     runtime.shutdown_background();
-    let sound = findings.iter().all(|it| it.mark != Mark::Problem);
+    let is_healthy = findings.iter().all(|it| it.severity != Severity::Problem);
     let text = match target.json {
         true => {
-            let count = |mark| findings.iter().filter(|it| it.mark == mark).count();
-            let (problems, warnings) = (count(Mark::Problem), count(Mark::Warning));
-            let said = json!({
+            let count = |mark| findings.iter().filter(|it| it.severity == mark).count();
+            let (problems, warnings) = (count(Severity::Problem), count(Severity::Warning));
+            let report = json!({
                 "problems": problems, "warnings": warnings, "findings": findings,
             });
-            format!("{said}\n")
+            format!("{report}\n")
         }
-        false => finding::report(&findings),
+        false => finding::format_report(&findings),
     };
-    Ok((text, sound))
+    Ok((text, is_healthy))
 }
 
 /// What is said of settings that are wrong.
-fn unsettled(error: &admin::AdminError) -> Finding {
-    Finding::problem("settings", error.to_string()).advise(
+fn invalid_settings(error: &admin::AdminError) -> Finding {
+    Finding::problem("settings", error.to_string()).with_advice(
         "mend them; secrets that systemd hands to the service alone (/etc/credstore) are not seen \
          here: docs/operations.md, Running",
     )
 }
 
-async fn examine(config: Config) -> Vec<Finding> {
-    let (seen, first) = node(&config.node.admin_socket()).await;
-    let patient = std::sync::Arc::new(Patient {
+async fn run_checks(config: Config) -> Vec<Finding> {
+    let (probe, first) = probe_node(&config.node.admin_socket()).await;
+    let context = std::sync::Arc::new(CheckContext {
         config,
-        node: seen,
+        node: probe,
         now: (now_ms() / 1000) as i64,
     });
     let mut findings = vec![first];
-    let local: [(&str, Look); 5] = [
-        ("open files", machine::open_files),
-        ("machine", machine::kernel_and_clock),
-        ("data folder", data_dir::examine),
-        ("ports", ports::examine),
-        ("certificate", certificate::examine),
+    let local: [(&str, BlockingCheck); 5] = [
+        ("open files", machine::check_open_files),
+        ("machine", machine::check_kernel_and_clock),
+        ("data folder", data_dir::check),
+        ("ports", ports::check),
+        ("certificate", certificate::check),
     ];
-    for (about, look) in local {
-        let patient = patient.clone();
-        let looked = tokio::task::spawn_blocking(move || look(&patient));
-        match tokio::time::timeout(DISK, looked).await {
+    for (about, check) in local {
+        let context = context.clone();
+        let task = tokio::task::spawn_blocking(move || check(&context));
+        match tokio::time::timeout(DISK_TIMEOUT, task).await {
             Ok(Ok(found)) => findings.extend(found),
             _ => findings.push(
-                Finding::problem(about, format!("no answer within {DISK:?}"))
-                    .advise("a disk or a network folder hangs: see dmesg and mount"),
+                Finding::problem(about, format!("no answer within {DISK_TIMEOUT:?}"))
+                    .with_advice("a disk or a network folder hangs: see dmesg and mount"),
             ),
         }
     }
-    findings.extend(history::examine(&patient));
-    findings.extend(link::examine(&patient));
-    findings.extend(hooks::examine(&patient).await);
-    let (cluster, mongo) = tokio::join!(cluster::examine(&patient), mongo::examine(&patient));
+    findings.extend(history::check(&context));
+    findings.extend(link::check(&context));
+    findings.extend(hooks::check(&context).await);
+    let (cluster, mongo) = tokio::join!(cluster::check(&context), mongo::check(&context));
     findings.extend(cluster);
     findings.extend(mongo);
     findings
 }
 
 /// Asks the node itself.
-async fn node(socket: &Path) -> (Seen, Finding) {
-    const ABOUT: &str = "node";
-    match admin::look(socket).await {
-        Ok(Some(said)) => {
-            let status = super::health::summary(&said);
-            let finding = match said["status"].as_str().unwrap_or_default() {
-                "ok" => Finding::ok(ABOUT, "it runs and is well"),
+async fn probe_node(socket: &Path) -> (NodeProbe, Finding) {
+    const TOPIC: &str = "node";
+    match admin::fetch_detailed_health(socket).await {
+        Ok(Some(report)) => {
+            let status = super::health::summary(&report);
+            let finding = match report["status"].as_str().unwrap_or_default() {
+                "ok" => Finding::ok(TOPIC, "it runs and is well"),
                 "degraded" => Finding::warning(
-                    ABOUT,
+                    TOPIC,
                     format!("it runs, and something that it needs fails ({status})"),
                 )
-                .advise("see the findings below, and the log"),
-                _ => Finding::problem(ABOUT, format!("it runs and does not serve: {status}"))
-                    .advise("see the log; docs/operations.md, Health"),
+                .with_advice("see the findings below, and the log"),
+                _ => Finding::problem(TOPIC, format!("it runs and does not serve: {status}"))
+                    .with_advice("see the log; docs/operations.md, Health"),
             };
-            (Seen::Says(said), finding)
+            (NodeProbe::Responding(report), finding)
         }
         Ok(None) => {
-            let folder = socket.parent().unwrap_or(socket);
-            let what = format!("none runs on {}", folder.display());
-            (Seen::None, Finding::ok(ABOUT, what))
+            let dir = socket.parent().unwrap_or(socket);
+            let message = format!("none runs on {}", dir.display());
+            (NodeProbe::NotRunning, Finding::ok(TOPIC, message))
         }
         Err(error) => {
-            let (seen, advice) = silence(&error);
+            let (probe, advice) = classify_client_error(&error);
             (
-                seen,
-                Finding::problem(ABOUT, error.to_string()).advise(advice),
+                probe,
+                Finding::problem(TOPIC, error.to_string()).with_advice(advice),
             )
         }
     }
 }
 
 /// What a node is that cannot be asked, and what to do.
-fn silence(error: &ClientError) -> (Seen, &'static str) {
+fn classify_client_error(error: &ClientError) -> (NodeProbe, &'static str) {
     match error {
-        ClientError::Lost { .. } => (
-            Seen::Silent,
+        ClientError::NoResponse { .. } => (
+            NodeProbe::Unresponsive,
             "it hangs, or has been stopped: see its log and what it does (top -H); systemctl restart \
              tidings starts it anew, as systemd's watchdog does after 30 s",
         ),
-        ClientError::Refused { .. } => (Seen::Silent, "see its log"),
+        ClientError::Rejected { .. } => (NodeProbe::Unresponsive, "see its log"),
         ClientError::Unreachable { error, .. }
             if error.kind() == io::ErrorKind::PermissionDenied =>
         {
-            (Seen::Unknown, "run this as the node's user")
+            (NodeProbe::Unknown, "run this as the node's user")
         }
         ClientError::Unreachable { .. } | ClientError::NotRunning(_) => (
-            Seen::Unknown,
+            NodeProbe::Unknown,
             "node.data_dir must be a folder of the node's user",
         ),
     }

@@ -9,21 +9,21 @@ use super::args::{Cli, Generate};
 
 /// Why files are missing. Some may have been written.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot write manual pages into {}: {error}", folder.display())]
+#[error("cannot write manual pages into {}: {error}", dir.display())]
 pub(super) struct GenerateError {
-    folder: PathBuf,
+    dir: PathBuf,
     error: io::Error,
 }
 
 /// Does what is asked, and answers what to print.
-pub(super) fn run(what: Generate) -> Result<String, GenerateError> {
-    match what {
-        Generate::Man { folder } => {
-            let written = std::fs::create_dir_all(&folder)
-                .and_then(|()| clap_mangen::generate_to(Cli::command(), &folder));
+pub(super) fn run(command: Generate) -> Result<String, GenerateError> {
+    match command {
+        Generate::Man { folder: dir } => {
+            let written = std::fs::create_dir_all(&dir)
+                .and_then(|()| clap_mangen::generate_to(Cli::command(), &dir));
             match written {
                 Ok(()) => Ok(String::new()),
-                Err(error) => Err(GenerateError { folder, error }),
+                Err(error) => Err(GenerateError { dir, error }),
             }
         }
         Generate::Completions { shell } => {
@@ -46,25 +46,25 @@ mod tests {
             .unwrap_or_default();
         pages.push((format!("{name}.1"), about));
         for inner in command.get_subcommands().filter(|it| !it.is_hide_set()) {
-            pages_of(inner, name, pages);
+            subcommand_pages(inner, name, pages);
         }
     }
 
-    fn pages_of(inner: &clap::Command, outer: &str, all: &mut Vec<(String, String)>) {
+    fn subcommand_pages(inner: &clap::Command, outer: &str, all: &mut Vec<(String, String)>) {
         pages(inner, &format!("{outer}-{}", inner.get_name()), all);
     }
 
     #[test]
-    fn each_command_has_a_page_that_says_what_it_does() {
+    fn every_command_has_a_man_page() {
         let folder = tempfile::tempdir().unwrap();
         run(Generate::Man {
             folder: folder.path().join("man"),
         })
         .unwrap();
-        let mut wanted = Vec::new();
-        pages(&Cli::command(), "tidings", &mut wanted);
-        assert!(wanted.len() > 15, "{wanted:?}");
-        for (page, about) in wanted {
+        let mut expected = Vec::new();
+        pages(&Cli::command(), "tidings", &mut expected);
+        assert!(expected.len() > 15, "{expected:?}");
+        for (page, about) in expected {
             let text = std::fs::read_to_string(folder.path().join("man").join(&page));
             let text = text.unwrap_or_else(|error| panic!("{page}: {error}"));
             let first = about.split(['-', '\'', ',']).next().unwrap().trim();
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn completions_name_the_commands() {
+    fn completions_include_commands() {
         for shell in [
             clap_complete::Shell::Bash,
             clap_complete::Shell::Zsh,

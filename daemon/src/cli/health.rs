@@ -8,21 +8,21 @@ use crate::app::admin_rpc;
 /// Why a node does not serve, as it says itself.
 #[derive(Debug, thiserror::Error)]
 #[error("the node does not serve: {0}")]
-pub(super) struct Unhealthy(String);
+pub(super) struct UnhealthyError(String);
 
 /// Asks the node, and answers what to print if it serves.
 pub(super) fn run(target: &Target) -> Result<String, CliError> {
     let mut report = Value::Null;
-    let said = admin::running(target, "GET", admin_rpc::HEALTH, |said| {
-        report = said.clone();
-        format!("{}\n", summary(said))
+    let output = admin::query_running_node(target, "GET", admin_rpc::HEALTH_PATH, |output| {
+        report = output.clone();
+        format!("{}\n", summary(output))
     })?;
     if target.json {
-        report = serde_json::from_str(&said).unwrap_or_default();
+        report = serde_json::from_str(&output).unwrap_or_default();
     }
     match report["status"].as_str() {
-        Some("ok" | "degraded") => Ok(said),
-        _ => Err(Unhealthy(summary(&report)).into()),
+        Some("ok" | "degraded") => Ok(output),
+        _ => Err(UnhealthyError(summary(&report)).into()),
     }
 }
 

@@ -2,19 +2,16 @@
 
 use std::fmt::Write;
 
-use tidings_line::one_line;
+use tidings_line::escape;
 
 /// Escapes each line of a text, which may quote names, servers and certificates.
 pub(super) fn escape_lines(text: &str) -> String {
-    text.split('\n')
-        .map(one_line)
-        .collect::<Vec<_>>()
-        .join("\n")
+    text.split('\n').map(escape).collect::<Vec<_>>().join("\n")
 }
 
 /// A heading and rows; each column is as wide as its widest cell.
 pub(super) fn table<const N: usize>(heading: [&str; N], rows: &[[String; N]]) -> String {
-    let escaped = |row: &[String; N]| row.each_ref().map(|cell| one_line(cell).into_owned());
+    let escaped = |row: &[String; N]| row.each_ref().map(|cell| escape(cell).into_owned());
     let rows: Vec<[String; N]> = rows.iter().map(escaped).collect();
     let width = |column: usize| {
         let cells = rows.iter().map(|row| row[column].chars().count());
@@ -37,7 +34,7 @@ pub(super) fn table<const N: usize>(heading: [&str; N], rows: &[[String; N]]) ->
 }
 
 /// Names and what they stand for, one pair a line.
-pub(super) fn pairs(pairs: &[(&str, &str)]) -> String {
+pub(super) fn key_value_lines(pairs: &[(&str, &str)]) -> String {
     let width = pairs
         .iter()
         .map(|(name, _)| name.len())
@@ -45,7 +42,7 @@ pub(super) fn pairs(pairs: &[(&str, &str)]) -> String {
         .unwrap_or_default();
     pairs
         .iter()
-        .map(|(name, value)| format!("{name:width$}  {}\n", one_line(value)))
+        .map(|(name, value)| format!("{name:width$}  {}\n", escape(value)))
         .collect()
 }
 
@@ -54,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_as_wide_as_they_need() {
+    fn columns_fit_widest_cell() {
         let rows = [
             ["alice".to_owned(), "now".to_owned()],
             ["ö".to_owned(), String::new()],
@@ -64,9 +61,15 @@ mod tests {
             "NAME   SINCE\nalice  now\nö\n"
         );
         assert_eq!(table(["NAME"], &[]), "NAME\n");
-        let turned = "a\u{202e}b";
-        assert_eq!(table(["N"], &[[turned.to_owned()]]), "N\na\\u202eb\n");
-        assert_eq!(pairs(&[("n", turned)]), "n  a\\u202eb\n");
-        assert_eq!(pairs(&[("id", "1"), ("key", "2")]), "id   1\nkey  2\n");
+        let bidi_override = "a\u{202e}b";
+        assert_eq!(
+            table(["N"], &[[bidi_override.to_owned()]]),
+            "N\na\\u202eb\n"
+        );
+        assert_eq!(key_value_lines(&[("n", bidi_override)]), "n  a\\u202eb\n");
+        assert_eq!(
+            key_value_lines(&[("id", "1"), ("key", "2")]),
+            "id   1\nkey  2\n"
+        );
     }
 }

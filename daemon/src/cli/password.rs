@@ -9,10 +9,10 @@ use rustix::termios::{
 };
 
 /// The longest line that can be a password; more is read only to be refused.
-const LONGEST: u64 = 4096;
+const MAX_PASSWORD_BYTES: u64 = 4096;
 
 /// What Ctrl-C sends while it does not interrupt.
-const INTERRUPT: u8 = 3;
+const CTRL_C: u8 = 3;
 
 /// Why there is no password.
 #[derive(Debug, thiserror::Error)]
@@ -21,14 +21,14 @@ pub(super) enum PasswordError {
     #[error("no password was given")]
     Missing,
     /// It was too long.
-    #[error("a password has at most {LONGEST} bytes")]
+    #[error("a password has at most {MAX_PASSWORD_BYTES} bytes")]
     TooLong,
     /// It was not UTF-8.
     #[error("the password is not UTF-8 text")]
-    NotText,
+    NotUtf8,
     /// Two different ones were typed.
     #[error("the two passwords differ")]
-    Differ,
+    Mismatch,
     /// Ctrl-C.
     #[error("interrupted")]
     Interrupted,
@@ -43,9 +43,9 @@ pub(super) enum PasswordError {
 /// Asks twice on the terminal, or reads the first line of standard input if `from_stdin`.
 pub(super) fn read(from_stdin: bool) -> Result<String, PasswordError> {
     if from_stdin {
-        let password = line(io::stdin().lock())?;
-        if let Some(what) = tidings_base::secret::warning(&password) {
-            let _ = writeln!(io::stderr(), "tidings: warning: the password: {what}");
+        let password = read_line(io::stdin().lock())?;
+        if let Some(warning) = tidings_base::secret::warning(&password) {
+            let _ = writeln!(io::stderr(), "tidings: warning: the password: {warning}");
         }
         return Ok(password);
     }
@@ -53,33 +53,33 @@ pub(super) fn read(from_stdin: bool) -> Result<String, PasswordError> {
         return Err(PasswordError::NoTerminal);
     }
     let terminal = File::options().read(true).write(true).open("/dev/tty")?;
-    let password = asked(&terminal, "Password: ")?;
-    if asked(&terminal, "Again: ")? == password {
+    let password = prompt_hidden(&terminal, "Password: ")?;
+    if prompt_hidden(&terminal, "Again: ")? == password {
         Ok(password)
     } else {
-        Err(PasswordError::Differ)
+        Err(PasswordError::Mismatch)
     }
 }
 
-fn asked(mut terminal: &File, prompt: &str) -> Result<String, PasswordError> {
-    let _silence = Silence::on(terminal)?;
+fn prompt_hidden(mut terminal: &File, prompt: &str) -> Result<String, PasswordError> {
+    let _echo_guard = NoEchoGuard::new(terminal)?;
     terminal.write_all(prompt.as_bytes())?;
-    let answer = line(io::BufReader::new(terminal));
+    let password = read_line(io::BufReader::new(terminal));
     terminal.write_all(b"\n")?;
-    answer
+    password
 }
 
 /// One line, without its end.
-fn line(input: impl BufRead) -> Result<String, PasswordError> {
+fn read_line(input: impl BufRead) -> Result<String, PasswordError> {
     let mut bytes = Vec::new();
-    let mut input = input.take(LONGEST + 3);
+    let mut input = input.take(MAX_PASSWORD_BYTES + 3);
     // Ctrl-C ends a line where it does not interrupt.
     loop {
         let mut byte = [0];
         if input.read(&mut byte)? == 0 || byte[0] == b'\n' {
             break;
         }
-        if byte[0] == INTERRUPT {
+        if byte[0] == CTRL_C {
             return Err(PasswordError::Interrupted);
         }
         bytes.push(byte[0]);
@@ -94,12 +94,12 @@ fn line(input: impl BufRead) -> Result<String, PasswordError> {
         .as_deref()
         .map(|text| text.strip_suffix('\r').unwrap_or(text))
     {
-        _ if bytes.strip_suffix(b"\r").unwrap_or(&bytes).len() as u64 > LONGEST => {
+        _ if bytes.strip_suffix(b"\r").unwrap_or(&bytes).len() as u64 > MAX_PASSWORD_BYTES => {
             Err(PasswordError::TooLong)
         }
         Ok("") => Err(PasswordError::Missing),
         Ok(password) => Ok(password.to_owned()),
-        Err(_) => Err(PasswordError::NotText),
+        Err(_) => Err(PasswordError::NotUtf8),
     }
 }
 
@@ -107,28 +107,32 @@ fn line(input: impl BufRead) -> Result<String, PasswordError> {
 ///
 /// Ctrl-C must not end the program meanwhile, or the shell would be left silent: it ends the line
 /// instead, which is then taken as an interruption.
-struct Silence<'t> {
+struct NoEchoGuard<'t> {
     terminal: &'t File,
-    before: Termios,
+    original: Termios,
 }
 
-impl<'t> Silence<'t> {
-    fn on(terminal: &'t File) -> io::Result<Self> {
-        let before = tcgetattr(terminal.as_fd())?;
-        let mut silent = before.clone();
+impl<'t> NoEchoGuard<'t> {
+    fn new(terminal: &'t File) -> io::Result<Self> {
+        let original = tcgetattr(terminal.as_fd())?;
+        let mut silent = original.clone();
         silent
             .local_modes
             .remove(LocalModes::ECHO | LocalModes::ISIG);
-        silent.special_codes[SpecialCodeIndex::VEOL] = INTERRUPT;
+        silent.special_codes[SpecialCodeIndex::VEOL] = CTRL_C;
         tcsetattr(terminal.as_fd(), OptionalActions::Flush, &silent)?;
-        Ok(Self { terminal, before })
+        Ok(Self { terminal, original })
     }
 }
 
-impl Drop for Silence<'_> {
+impl Drop for NoEchoGuard<'_> {
     fn drop(&mut self) {
         // A terminal that is gone has nothing to be put back.
-        let _ = tcsetattr(self.terminal.as_fd(), OptionalActions::Flush, &self.before);
+        let _ = tcsetattr(
+            self.terminal.as_fd(),
+            OptionalActions::Flush,
+            &self.original,
+        );
     }
 }
 
@@ -137,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_is_the_first_line() {
+    fn reads_first_line_only() {
         for (input, password) in [
             ("secret\nmore\n", "secret"),
             ("secret", "secret"),
@@ -145,35 +149,41 @@ mod tests {
             (" spaces stay \n", " spaces stay "),
             ("påsswörd\n", "påsswörd"),
         ] {
-            assert_eq!(line(input.as_bytes()).unwrap(), password);
+            assert_eq!(read_line(input.as_bytes()).unwrap(), password);
         }
-        assert_eq!(line("x".repeat(4096).as_bytes()).unwrap().len(), 4096);
+        assert_eq!(read_line("x".repeat(4096).as_bytes()).unwrap().len(), 4096);
     }
 
     #[test]
-    fn says_why_there_is_none() {
-        assert!(matches!(line(&b"\n"[..]), Err(PasswordError::Missing)));
-        assert!(matches!(line(&b""[..]), Err(PasswordError::Missing)));
-        assert!(matches!(line(&b"\xff\n"[..]), Err(PasswordError::NotText)));
+    fn invalid_input_yields_specific_errors() {
+        assert!(matches!(read_line(&b"\n"[..]), Err(PasswordError::Missing)));
+        assert!(matches!(read_line(&b""[..]), Err(PasswordError::Missing)));
         assert!(matches!(
-            line(&b"ab\x03"[..]),
+            read_line(&b"\xff\n"[..]),
+            Err(PasswordError::NotUtf8)
+        ));
+        assert!(matches!(
+            read_line(&b"ab\x03"[..]),
             Err(PasswordError::Interrupted)
         ));
         let long = "x".repeat(5000);
-        assert!(matches!(line(long.as_bytes()), Err(PasswordError::TooLong)));
+        assert!(matches!(
+            read_line(long.as_bytes()),
+            Err(PasswordError::TooLong)
+        ));
     }
 
     #[test]
-    fn a_byte_order_mark_is_no_part_of_a_password() {
+    fn byte_order_mark_is_stripped() {
         for input in [
             &b"\xef\xbb\xbfab\r\n"[..],
             b"\xff\xfea\0b\0\r\0\n\0",
             b"\xfe\xff\0a\0b\0\r\0\n",
         ] {
-            assert_eq!(line(input).unwrap(), "ab");
+            assert_eq!(read_line(input).unwrap(), "ab");
         }
         assert!(matches!(
-            line(&b"\xef\xbb\xbf\n"[..]),
+            read_line(&b"\xef\xbb\xbf\n"[..]),
             Err(PasswordError::Missing)
         ));
     }

@@ -7,12 +7,15 @@ use crate::app::admin_rpc;
 
 /// Has the daemon reload, and answers what to print.
 pub(super) fn run(target: &Target) -> Result<String, CliError> {
-    admin::running(target, "POST", admin_rpc::RELOAD, words)
+    admin::query_running_node(target, "POST", admin_rpc::RELOAD_PATH, format_result)
 }
 
-fn words(said: &Value) -> String {
+fn format_result(response: &Value) -> String {
     let list = |name: &str| {
-        let items = said[name].as_array().map(Vec::as_slice).unwrap_or_default();
+        let items = response[name]
+            .as_array()
+            .map(Vec::as_slice)
+            .unwrap_or_default();
         let items: Vec<_> = items.iter().filter_map(Value::as_str).collect();
         items.join(", ")
     };
@@ -33,16 +36,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn says_what_was_taken_over_and_what_was_not() {
-        let said = json!({"applied": ["http.origins", "channels.a"], "restart": ["node.name"]});
+    fn lists_applied_and_restart_only_settings() {
+        let response = json!({"applied": ["http.origins", "channels.a"], "restart": ["node.name"]});
         assert_eq!(
-            words(&said),
+            format_result(&response),
             "taken over: http.origins, channels.a\n\
              changed, and in need of a restart: node.name\n"
         );
         let nothing = json!({"applied": [], "restart": []});
         assert_eq!(
-            words(&nothing),
+            format_result(&nothing),
             "nothing has changed that could be taken over\n"
         );
     }

@@ -15,16 +15,16 @@ use clap::ArgMatches;
 
 use crate::config;
 
-const UNIT: &str = "tidings.service";
+const SERVICE_UNIT: &str = "tidings.service";
 
 /// Where the package has the service's settings.
-const SETTINGS: &str = "/etc/tidings/tidings.toml";
+const SERVICE_CONFIG_PATH: &str = "/etc/tidings/tidings.toml";
 
 /// There while systemd runs the machine, and can be asked to run something.
-const SYSTEMD: [&str; 2] = ["/run/systemd/system", "/run/dbus/system_bus_socket"];
+const SYSTEMD_PATHS: [&str; 2] = ["/run/systemd/system", "/run/dbus/system_bus_socket"];
 
 /// What of the unit says how its program sees the machine.
-const PROPERTIES: [&str; 5] = [
+const INHERITED_PROPERTIES: [&str; 5] = [
     "User",
     "Environment",
     "EnvironmentFile",
@@ -33,92 +33,97 @@ const PROPERTIES: [&str; 5] = [
 ];
 
 /// Does not return if the command is carried out for the service.
-pub(super) fn hand_over(matches: &ArgMatches, args: &[OsString]) {
+pub(super) fn exec_as_service_if_root(matches: &ArgMatches, args: &[OsString]) {
     let mut names = std::env::vars_os().map(|(name, _)| name);
-    let says_which = names.any(|name| name.as_encoded_bytes().starts_with(b"TIDINGS_"));
+    let has_tidings_env = names.any(|name| name.as_encoded_bytes().starts_with(b"TIDINGS_"));
     let is_root = rustix::process::geteuid().is_root();
-    let owner = owner();
+    let owner = data_dir_metadata();
     let user = owner.as_ref().map(MetadataExt::uid);
-    if !is_root || says_which || !is_about_the_service(matches, user) {
+    if !is_root || has_tidings_env || !targets_service(matches, user) {
         return;
     }
     let Ok(program) = std::env::current_exe() else {
         return;
     };
-    let run = by_systemd(&program, &args[1..]);
-    let run = run.or_else(|| Some(as_owner(&program, &args[1..], &owner?)));
+    let run = systemd_run_command(&program, &args[1..]);
+    let run = run.or_else(|| Some(command_as_owner(&program, &args[1..], &owner?)));
     // Where that cannot be done, root does it himself.
     let _ = run.map(|mut run| run.exec());
 }
 
 /// Whose the service's data folder is, unless that is root.
-fn owner() -> Option<Metadata> {
-    fs::metadata(config::data_dir(Some(Path::new(SETTINGS)), [])?)
+fn data_dir_metadata() -> Option<Metadata> {
+    fs::metadata(config::data_dir(Some(Path::new(SERVICE_CONFIG_PATH)), [])?)
         .ok()
-        .filter(|folder| folder.uid() != 0)
+        .filter(|dir| dir.uid() != 0)
 }
 
-fn by_systemd(program: &Path, args: &[OsString]) -> Option<Command> {
-    if !SYSTEMD.iter().all(|path| Path::new(path).exists()) {
+fn systemd_run_command(program: &Path, args: &[OsString]) -> Option<Command> {
+    if !SYSTEMD_PATHS.iter().all(|path| Path::new(path).exists()) {
         return None;
     }
-    let unit = Command::new("systemctl").args(["cat", UNIT]).output();
+    let unit = Command::new("systemctl")
+        .args(["cat", SERVICE_UNIT])
+        .output();
     let unit = String::from_utf8_lossy(&unit.ok()?.stdout).replace("\\\n", " ");
     let mut run = Command::new("systemd-run");
     // With a terminal it takes the second of these: passwords are asked for there.
     run.args(["--quiet", "--wait", "--collect", "--pipe", "--pty"]);
     run.arg("--description=tidings, as root has asked");
     run.args(
-        properties(&unit)?
+        inherited_properties(&unit)?
             .iter()
             .map(|it| format!("--property={it}")),
     );
-    run.arg("--").arg(program).args(args.iter().map(literal));
+    run.arg("--")
+        .arg(program)
+        .args(args.iter().map(escape_dollars));
     Some(run)
 }
 
 /// systemd takes `$` for the begin of a variable's name, and `$$` for `$`.
-fn literal(arg: &OsString) -> OsString {
+fn escape_dollars(arg: &OsString) -> OsString {
     let bytes = arg.as_bytes().iter();
     let doubled = bytes.flat_map(|byte| std::iter::repeat_n(*byte, 1 + usize::from(*byte == b'$')));
     OsString::from_vec(doubled.collect())
 }
 
-fn as_owner(program: &Path, args: &[OsString], owner: &Metadata) -> Command {
+fn command_as_owner(program: &Path, args: &[OsString], owner: &Metadata) -> Command {
     let mut run = Command::new(program);
-    run.args(args).env(config::FILE_VARIABLE, SETTINGS);
+    run.args(args)
+        .env(config::CONFIG_FILE_VAR, SERVICE_CONFIG_PATH);
     run.uid(owner.uid()).gid(owner.gid());
     run
 }
 
 /// Whether a command takes settings, and is not told which. `user` is the service's.
-fn is_about_the_service(matches: &ArgMatches, user: Option<u32>) -> bool {
+fn targets_service(matches: &ArgMatches, user: Option<u32>) -> bool {
     let (mut leaf, mut name) = (matches, "");
-    while let Some((next, of_next)) = leaf.subcommand() {
-        (leaf, name) = (of_next, next);
+    while let Some((next, next_matches)) = leaf.subcommand() {
+        (leaf, name) = (next_matches, next);
     }
     let path = |id| leaf.try_get_one::<PathBuf>(id).ok();
-    let is_open = path("config") == Some(None) && path("data_dir").flatten().is_none();
+    let has_no_target = path("config") == Some(None) && path("data_dir").flatten().is_none();
     // A file of somebody else's is root's business: the service may not read it, or write beside it.
-    let is_ours = |file: &PathBuf| {
-        let place = if name == "backup" {
+    let is_owned_by_service = |file: &PathBuf| {
+        let checked_path = if name == "backup" {
             file.parent()
         } else {
             Some(&**file)
         };
-        let owner = place.and_then(|place| fs::metadata(place).ok());
+        let owner = checked_path.and_then(|checked_path| fs::metadata(checked_path).ok());
         file.is_absolute() && user.is_some() && owner.map(|owner| owner.uid()) == user
     };
     // A second node is none of the service's.
-    is_open && name != "serve" && path("file").flatten().is_none_or(is_ours)
+    has_no_target && name != "serve" && path("file").flatten().is_none_or(is_owned_by_service)
 }
 
 /// The lines of a unit that matter here, if it runs as a user of its own.
-fn properties(unit: &str) -> Option<Vec<&str>> {
+fn inherited_properties(unit: &str) -> Option<Vec<&str>> {
     let lines = unit.lines().map(str::trim);
     let named = lines.filter(|line| {
         let name = line.split_once('=').map(|(name, _)| name);
-        name.is_some_and(|name| PROPERTIES.contains(&name))
+        name.is_some_and(|name| INHERITED_PROPERTIES.contains(&name))
     });
     let named: Vec<_> = named.collect();
     let user = named
@@ -138,14 +143,14 @@ mod tests {
 
     const USER: u32 = 12_345;
 
-    fn is_meant(line: &str) -> bool {
+    fn line_targets_service(line: &str) -> bool {
         let args = std::iter::once("tidings").chain(line.split(' '));
         let matches = Cli::command().try_get_matches_from(args).unwrap();
-        is_about_the_service(&matches, Some(USER))
+        targets_service(&matches, Some(USER))
     }
 
     #[test]
-    fn commands_that_do_not_say_which_node_mean_the_service() {
+    fn commands_without_explicit_target_run_as_service() {
         for line in [
             "check",
             "doctor",
@@ -153,7 +158,7 @@ mod tests {
             "cluster status",
             "health",
         ] {
-            assert!(is_meant(line), "{line}");
+            assert!(line_targets_service(line), "{line}");
         }
         for line in [
             "serve",
@@ -166,42 +171,45 @@ mod tests {
             "backup today.backup",
             "backup /today.backup",
         ] {
-            assert!(!is_meant(line), "{line}");
+            assert!(!line_targets_service(line), "{line}");
         }
     }
 
     #[test]
-    fn files_are_the_services_business_where_they_are_its_users() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("today");
+    fn file_commands_run_as_service_only_for_its_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("today");
         let line = |command: &str| format!("{command} {}", file.display());
         fs::write(&file, "").unwrap();
-        assert!(!is_meant(&line("backup")) && !is_meant(&line("restore")));
-        let given = |path: &Path| std::os::unix::fs::chown(path, Some(USER), None).is_ok();
-        if given(&file) {
-            assert!(!is_meant(&line("backup")) && is_meant(&line("restore")));
+        assert!(!line_targets_service(&line("backup")) && !line_targets_service(&line("restore")));
+        let chown_to_service =
+            |path: &Path| std::os::unix::fs::chown(path, Some(USER), None).is_ok();
+        if chown_to_service(&file) {
+            assert!(
+                !line_targets_service(&line("backup")) && line_targets_service(&line("restore"))
+            );
         }
-        if given(folder.path()) {
-            assert!(is_meant(&line("backup")));
+        if chown_to_service(dir.path()) {
+            assert!(line_targets_service(&line("backup")));
         }
     }
 
     #[test]
-    fn systemd_gets_arguments_as_they_are() {
-        assert_eq!(literal(&"a$b$$".into()), "a$$b$$$$");
+    fn dollar_signs_are_escaped_for_systemd() {
+        assert_eq!(escape_dollars(&"a$b$$".into()), "a$$b$$$$");
     }
 
     #[test]
-    fn what_the_unit_says_of_its_program_is_taken_over() {
+    fn unit_properties_are_inherited() {
         let unit = include_str!("../../../systemd/tidings.service");
-        let taken = properties(unit).unwrap();
-        assert!(taken.contains(&"User=tidings"));
-        assert!(taken.contains(&"Environment=TIDINGS_CONFIG=/etc/tidings/tidings.toml"));
-        assert!(taken.contains(&"EnvironmentFile=-/etc/tidings/environment"));
-        assert!(taken.contains(&"LoadCredential=cluster.key:tidings.cluster.key"));
-        assert!(taken.iter().all(|line| !line.starts_with("Exec")));
+        let inherited = inherited_properties(unit).unwrap();
+        assert!(inherited.contains(&"User=tidings"));
+        assert!(inherited.contains(&"Environment=TIDINGS_CONFIG=/etc/tidings/tidings.toml"));
+        assert!(inherited.contains(&"EnvironmentFile=-/etc/tidings/environment"));
+        assert!(inherited.contains(&"LoadCredential=cluster.key:tidings.cluster.key"));
+        assert!(inherited.iter().all(|line| !line.starts_with("Exec")));
         // It would be handed over again and again.
-        let of_root = format!("{unit}\n[Service]\nUser=root\n");
-        assert_eq!(properties(&of_root), None);
+        let root_unit = format!("{unit}\n[Service]\nUser=root\n");
+        assert_eq!(inherited_properties(&root_unit), None);
     }
 }

@@ -12,15 +12,15 @@ use serde_json::{Value, json};
 
 use self::account::{Account, Outcome, Trade};
 pub(super) use self::price::is_share;
-use self::price::{INSTRUMENTS, Instrument, Tape};
+use self::price::{INSTRUMENTS, Instrument, PriceSource};
 use crate::app::accounts::rfc3339;
 
 /// How often each user's portfolio is valued again when no trade does it sooner.
-const REVALUE_MS: u64 = 1_500;
+const REVALUE_INTERVAL_MS: u64 = 1_500;
 
 /// Trades older than this when a tick finds them change the books but are not announced, so a
 /// machine that slept does not wake to a burst of old news.
-const ANNOUNCE_WITHIN_MS: u64 = 60_000;
+const MAX_ANNOUNCE_AGE_MS: u64 = 60_000;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
@@ -61,36 +61,39 @@ pub enum MarketEvent {
 #[derive(Debug)]
 pub struct Market {
     /// Where every price comes from.
-    tape: Tape,
+    prices: PriceSource,
     /// The traders, in the order they were given.
-    desks: Vec<Desk>,
+    traders: Vec<SimulatedTrader>,
     /// The last quoted step of each instrument, so that a price is told once.
-    quoted: Vec<Option<u64>>,
+    last_quoted_steps: Vec<Option<u64>>,
     /// The time of the last tick; `None` before the first, whose trades are all old news.
-    last_ms: Option<u64>,
+    last_tick_ms: Option<u64>,
 }
 
 /// One user's account, and when it was last shown.
 #[derive(Debug)]
-struct Desk {
+struct SimulatedTrader {
     user: String,
     account: Account,
     /// The day and the period last shown: a portfolio is due when either changes. Periods are
     /// staggered between users.
-    shown: (u64, u64),
+    last_published: (u64, u64),
 }
 
 impl Market {
     /// A market for these users. The same seed, users and times always give the same events.
     #[must_use]
     pub fn new(seed: u64, users: &[&str]) -> Self {
-        let desks = users.iter().map(|user| Desk::new(seed, user)).collect();
-        let quoted = vec![None; INSTRUMENTS.len()];
+        let traders = users
+            .iter()
+            .map(|user| SimulatedTrader::new(seed, user))
+            .collect();
+        let last_quoted_steps = vec![None; INSTRUMENTS.len()];
         Self {
-            tape: Tape::new(seed),
-            desks,
-            quoted,
-            last_ms: None,
+            prices: PriceSource::new(seed),
+            traders,
+            last_quoted_steps,
+            last_tick_ms: None,
         }
     }
 
@@ -105,38 +108,38 @@ impl Market {
     /// Tick about four times a second. A clock that steps back a little is waited for; one that
     /// steps back far starts the books of its day again.
     pub fn tick(&mut self, now_ms: u64) -> Vec<MarketEvent> {
-        match self.last_ms {
-            Some(last) if now_ms + ANNOUNCE_WITHIN_MS < last => self.start_over(),
+        match self.last_tick_ms {
+            Some(last) if now_ms + MAX_ANNOUNCE_AGE_MS < last => self.reset(),
             Some(last) if now_ms < last => return Vec::new(),
             _ => {}
         }
         let since = self
-            .last_ms
+            .last_tick_ms
             .unwrap_or(now_ms)
-            .max(now_ms.saturating_sub(ANNOUNCE_WITHIN_MS));
-        self.last_ms = Some(now_ms);
+            .max(now_ms.saturating_sub(MAX_ANNOUNCE_AGE_MS));
+        self.last_tick_ms = Some(now_ms);
 
         let mut events = self.quotes(now_ms);
-        for desk in &mut self.desks {
-            desk.tick(&self.tape, since, now_ms, &mut events);
+        for trader in &mut self.traders {
+            trader.tick(&self.prices, since, now_ms, &mut events);
         }
         events
     }
 
-    fn start_over(&mut self) {
-        self.last_ms = None;
-        self.quoted.fill(None);
-        for desk in &mut self.desks {
-            desk.account.close();
+    fn reset(&mut self) {
+        self.last_tick_ms = None;
+        self.last_quoted_steps.fill(None);
+        for trader in &mut self.traders {
+            trader.account.reset();
         }
     }
 
     fn quotes(&mut self, now_ms: u64) -> Vec<MarketEvent> {
         let mut quotes = Vec::new();
-        for (instrument, quoted) in INSTRUMENTS.iter().zip(&mut self.quoted) {
-            let step = self.tape.step(instrument, now_ms);
-            if quoted.replace(step) != Some(step) {
-                let body = quote(&self.tape, instrument, now_ms);
+        for (instrument, last_quoted_steps) in INSTRUMENTS.iter().zip(&mut self.last_quoted_steps) {
+            let step = self.prices.step(instrument, now_ms);
+            if last_quoted_steps.replace(step) != Some(step) {
+                let body = quote(&self.prices, instrument, now_ms);
                 quotes.push(MarketEvent::Quote {
                     symbol: instrument.symbol,
                     body,
@@ -147,30 +150,36 @@ impl Market {
     }
 }
 
-impl Desk {
+impl SimulatedTrader {
     fn new(seed: u64, user: &str) -> Self {
         Self {
             user: user.to_owned(),
             account: Account::new(seed, user),
-            shown: (0, 0),
+            last_published: (0, 0),
         }
     }
 
-    fn tick(&mut self, tape: &Tape, since: u64, now_ms: u64, events: &mut Vec<MarketEvent>) {
-        let trades = self.account.advance(tape, now_ms);
+    fn tick(
+        &mut self,
+        prices: &PriceSource,
+        since: u64,
+        now_ms: u64,
+        events: &mut Vec<MarketEvent>,
+    ) {
+        let trades = self.account.advance(prices, now_ms);
         let announced = events.len();
         events.extend(
             trades
                 .iter()
                 .filter(|t| t.at_ms > since)
-                .map(|t| self.announcement(t)),
+                .map(|t| self.trade_event(t)),
         );
 
-        let period = (now_ms + self.account.stagger(REVALUE_MS)) / REVALUE_MS;
+        let period = (now_ms + self.account.stagger(REVALUE_INTERVAL_MS)) / REVALUE_INTERVAL_MS;
         let due = (now_ms / DAY_MS, period);
-        if due != self.shown || events.len() > announced {
-            self.shown = due;
-            let body = portfolio(tape, &self.account, now_ms);
+        if due != self.last_published || events.len() > announced {
+            self.last_published = due;
+            let body = portfolio(prices, &self.account, now_ms);
             events.push(MarketEvent::Portfolio {
                 user: self.user.clone(),
                 body,
@@ -178,7 +187,7 @@ impl Desk {
         }
     }
 
-    fn announcement(&self, trade: &Trade) -> MarketEvent {
+    fn trade_event(&self, trade: &Trade) -> MarketEvent {
         let user = self.user.clone();
         let mut body = json!({
             "tradeId": format!("{user}-{}", trade.number),
@@ -202,40 +211,40 @@ impl Desk {
     }
 }
 
-fn quote(tape: &Tape, instrument: &Instrument, now_ms: u64) -> Value {
-    let price = tape.price(instrument, now_ms);
-    let change = price - tape.price(instrument, day_start(now_ms));
+fn quote(prices: &PriceSource, instrument: &Instrument, now_ms: u64) -> Value {
+    let price = prices.price(instrument, now_ms);
+    let change = price - prices.price(instrument, day_start(now_ms));
     let percent = change as f64 * 100.0 / (price - change) as f64;
     json!({
         "symbol": instrument.symbol,
         "price": money(price),
         "change": money(change),
         "changePercent": (percent * 100.0).round() / 100.0,
-        "volume": tape.volume(instrument, now_ms),
+        "volume": prices.volume(instrument, now_ms),
         "time": rfc3339(now_ms),
     })
 }
 
-fn portfolio(tape: &Tape, account: &Account, now_ms: u64) -> Value {
+fn portfolio(prices: &PriceSource, account: &Account, now_ms: u64) -> Value {
     let opened = day_start(now_ms);
     let positions: Vec<Value> = account
         .positions()
         .map(|(instrument, quantity)| {
-            let price = tape.price(instrument, now_ms);
+            let price = prices.price(instrument, now_ms);
             json!({
                 "symbol": instrument.symbol,
                 "quantity": quantity,
                 "price": money(price),
                 "value": money(price * quantity),
-                "change": money((price - tape.price(instrument, opened)) * quantity),
+                "change": money((price - prices.price(instrument, opened)) * quantity),
             })
         })
         .collect();
-    let total = account.total(tape, now_ms);
+    let total = account.total(prices, now_ms);
     json!({
         "cash": money(account.cash()),
         "total": money(total),
-        "dayChange": money(total - account.opening_total(tape, opened)),
+        "dayChange": money(total - account.opening_total(prices, opened)),
         "positions": positions,
     })
 }
@@ -246,7 +255,7 @@ fn day_start(at_ms: u64) -> u64 {
 
 /// Amounts are whole ten-thousandths inside, so that sums are exact, and decimal outside.
 fn money(amount: i64) -> Value {
-    (amount as f64 / price::UNIT as f64).into()
+    (amount as f64 / price::PRICE_SCALE as f64).into()
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The files of the demo page, built into the program.
 
 use crate::http::{
-    assets::{CSS, File, HTML, SCRIPT, SVG, files, find},
+    assets::{CSS, EmbeddedFile, HTML, SCRIPT, SVG, files, find},
     site::Page,
 };
 
@@ -15,10 +15,10 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'self'; base-uri 'none'; \
 /// The page as it is served.
 pub const PAGE: Page = Page {
     asset,
-    policy: CONTENT_SECURITY_POLICY,
+    csp: CONTENT_SECURITY_POLICY,
 };
 
-const FILES: &[File] = files! {
+const FILES: &[EmbeddedFile] = files! {
     "/" => HTML, "index.html";
     "/style.css" => CSS, "style.css";
     "/icon.svg" => SVG, "icon.svg";
@@ -46,24 +46,24 @@ mod tests {
     use super::*;
     use crate::{
         demo::market::Market,
-        http::assets::tests::{check, named},
+        http::assets::tests::{assert_self_contained, substrings_between},
     };
 
     #[test]
-    fn the_page_is_whole_and_keeps_to_its_policy() {
-        check(FILES, "/");
+    fn page_is_complete_and_satisfies_csp() {
+        assert_self_contained(FILES, "/");
     }
 
     #[test]
     fn the_page_suggests_exactly_the_symbols_of_the_market() {
         let (_, _, page) = find(FILES, "/").unwrap();
         let (_, list) = page.split_once("<datalist").unwrap();
-        let suggested = named(list, "<option value=\"", '"');
+        let suggested = substrings_between(list, "<option value=\"", '"');
         assert_eq!(suggested, Market::symbols().collect::<Vec<_>>());
     }
 
     #[test]
-    fn unknown_paths_are_nothing() {
+    fn unknown_paths_are_not_served() {
         for path in ["", "/index.html", "/../Cargo.toml", "/app.js/", "//"] {
             assert!(asset(path).is_none(), "{path}");
         }

@@ -28,44 +28,44 @@ use crate::{
     random::session_id,
 };
 
-const PROGRAM: &str = "tidings-trader";
+const TRADER_PROGRAM: &str = "tidings-trader";
 /// Holds its settings, its orders and the number of its process.
-const FOLDER: &str = "trader";
+const TRADER_DIR: &str = "trader";
 /// From its end to its next start.
-const PAUSE: Duration = Duration::from_secs(1);
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// How long a request may take.
-const PATIENCE: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Play money of each user.
-const CASH: &str = "1000000";
+const STARTING_CASH: &str = "1000000";
 
 /// How the parts find and trust one another; made before any of them runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Plan {
+pub struct TraderSetup {
     program: PathBuf,
-    folder: PathBuf,
+    dir: PathBuf,
     listen: SocketAddr,
     api_key: String,
     hook_secret: String,
     /// For its calls of the node.
-    pub node_key: Secret,
+    pub node_api_key: Secret,
 }
 
-impl Plan {
+impl TraderSetup {
     /// A plan, if the program stands beside this one or where the shell looks.
     pub fn new(data: &Path) -> Option<Self> {
-        let beside = std::env::current_exe().ok()?.with_file_name(PROGRAM);
+        let beside = std::env::current_exe().ok()?.with_file_name(TRADER_PROGRAM);
         let path = std::env::var_os("PATH").unwrap_or_default();
-        let others = std::env::split_paths(&path).map(|folder| folder.join(PROGRAM));
+        let others = std::env::split_paths(&path).map(|dir| dir.join(TRADER_PROGRAM));
         let program = [beside].into_iter().chain(others).find(|it| it.is_file())?;
         // It is free now, and nobody else is told of it.
         let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).ok()?;
         Some(Self {
             program,
-            folder: data.join(FOLDER),
+            dir: data.join(TRADER_DIR),
             listen: free.local_addr().ok()?,
             api_key: session_id(),
             hook_secret: session_id(),
-            node_key: Secret::new(session_id()),
+            node_api_key: Secret::new(session_id()),
         })
     }
 
@@ -82,7 +82,7 @@ impl Plan {
 
     /// The file with the number of the executor's process.
     pub(super) fn pid_file(&self) -> PathBuf {
-        self.folder.join("pid")
+        self.dir.join("pid")
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
@@ -92,15 +92,15 @@ impl Plan {
         command
     }
 
-    fn settings(&self, node: SocketAddr, exchange: &str, users: &[&str]) -> String {
+    fn config_toml(&self, node: SocketAddr, exchange: &str, users: &[&str]) -> String {
         let head = format!(
             "listen = \"{}\"\ndata_dir = {:?}\napi_key = \"{}\"\nhook_secret = \"{}\"\n\
              gateway = {{ url = \"http://{node}\", api_key = {:?} }}\n",
             self.listen,
-            self.folder,
+            self.dir,
             self.api_key,
             self.hook_secret,
-            self.node_key.expose(),
+            self.node_api_key.expose(),
         );
         let account = |user: &&str| {
             format!(
@@ -123,49 +123,54 @@ impl Drop for PidFile {
 }
 
 /// The programs, seen from the market.
-pub(super) struct Executor {
-    plan: Plan,
+pub(super) struct DemoTrader {
+    setup: TraderSetup,
     client: Client<HttpConnector, Full<Bytes>>,
-    exchange: String,
-    _process: Child,
+    exchange_url: String,
+    _exchange_process: Child,
 }
 
-impl Executor {
+impl DemoTrader {
     /// Opens the exchange. What earlier ones knew is gone, so the executor begins anew, too.
-    pub(super) async fn open(plan: &Plan, node: SocketAddr, users: &[&str]) -> io::Result<Self> {
-        if plan.folder.exists() {
-            fs::remove_dir_all(&plan.folder)?;
+    pub(super) async fn start_exchange(
+        setup: &TraderSetup,
+        node: SocketAddr,
+        users: &[&str],
+    ) -> io::Result<Self> {
+        if setup.dir.exists() {
+            fs::remove_dir_all(&setup.dir)?;
         }
-        fs::create_dir(&plan.folder)?;
-        let opening = ["exchange", "--listen", "127.0.0.1:0", "--rate", "0"];
-        let mut exchange = plan.command(&[&opening[..], &["--cash", CASH]].concat());
-        let mut process = exchange.stdout(Stdio::piped()).spawn()?;
-        let mut said = String::new();
+        fs::create_dir(&setup.dir)?;
+        let exchange_args = ["exchange", "--listen", "127.0.0.1:0", "--rate", "0"];
+        let mut exchange_url =
+            setup.command(&[&exchange_args[..], &["--cash", STARTING_CASH]].concat());
+        let mut process = exchange_url.stdout(Stdio::piped()).spawn()?;
+        let mut first_line = String::new();
         if let Some(output) = process.stdout.take() {
-            BufReader::new(output).read_line(&mut said).await?;
+            BufReader::new(output).read_line(&mut first_line).await?;
         }
-        let address = said.trim().split(' ').next_back().unwrap_or_default();
+        let address = first_line.trim().split(' ').next_back().unwrap_or_default();
         if !address.starts_with("http://") {
             return Err(io::Error::other("the exchange does not open"));
         }
         // The folder is its user's alone.
-        let settings = plan.settings(node, address, users);
-        fs::write(plan.folder.join("trader.toml"), settings)?;
+        let settings = setup.config_toml(node, address, users);
+        fs::write(setup.dir.join("trader.toml"), settings)?;
         Ok(Self {
-            plan: plan.clone(),
+            setup: setup.clone(),
             client: Client::builder(TokioExecutor::new()).build_http(),
-            exchange: address.to_owned(),
-            _process: process,
+            exchange_url: address.to_owned(),
+            _exchange_process: process,
         })
     }
 
     /// Runs the executor, and starts it anew whenever it ends, as systemd would.
-    pub(super) async fn run(plan: Plan) {
-        let pid_file = PidFile(plan.pid_file());
+    pub(super) async fn supervise(setup: TraderSetup) {
+        let pid_file = PidFile(setup.pid_file());
         loop {
-            let settings = plan.folder.join("trader.toml");
+            let settings = setup.dir.join("trader.toml");
             let settings = settings.to_string_lossy();
-            let mut command = plan.command(&["serve", "--config", &settings]);
+            let mut command = setup.command(&["serve", "--config", &settings]);
             match command.stdout(Stdio::null()).spawn() {
                 Ok(mut process) => {
                     let pid = process.id().unwrap_or_default();
@@ -176,50 +181,51 @@ impl Executor {
                 }
                 Err(error) => tracing::warn!(%error, "the executor cannot be started"),
             }
-            sleep(PAUSE).await;
+            sleep(RESTART_DELAY).await;
         }
     }
 
     /// Ready once orders are taken.
-    pub(super) async fn is_up(&self) {
-        while TcpStream::connect(self.plan.listen).await.is_err() {
-            sleep(PATIENCE / 20).await;
+    pub(super) async fn wait_until_ready(&self) {
+        while TcpStream::connect(self.setup.listen).await.is_err() {
+            sleep(REQUEST_TIMEOUT / 20).await;
         }
     }
 
     /// Has a share cost as much at the exchange.
-    pub(super) async fn price(&self, symbol: &str, price: &Value) {
-        let url = format!("{}/exchange/prices/{symbol}", self.exchange);
-        self.ask(Method::PUT, url, &json!({ "price": price })).await;
+    pub(super) async fn new_price(&self, symbol: &str, price: &Value) {
+        let url = format!("{}/exchange/prices/{symbol}", self.exchange_url);
+        self.send(Method::PUT, url, &json!({ "price": price }))
+            .await;
     }
 
     /// Orders at any price; buys, unless the order says otherwise.
-    pub(super) async fn buy_or_sell(&self, user: &str, id: &str, order: &Value) {
-        let wanted = json!({
+    pub(super) async fn place_market_order(&self, user: &str, id: &str, order: &Value) {
+        let request = json!({
             "id": id,
             "symbol": order["symbol"],
             "side": order["side"].as_str().unwrap_or("buy"),
             "type": "market",
             "quantity": order["quantity"],
         });
-        let url = format!("http://{}/api/v1/accounts/{user}/orders", self.plan.listen);
-        self.ask(Method::POST, url, &wanted).await;
+        let url = format!("http://{}/api/v1/accounts/{user}/orders", self.setup.listen);
+        self.send(Method::POST, url, &request).await;
     }
 
     /// Asks; what is not done now makes no difference to a market.
-    async fn ask(&self, method: Method, url: String, body: &Value) {
+    async fn send(&self, method: Method, url: String, body: &Value) {
         let request = Request::builder()
             .method(method)
             .uri(url)
-            .header(AUTHORIZATION, format!("Bearer {}", self.plan.api_key))
+            .header(AUTHORIZATION, format!("Bearer {}", self.setup.api_key))
             .body(Full::new(Bytes::from(body.to_string())));
         let Ok(request) = request else { return };
-        let answer = async {
-            if let Ok(answer) = self.client.request(request).await {
+        let response = async {
+            if let Ok(response) = self.client.request(request).await {
                 // A connection whose answer was read can be used again.
-                let _ = answer.into_body().collect().await;
+                let _ = response.into_body().collect().await;
             }
         };
-        let _ = timeout(PATIENCE, answer).await;
+        let _ = timeout(REQUEST_TIMEOUT, response).await;
     }
 }

@@ -21,28 +21,28 @@ use rustix::{
 use tokio::sync::mpsc::error::TrySendError;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::files_for_clients;
+use super::client_fd_limit;
 use crate::{
     node::Node,
-    shard::command::{Command, ShardHandle, Way},
+    shard::command::{Command, Ingress, ShardHandle},
 };
 
 /// How soon a shard whose mailbox was full is tried again.
-const AGAIN: Duration = Duration::from_millis(1);
+const MAILBOX_RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// How long the next clients gather after several have come at once. To wake this thread and a shard's for each of
 /// a crowd costs more than to accept it. One who comes alone waits for nothing.
-const REST: Duration = Duration::from_millis(1);
+const BATCH_DELAY: Duration = Duration::from_millis(1);
 
 /// How long nothing is accepted after the system refused.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_ERROR_BACKOFF: Duration = Duration::from_millis(100);
 
 /// So many more clients a shard may have if its thread serves a link: there, a backend's answer wakes
 /// no other thread, which takes longer than all that the node does for it.
-const NEAR: isize = 64;
+const LINK_AFFINITY_BONUS: isize = 64;
 
 /// Streams accepted before the shards get theirs.
-const AT_ONCE: usize = 256;
+const MAX_ACCEPT_BATCH: usize = 256;
 
 /// What accepts from one listener.
 struct Acceptor {
@@ -53,7 +53,7 @@ struct Acceptor {
     /// Streams that may be open on the node.
     limit: usize,
     /// Streams that no shard had room for; bounded by `limit`.
-    waiting: VecDeque<(TcpStream, SocketAddr)>,
+    pending: VecDeque<(TcpStream, SocketAddr)>,
 }
 
 /// Starts accepting; `tasks` has the task that ends it when `stop` is cancelled.
@@ -66,8 +66,8 @@ pub(super) fn start(
     listener.set_nonblocking(true)?;
     // Linux lets accepted streams inherit it.
     socket2::SockRef::from(&listener).set_tcp_nodelay(true)?;
-    let limit = files_for_clients();
-    make_room(&listener, limit);
+    let limit = client_fd_limit();
+    preallocate_fd_table(&listener, limit);
     let closed = eventfd(0, EventfdFlags::CLOEXEC)?;
     let close = closed.try_clone()?;
     let acceptor = Acceptor {
@@ -75,7 +75,7 @@ pub(super) fn start(
         listener,
         closed,
         limit,
-        waiting: VecDeque::new(),
+        pending: VecDeque::new(),
     };
     std::thread::Builder::new()
         .name("acceptor".to_owned())
@@ -91,10 +91,10 @@ pub(super) fn start(
 /// Makes the process's table of files as large as it may get. The kernel doubles it when it is full,
 /// and then waits for all processors to have looked away: ten milliseconds and more each time, in
 /// the middle of an avalanche, in which its queue of clients runs over.
-fn make_room(listener: &TcpListener, limit: usize) {
+fn preallocate_fd_table(listener: &TcpListener, limit: usize) {
     /// Beyond it the table would take more than half a megabyte for files that may never come.
-    const LARGE: usize = 64 << 10;
-    let number = limit.min(LARGE) as i32;
+    const MAX_PREALLOCATED_FDS: usize = 64 << 10;
+    let number = limit.min(MAX_PREALLOCATED_FDS) as i32;
     // Without it the table grows as it is needed.
     let _ = fcntl_dupfd_cloexec(listener, number);
 }
@@ -102,30 +102,30 @@ fn make_room(listener: &TcpListener, limit: usize) {
 impl Acceptor {
     fn run(mut self) {
         while self.wait() {
-            let came = self.accept_all();
-            self.hand_over();
-            if (2..AT_ONCE).contains(&came) {
-                std::thread::sleep(REST);
+            let accepted_count = self.accept_batch();
+            self.dispatch();
+            if (2..MAX_ACCEPT_BATCH).contains(&accepted_count) {
+                std::thread::sleep(BATCH_DELAY);
             }
         }
     }
 
     /// Accepts those who are there, and tells how many.
-    fn accept_all(&mut self) -> usize {
-        for came in 0..AT_ONCE {
+    fn accept_batch(&mut self) -> usize {
+        for accepted_count in 0..MAX_ACCEPT_BATCH {
             match accept(&self.listener) {
-                Ok(accepted) => self.take(accepted),
-                Err(Errno::AGAIN) => return came,
+                Ok(accepted) => self.enqueue(accepted),
+                Err(Errno::AGAIN) => return accepted_count,
                 // The peer has gone again.
                 Err(Errno::CONNABORTED | Errno::INTR) => {}
                 Err(error) => {
                     tracing::warn!(error = %io::Error::from(error), "cannot accept a connection");
-                    std::thread::sleep(PAUSE);
-                    return came;
+                    std::thread::sleep(ACCEPT_ERROR_BACKOFF);
+                    return accepted_count;
                 }
             }
         }
-        AT_ONCE
+        MAX_ACCEPT_BATCH
     }
 
     /// Waits for a client, or for room; false when the node closes.
@@ -134,34 +134,34 @@ impl Acceptor {
             PollFd::new(&self.listener, PollFlags::IN),
             PollFd::new(&self.closed, PollFlags::IN),
         ];
-        let again = Timespec::try_from(AGAIN).ok();
-        let timeout = again.filter(|_| !self.waiting.is_empty());
+        let retry_delay = Timespec::try_from(MAILBOX_RETRY_DELAY).ok();
+        let timeout = retry_delay.filter(|_| !self.pending.is_empty());
         let polled = poll(&mut fds, timeout.as_ref());
         polled.is_err() || fds[1].revents().is_empty()
     }
 
     /// With no file to spare the node could not even answer; the peer sees an end.
-    fn take(&mut self, accepted: (TcpStream, SocketAddr)) {
-        let open: usize = self.node.shards.iter().map(ShardHandle::open).sum();
-        if open + self.waiting.len() < self.limit {
-            self.waiting.push_back(accepted);
+    fn enqueue(&mut self, accepted: (TcpStream, SocketAddr)) {
+        let open: usize = self.node.shards.iter().map(ShardHandle::open_streams).sum();
+        if open + self.pending.len() < self.limit {
+            self.pending.push_back(accepted);
         }
     }
 
-    fn hand_over(&mut self) {
-        while let Some((stream, peer)) = self.waiting.pop_front() {
+    fn dispatch(&mut self) {
+        while let Some((stream, peer)) = self.pending.pop_front() {
             let shards = &self.node.shards;
-            let Some(shard) = shards.iter().min_by_key(|shard| crowd(shard)) else {
+            let Some(shard) = shards.iter().min_by_key(|shard| load_score(shard)) else {
                 return;
             };
             // Counted here, as a whole burst is handed over before a shard has looked at any of it.
-            shard.load.streams.fetch_add(1, Ordering::Relaxed);
-            let accept = Command::Accept(stream, peer, Way::Tcp);
+            shard.metrics.streams.fetch_add(1, Ordering::Relaxed);
+            let accept = Command::Accept(stream, peer, Ingress::Tcp);
             let sent = shard.mailbox.try_send(accept);
             if let Err(error) = sent {
-                shard.load.streams.fetch_sub(1, Ordering::Relaxed);
+                shard.metrics.streams.fetch_sub(1, Ordering::Relaxed);
                 if let TrySendError::Full(Command::Accept(stream, peer, _)) = error {
-                    return self.waiting.push_front((stream, peer));
+                    return self.pending.push_front((stream, peer));
                 }
             }
         }
@@ -169,12 +169,12 @@ impl Acceptor {
 }
 
 /// How much speaks against a shard for the next client.
-fn crowd(shard: &ShardHandle) -> isize {
-    let near = match shard.load.links.load(Ordering::Relaxed) {
+fn load_score(shard: &ShardHandle) -> isize {
+    let bonus = match shard.metrics.links.load(Ordering::Relaxed) {
         0 => 0,
-        _ => NEAR,
+        _ => LINK_AFFINITY_BONUS,
     };
-    shard.open().cast_signed() - near
+    shard.open_streams().cast_signed() - bonus
 }
 
 /// One client; its stream does not block.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidings_cluster::{Config as ClusterConfig, address::advertised};
+use tidings_cluster::{Config as ClusterConfig, address::advertised_address};
 use tidings_history::slots::rows;
 use tidings_storage::{Store, StoreError};
 
@@ -19,9 +19,9 @@ pub(super) async fn settings(
     let Some(key) = &settings.key else {
         return Ok(None);
     };
-    let unusable = |why| StartError::Application(format!("cluster.key = {key}: {why}"));
+    let unusable = |reason| StartError::Application(format!("cluster.key = {key}: {reason}"));
     let key = key.read().map_err(unusable)?;
-    let advertise = advertised(
+    let advertise = advertised_address(
         settings.advertised().as_ref(),
         settings.listen,
         &settings.seeds,
@@ -39,8 +39,8 @@ pub(super) async fn settings(
         seeds: settings.seeds.clone(),
         size: settings.size,
         has_had_peers: has_had_peers(store).await,
-        linger: LINGER,
-        queue: settings.queue,
+        room_linger: INTEREST_LINGER,
+        queue_bytes: settings.queue,
     }))
 }
 
@@ -54,18 +54,18 @@ async fn has_had_peers(store: &Store) -> bool {
 
 /// How long a room without members is still forwarded: a client that comes right back costs the
 /// peers nothing.
-const LINGER: Duration = Duration::from_secs(10);
+const INTEREST_LINGER: Duration = Duration::from_secs(10);
 
 /// Where the store keeps the last boot's number.
-const GENERATION: &str = "generation";
+const GENERATION_KEY: &str = "generation";
 
 /// A number for this boot, higher than that of every earlier one whatever the clock says.
 pub(super) async fn next_generation(store: &Store) -> Result<u64, StoreError> {
-    let last = store.meta(GENERATION).await?;
+    let last = store.meta(GENERATION_KEY).await?;
     let last = last.and_then(|bytes| bytes.try_into().ok());
     let generation = now_ms().max(last.map_or(0, u64::from_be_bytes) + 1);
     store
-        .put_meta(GENERATION, generation.to_be_bytes().to_vec())
+        .put_meta(GENERATION_KEY, generation.to_be_bytes().to_vec())
         .await?;
     Ok(generation)
 }

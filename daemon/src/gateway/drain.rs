@@ -19,30 +19,34 @@ use crate::{
 
 /// How a drain went.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Drained {
+pub struct DrainReport {
     /// All clients were told to move.
-    pub clients: bool,
+    pub clients_moved: bool,
     /// All work that was taken was finished.
-    pub work: bool,
+    pub tasks_finished: bool,
     /// The log of recoverable rooms was handed over and stored.
-    pub history: bool,
+    pub history_handed_over: bool,
     /// A peer has this node's sessions, users and keys, or there was none to wait for.
-    pub state: bool,
+    pub state_replicated: bool,
     /// The store was closed.
-    pub store: bool,
+    pub store_closed: bool,
 }
 
-impl Drained {
+impl DrainReport {
     /// Whether nothing was cut.
     pub fn is_clean(self) -> bool {
-        self.clients && self.work && self.history && self.state && self.store
+        self.clients_moved
+            && self.tasks_finished
+            && self.history_handed_over
+            && self.state_replicated
+            && self.store_closed
     }
 }
 
 impl Gateway {
     /// Drains: clients are moved away, emits in flight are finished, everything is written. Says
     /// what was cut when the deadline came first. A store that does not work is not waited for.
-    pub async fn drain(self) -> Drained {
+    pub async fn drain(self) -> DrainReport {
         let Self {
             node,
             limits,
@@ -55,22 +59,26 @@ impl Gateway {
             channels: _,
             access: _,
         } = self;
-        let patience = match store.lost().now_or_never() {
-            Some(()) => drain.deadline.min(drain.spread + LAST_WORDS),
+        let drain_timeout = match store.wait_until_restart_needed().now_or_never() {
+            Some(()) => drain.deadline.min(drain.spread + STORE_LOST_DRAIN_TIMEOUT),
             None => drain.deadline,
         };
-        let deadline = Instant::now() + patience;
-        node.enter(Phase::Draining);
+        let deadline = Instant::now() + drain_timeout;
+        node.advance_phase(Phase::Draining);
         let cluster = node.relay.cluster().cloned();
         if let Some(cluster) = &cluster {
             cluster.drain();
             let history = node.recovery.history();
-            history.start_hand_over(handover_timeout(deadline));
+            history.start_handover(handover_timeout(deadline));
         }
         let moved = timeout_at(deadline, move_clients(&node, drain.spread)).await;
-        let _ = timeout_at(deadline, timeout(LAST_EVENTS, node.hooks.idle())).await;
+        let _ = timeout_at(
+            deadline,
+            timeout(HOOK_DRAIN_TIMEOUT, node.hooks.wait_idle()),
+        )
+        .await;
         // From here on emits are refused; those that were taken are still committed and fed.
-        node.enter(Phase::Closed);
+        node.advance_phase(Phase::Closed);
         stop.cancel();
         tasks.close();
         let finished = timeout_at(deadline, tasks.wait()).await;
@@ -79,9 +87,10 @@ impl Gateway {
         if let Err(error) = limits.save(&store, now_ms()).await {
             tracing::warn!(%error, "counters could not be saved");
         }
-        let fed = timeout_at(deadline, close_history(&node, &store, feed, deadline)).await;
+        let history_closed =
+            timeout_at(deadline, close_history(&node, &store, feed, deadline)).await;
         // The peers had until now to ask for what they lack.
-        let state = state.await.unwrap_or(false);
+        let state_replicated = state.await.unwrap_or(false);
         if let Some(cluster) = &cluster {
             cluster.stop().await;
         }
@@ -92,22 +101,22 @@ impl Gateway {
         drop(node);
         // The shards end with the last handle to their mailboxes, which is the process's end.
         drop(shards);
-        Drained {
-            clients: moved.is_ok(),
-            work: finished.is_ok(),
-            history: fed.unwrap_or(false),
-            state,
-            store: closed.is_ok(),
+        DrainReport {
+            clients_moved: moved.is_ok(),
+            tasks_finished: finished.is_ok(),
+            history_handed_over: history_closed.unwrap_or(false),
+            state_replicated,
+            store_closed: closed.is_ok(),
         }
     }
 }
 
 /// How long an application may take for what clients have sent before they moved.
-const LAST_EVENTS: Duration = Duration::from_secs(3);
+const HOOK_DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a node may take that ends because its store does not work, once its clients were told to
 /// move: nothing is left to be written, and nobody is let in before the next start.
-const LAST_WORDS: Duration = Duration::from_secs(8);
+const STORE_LOST_DRAIN_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Hands the slots over to the other nodes, then stores and feeds what was appended here. Returns
 /// whether nothing is lost if this node never comes back to the nodes that remain.
@@ -122,7 +131,7 @@ async fn close_history(
     tokio::select! {
         () = history.close() => {}
         // It would try for ever.
-        () = store.silent() => return false,
+        () = store.wait_until_unavailable() => return false,
     }
     // It has ended by itself, or panicked, which was said.
     let _ = feed.await;
@@ -155,7 +164,7 @@ fn log_handover(progress: &HandoverProgress) -> bool {
              start this node again with its data, so that clients get them or are told of the loss"
         );
     }
-    if progress.is_counted {
+    if progress.awaits_removal {
         tracing::warn!("this node could not be removed from the roster before it stopped");
     }
     progress.events == 0 && (progress.is_finished || rooms == 0)
@@ -164,17 +173,17 @@ fn log_handover(progress: &HandoverProgress) -> bool {
 async fn move_clients(node: &Node, spread: Duration) {
     let mut waiting = Vec::new();
     for shard in node.shards.iter() {
-        let (done, told) = oneshot::channel();
+        let (done, done_rx) = oneshot::channel();
         if shard
             .mailbox
             .send(Command::Drain { spread, done })
             .await
             .is_ok()
         {
-            waiting.push(told);
+            waiting.push(done_rx);
         }
     }
-    for told in waiting {
-        let _ = told.await;
+    for done_rx in waiting {
+        let _ = done_rx.await;
     }
 }

@@ -7,70 +7,70 @@ use std::{
 use tidings_cluster::Cluster;
 use tidings_history::{
     History, HistoryConfig, HistoryEvent, slot_by_name,
-    slots::{Limits, LimitsOf, RoomLimits},
+    slots::{LogLimits, RoomLimits, RoomLimitsFn},
 };
 use tidings_storage::{OpenReport, Store, StoreError};
 use tokio::{sync::mpsc, time::timeout};
 
 use crate::{
-    config::{Channel, Config, Keeps},
+    config::{Channel, Config, Retention},
     cursor::room,
-    recovery::store_adapter::{Disk, Found, find},
-    reloadable::Live,
+    recovery::store_adapter::{StoreAdapter, StoredHistory, load},
+    reloadable::Reloadable,
 };
 
 /// Recoverable rooms that run.
-pub(super) struct Running {
+pub(super) struct RunningHistory {
     pub(super) history: History,
     /// For the shards.
-    pub(super) told: mpsc::Receiver<HistoryEvent>,
+    pub(super) events: mpsc::Receiver<HistoryEvent>,
 }
 
 /// Starts recoverable rooms on what the store has; alone, or with the nodes of a cluster.
 pub(super) async fn start(
     config: &Config,
-    channels: Live<BTreeMap<String, Channel>>,
+    channels: Reloadable<BTreeMap<String, Channel>>,
     store: &Store,
     report: &OpenReport,
     boot: u64,
     cluster: Option<Cluster>,
-) -> Result<Running, StoreError> {
-    let Found {
+) -> Result<RunningHistory, StoreError> {
+    let StoredHistory {
         node,
         slots,
         membership,
         unclean,
-    } = find(store, report).await?;
-    let previous_boot = swap_meta(store, BOOT, boot).await?;
+    } = load(store, report).await?;
+    let previous_boot = swap_meta(store, BOOT_KEY, boot).await?;
     // A copy of a store that was in use lacks its latest writes, like one after a power cut.
     let is_copy = is_copy(store, &config.node.store_dir()).await?;
-    let unclean = unclean || (is_copy && !report.clean_stop);
-    let disk = Disk::new(store.clone(), unclean);
+    let unclean_shutdown = unclean || (is_copy && !report.clean_stop);
+    let disk = StoreAdapter::new(store.clone(), unclean_shutdown);
     let settings = HistoryConfig {
         node,
         boot,
         previous_boot,
-        size: config.cluster.size as u64,
+        cluster_size: config.cluster.size as u64,
         remove_after: config.cluster.remove_after,
         requires_quorum: config.cluster.require_quorum,
-        window: config.recovery.window,
-        limits: Limits {
-            known_ms: crate::event::IDEMPOTENCY.as_millis() as u64,
-            marks: MARKS,
-            memory: config.recovery.memory as u64,
+        recovery_window: config.recovery.window,
+        limits: LogLimits {
+            id_ttl_ms: crate::event::IDEMPOTENCY_WINDOW.as_millis() as u64,
+            max_watermarks: MAX_TRIM_MARKS,
+            max_memory_bytes: config.recovery.memory as u64,
         },
-        limits_of: limits(config, channels),
-        stored: slots,
+        room_limits: room_limits(config, channels),
+        stored_slots: slots,
         membership,
-        unclean,
-        seed: super::random(),
+        unclean_shutdown,
+        seed: super::random_u64(),
         slot_of: slot_by_name(),
     };
-    let (history, told) = History::start(settings, disk.clone(), cluster);
-    tokio::spawn(mark(history.clone(), disk));
+    let (history, events) = History::start(settings, disk.clone(), cluster);
+    tokio::spawn(clear_unclean_flag(history.clone(), disk));
     let id = format!("{:016x}", node.0);
-    tracing::info!(node = node.0, id, unclean, "history open");
-    Ok(Running { history, told })
+    tracing::info!(node = node.0, id, unclean_shutdown, "history open");
+    Ok(RunningHistory { history, events })
 }
 
 /// Waits until the node is a voter, if it is about to become one. An orchestrator stops the next old
@@ -85,8 +85,8 @@ pub(super) async fn await_promotion(history: &History) {
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Keys of the store for the last boot, and for the inode that its directory had then.
-const BOOT: &str = "history_boot";
-const INODE: &str = "history_inode";
+const BOOT_KEY: &str = "history_boot";
+const INODE_KEY: &str = "history_inode";
 
 /// Stores a number, and returns the one that it replaces.
 async fn swap_meta(
@@ -104,39 +104,40 @@ async fn is_copy(store: &Store, dir: &Path) -> Result<bool, StoreError> {
     let Ok(inode) = dir.metadata().map(|metadata| metadata.ino()) else {
         return Ok(false);
     };
-    let last = swap_meta(store, INODE, inode).await?;
+    let last = swap_meta(store, INODE_KEY, inode).await?;
     Ok(last.is_some_and(|last| last != inode))
 }
 
 /// The store is clean again once the log says of itself what may be missing.
-async fn mark(history: History, disk: Arc<Disk>) {
-    history.marked().await;
-    disk.marked();
+async fn clear_unclean_flag(history: History, disk: Arc<StoreAdapter>) {
+    history.startup_flushed().await;
+    disk.set_suspect_marked();
 }
 
 /// What is kept of each room: what its channel says, else what is said for all.
-fn limits(config: &Config, channels: Live<BTreeMap<String, Channel>>) -> LimitsOf {
+fn room_limits(config: &Config, channels: Reloadable<BTreeMap<String, Channel>>) -> RoomLimitsFn {
     // A client that vanished is noticed after a ping and its timeout.
-    let unnoticed = config.engine.ping_interval + config.engine.ping_timeout;
+    let detection_delay = config.engine.ping_interval + config.engine.ping_timeout;
     let recovery = config.recovery.clone();
-    let of = move |keeps: Keeps| RoomLimits {
-        entries: keeps.max_entries.unwrap_or(recovery.entries_per_room),
-        bytes: keeps.max_bytes.unwrap_or(recovery.memory) as u64,
-        keep_ms: (keeps.window.unwrap_or(recovery.window) + unnoticed).as_millis() as u64,
+    let limits_for = move |retention: Retention| RoomLimits {
+        max_entries: retention.max_entries.unwrap_or(recovery.entries_per_room),
+        max_bytes: retention.max_bytes.unwrap_or(recovery.memory) as u64,
+        retention_ms: (retention.window.unwrap_or(recovery.window) + detection_delay).as_millis()
+            as u64,
     };
-    LimitsOf::new(move |key| {
+    RoomLimitsFn::new(move |key| {
         let named = room::parse(key);
-        let is_of = |channel: &&Channel| {
+        let owns_room = |channel: &&Channel| {
             named.is_some_and(|(namespace, name)| {
                 let rooms = &channel.rooms;
                 channel.namespace == namespace && rooms.iter().any(|room| room.matches(name))
             })
         };
-        let channels = channels.now();
-        let channel = channels.values().find(is_of);
-        of(channel.map_or_else(Keeps::default, |channel| channel.keeps))
+        let channels = channels.load();
+        let channel = channels.values().find(owns_room);
+        limits_for(channel.map_or_else(Retention::default, |channel| channel.retention))
     })
 }
 
 /// Rooms of a slot whose trimming is remembered one by one.
-const MARKS: usize = 10_000;
+const MAX_TRIM_MARKS: usize = 10_000;

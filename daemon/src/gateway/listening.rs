@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, TcpSocket};
 
 use super::StartError;
-use crate::files::if_there;
+use crate::files::ignore_not_found;
 
 /// Connections that the kernel holds until they are accepted: an avalanche of reconnects.
-pub(crate) const BACKLOG: u32 = 4096;
+pub(crate) const LISTEN_BACKLOG: u32 = 4096;
 
 /// Binds a listener; `key` names it in errors.
 pub async fn bind(key: &'static str, address: SocketAddr) -> Result<TcpListener, StartError> {
@@ -25,15 +25,15 @@ pub async fn bind(key: &'static str, address: SocketAddr) -> Result<TcpListener,
     let socket = socket.map_err(error)?;
     socket.set_reuseaddr(true).map_err(error)?;
     socket.bind(address).map_err(error)?;
-    socket.listen(BACKLOG).map_err(error)
+    socket.listen(LISTEN_BACKLOG).map_err(error)
 }
 
 /// The file in the data folder that says so, for whoever started the node on port 0.
-const FILE: &str = "listening.json";
+const ADDRESSES_FILE: &str = "listening.json";
 
 /// The addresses that are in use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Listening {
+pub struct ListenAddresses {
     /// For clients.
     pub public: SocketAddr,
     /// For backends and operators.
@@ -48,26 +48,27 @@ pub struct Listening {
     pub cluster: Option<SocketAddr>,
     /// Those, by name, of the sockets that systemd has opened, whatever the settings say.
     #[serde(default)]
-    pub handed: Vec<String>,
+    #[serde(rename = "handed")]
+    pub socket_activated: Vec<String>,
 }
 
-impl Listening {
+impl ListenAddresses {
     /// Writes it into the data folder, as a whole.
-    pub fn announce(&self, data_dir: &Path) -> io::Result<()> {
-        let partial = data_dir.join(format!("{FILE}.new"));
+    pub fn write(&self, data_dir: &Path) -> io::Result<()> {
+        let partial = data_dir.join(format!("{ADDRESSES_FILE}.new"));
         fs::write(&partial, serde_json::to_string(self)?)?;
-        fs::rename(partial, data_dir.join(FILE))
+        fs::rename(partial, data_dir.join(ADDRESSES_FILE))
     }
 
     /// What the node that runs has written; `None` before it listens.
     pub fn read(data_dir: &Path) -> io::Result<Option<Self>> {
-        let text = if_there(fs::read(data_dir.join(FILE)))?;
+        let text = ignore_not_found(fs::read(data_dir.join(ADDRESSES_FILE)))?;
         Ok(text.map(|it| serde_json::from_slice(&it)).transpose()?)
     }
 
     /// Takes away what an earlier run has written.
-    pub(crate) fn forget(data_dir: &Path) -> io::Result<()> {
-        if_there(fs::remove_file(data_dir.join(FILE))).map(drop)
+    pub(crate) fn remove(data_dir: &Path) -> io::Result<()> {
+        ignore_not_found(fs::remove_file(data_dir.join(ADDRESSES_FILE))).map(drop)
     }
 }
 
@@ -79,6 +80,6 @@ mod golden {
 
     #[test]
     fn stored_format_is_unchanged() {
-        Samples::load("node", "listening").assert_round_trip::<Listening>();
+        Samples::load("node", "listening").assert_round_trip::<ListenAddresses>();
     }
 }

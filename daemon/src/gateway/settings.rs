@@ -11,20 +11,20 @@ use tidings_storage::{
 };
 use tokio::sync::mpsc;
 
-use super::{Extras, StartError};
+use super::{StartError, TestOptions};
 use crate::{
-    app::mongo_sessions::{Ages, SharedSessions},
+    app::mongo_sessions::{CacheTtls, MongoSessionCache},
     config::{AuthMode, Config, Secret},
     http::{
-        client_ip::Trust,
+        client_ip::TrustedProxies,
         origin::OriginPolicy,
-        public_state::{self, Access},
+        public_state::{self, AccessPolicy},
     },
-    limits::Rules,
+    limits::LimitRules,
     linked_servers,
     shard::{
-        command::{Command, Load, MAILBOX_CAPACITY, ShardHandle},
-        context::Settings,
+        command::{Command, MAILBOX_CAPACITY, ShardHandle, ShardMetrics},
+        context::ShardSettings,
         state_machine::Timing,
     },
 };
@@ -50,8 +50,8 @@ pub(super) fn shards(config: &Config) -> (Arc<[ShardHandle]>, Vec<mpsc::Receiver
                 ShardHandle {
                     mailbox,
                     wake: Arc::default(),
-                    loan: Arc::default(),
-                    load: Arc::new(Load::default()),
+                    parked_state: Arc::default(),
+                    metrics: Arc::new(ShardMetrics::default()),
                 },
                 receiver,
             )
@@ -61,8 +61,8 @@ pub(super) fn shards(config: &Config) -> (Arc<[ShardHandle]>, Vec<mpsc::Receiver
 }
 
 /// What the shards of a node go by.
-pub(super) fn settings(config: &Config) -> Settings {
-    Settings {
+pub(super) fn shard_settings(config: &Config) -> ShardSettings {
+    ShardSettings {
         name: config.node.name.clone(),
         timing: Timing {
             ping_interval: config.engine.ping_interval,
@@ -71,8 +71,8 @@ pub(super) fn settings(config: &Config) -> Settings {
             connect_timeout: config.auth.connect_timeout,
         },
         upgrades: upgrades(config),
-        payload: config.limits.payload,
-        outbox: config.limits.outbox,
+        max_payload_bytes: config.limits.payload,
+        max_outbox_bytes: config.limits.outbox,
     }
 }
 
@@ -87,31 +87,34 @@ fn upgrades(config: &Config) -> Vec<&'static str> {
 }
 
 /// What its public listener goes by.
-pub(super) fn public(config: &Config, extras: Extras) -> public_state::Settings {
-    public_state::Settings {
+pub(super) fn public_settings(
+    config: &Config,
+    test_options: TestOptions,
+) -> public_state::PublicSettings {
+    public_state::PublicSettings {
         transports: config.engine.transports,
         path: config.listen.path.clone(),
-        raw_path: extras.raw_path,
-        header: config.limits.header,
+        raw_path: test_options.raw_path,
+        max_header_bytes: config.limits.header,
     }
 }
 
 /// Whom a node with this configuration lets in.
-pub(crate) fn access(config: &Config) -> Access {
+pub(crate) fn access_policy(config: &Config) -> AccessPolicy {
     let origins = config
         .http
         .origins
         .iter()
         .filter_map(|origin| origin.to_string().parse().ok());
-    let files = files_for_clients();
-    let connections = match config.limits.connections {
+    let files = client_fd_limit();
+    let max_connections = match config.limits.connections {
         0 => files,
         limit => limit.min(files),
     };
-    Access {
-        connections,
-        spares_linked: config.limits.connections_per_minute_per_ip.is_none(),
-        trust: Trust {
+    AccessPolicy {
+        max_connections,
+        skip_ip_limit_if_linked: config.limits.connections_per_minute_per_ip.is_none(),
+        trusted_proxies: TrustedProxies {
             proxies: config.http.trusted_proxies.clone(),
             header: config.http.client_ip_header.clone(),
         },
@@ -121,9 +124,9 @@ pub(crate) fn access(config: &Config) -> Access {
 }
 
 /// The rules that go by a configuration's limits.
-pub(crate) fn rules(config: &Config) -> Rules {
+pub(crate) fn limit_rules(config: &Config) -> LimitRules {
     let limits = &config.limits;
-    Rules {
+    LimitRules {
         events_per_user: limits.events_per_minute_per_user,
         connections_per_ip: limits.connections_per_ip(),
         subscriptions_per_user: limits.subscriptions_per_user,
@@ -134,11 +137,11 @@ pub(crate) fn rules(config: &Config) -> Rules {
 }
 
 /// What clients of linked backends are held to.
-pub(super) fn backends(config: &Config) -> linked_servers::Rules {
-    linked_servers::Rules {
-        patience: config.link.patience,
-        queue: config.link.queue,
-        events: config.limits.events_per_second_per_socket,
+pub(super) fn linked_server_rules(config: &Config) -> linked_servers::LinkSettings {
+    linked_servers::LinkSettings {
+        wait_timeout: config.link.patience,
+        max_queue_bytes: config.link.queue,
+        events_per_second: config.limits.events_per_second_per_socket,
     }
 }
 
@@ -149,7 +152,7 @@ pub fn file_limit() -> u64 {
 }
 
 /// Files that clients may have open.
-pub(crate) fn files_for_clients() -> usize {
+pub(crate) fn client_fd_limit() -> usize {
     file_limit().saturating_sub(RESERVED_FILES) as usize
 }
 
@@ -168,11 +171,11 @@ pub fn open_mongo(config: &Config) -> Result<Option<Mongo>, StartError> {
 }
 
 /// The logins that an application keeps in MongoDB, if they are shared and asked for.
-pub(super) fn shared_sessions(
+pub(super) fn mongo_sessions(
     config: &Config,
     mongo: Option<&Mongo>,
     store: &Store,
-) -> Option<SharedSessions> {
+) -> Option<MongoSessionCache> {
     let (mongodb, session) = (&config.mongodb, &config.session);
     if mongodb.sessions.is_empty() || config.auth.mode == AuthMode::None {
         return None;
@@ -183,9 +186,9 @@ pub(super) fn shared_sessions(
         cipher: session.secret.as_ref().map(|it| Cipher::new(it.expose())),
     };
     let sessions = MongoSessions::new(mongo?.clone(), &mongodb.sessions, format);
-    let ages = Ages {
+    let ages = CacheTtls {
         cache: session.cache,
         recheck: session.recheck,
     };
-    Some(SharedSessions::new(sessions, store.clone(), ages))
+    Some(MongoSessionCache::new(sessions, store.clone(), ages))
 }

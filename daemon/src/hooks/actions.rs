@@ -6,48 +6,48 @@ use tokio::{sync::oneshot, time::timeout};
 
 use super::{
     Hook,
-    response::{Emit, Wish},
-    wire::Said,
+    response::{EmitAction, HookAction},
+    wire::HookPayload,
 };
 use crate::{
     event::{EmitRequest, Event},
-    handler::{Effect, Way},
-    hub::{Local, order::Order},
+    handler::{Effect, EffectSender},
+    hub::{LocalNode, order::EmitOrder},
 };
 
 /// How long it may take until a client is in its rooms.
-const SETTLED: Duration = Duration::from_secs(3);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Where things are done.
 #[derive(Clone)]
-pub(super) struct Effects(pub(super) Arc<Local>);
+pub(super) struct ActionRunner(pub(super) Arc<LocalNode>);
 
-impl Effects {
+impl ActionRunner {
     /// Does one thing after the other for the client that said this.
-    pub(super) async fn carry_out(
+    pub(super) async fn run(
         &self,
         hook: &Hook,
-        said: &Said,
-        way: Option<&Way>,
-        wishes: Vec<Wish>,
+        payload: &HookPayload,
+        sender: Option<&EffectSender>,
+        actions: Vec<HookAction>,
     ) {
-        let mut order = Order::default();
-        for (nth, wish) in wishes.into_iter().enumerate() {
-            match (wish, way) {
-                (Wish::Emit(emit), _) => {
-                    let id = format!("{}:{nth}", said.id);
-                    let emitted = self.emit(&mut order, &said.namespace, *emit, id).await;
+        let mut order = EmitOrder::default();
+        for (nth, action) in actions.into_iter().enumerate() {
+            match (action, sender) {
+                (HookAction::Emit(emit), _) => {
+                    let id = format!("{}:{nth}", payload.id);
+                    let emitted = self.emit(&mut order, &payload.namespace, *emit, id).await;
                     let error = emitted.err();
-                    hook.figures.emitted(hook.name(), error);
+                    hook.metrics.record_emit(hook.name(), error);
                 }
-                (Wish::Join(rooms), Some(way)) => join(way, rooms).await,
-                (Wish::Leave(rooms), Some(way)) => {
+                (HookAction::Join(rooms), Some(sender)) => join(sender, rooms).await,
+                (HookAction::Leave(rooms), Some(sender)) => {
                     let rooms = rooms.into_iter();
                     let leave = rooms.map(|room| Effect::Leave(room.into()));
-                    way.send(leave.collect()).await;
+                    sender.send(leave.collect()).await;
                 }
-                (Wish::Disconnect(close), Some(way)) => {
-                    way.send(vec![Effect::Disconnect { close }]).await;
+                (HookAction::Disconnect(close), Some(sender)) => {
+                    sender.send(vec![Effect::Disconnect { close }]).await;
                 }
                 // The client is gone.
                 (_, None) => {}
@@ -57,9 +57,9 @@ impl Effects {
 
     async fn emit(
         &self,
-        order: &mut Order,
+        order: &mut EmitOrder,
         namespace: &str,
-        emit: Emit,
+        emit: EmitAction,
         id: String,
     ) -> Result<(), String> {
         if emit.rooms.is_empty() != emit.broadcast {
@@ -78,9 +78,9 @@ impl Effects {
             id: Some(id),
             local: false,
         };
-        let begun = self.0.hub.begin_in(&self.0, order, request).await;
-        let sent = match begun {
-            Ok(begun) => begun.kept().await,
+        let pending = self.0.hub.publish_ordered(&self.0, order, request).await;
+        let sent = match pending {
+            Ok(pending) => pending.committed().await,
             Err(error) => Err(error),
         };
         sent.map(drop).map_err(|error| error.to_string())
@@ -88,17 +88,17 @@ impl Effects {
 }
 
 /// Ready once the client gets what is sent to the rooms.
-async fn join(way: &Way, rooms: Vec<String>) {
-    let (settled, done) = oneshot::channel();
+async fn join(sender: &EffectSender, rooms: Vec<String>) {
+    let (done_tx, done_rx) = oneshot::channel();
     let rooms = rooms.into_iter();
     let mut effects: Vec<_> = rooms.map(|room| Effect::Join(room.into())).collect();
-    effects.push(Effect::Settled {
+    effects.push(Effect::Snapshot {
         rooms: Vec::new(),
         work: Box::pin(async move {
-            let _ = settled.send(());
+            let _ = done_tx.send(());
             Vec::new()
         }),
     });
-    way.send(effects).await;
-    let _ = timeout(SETTLED, done).await;
+    sender.send(effects).await;
+    let _ = timeout(JOIN_TIMEOUT, done_rx).await;
 }

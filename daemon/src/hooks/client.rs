@@ -14,7 +14,7 @@ use rustls::RootCertStore;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    response::{self, Answers, Wrong},
+    response::{self, ResponseError, ResponsesById},
     wire,
 };
 use crate::{
@@ -25,31 +25,31 @@ use crate::{
 };
 
 /// From a failure to the next try, at first and at most.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
 /// Far above any answer.
-const LARGEST_ANSWER: usize = 10 << 20;
+const MAX_RESPONSE_BYTES: usize = 10 << 20;
 
 /// Why there is no answer.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(crate) enum Trouble {
+pub(crate) enum HookError {
     #[error("no answer in time")]
-    Late,
+    Timeout,
     /// Nothing was sent.
     #[error("too much waits for it")]
-    Busy,
-    #[error("{why}")]
-    Away {
-        why: String,
+    QueueFull,
+    #[error("{reason}")]
+    Transport {
+        reason: String,
         /// Whether a request may have reached it.
-        is_heard: bool,
+        maybe_delivered: bool,
     },
     #[error("it answered {0}; redirects are not followed")]
     Redirect(StatusCode),
     #[error("it answered {0}{hint}", hint = hint(.0))]
     Status(StatusCode),
     #[error("its answer is not as docs/hooks.md has it: {0}")]
-    Answer(Wrong),
+    InvalidResponse(ResponseError),
 }
 
 /// What the operator may have missed.
@@ -61,51 +61,51 @@ fn hint(status: &StatusCode) -> &'static str {
     }
 }
 
-impl Trouble {
+impl HookError {
     /// Whether what was asked may be to blame.
-    pub(super) fn is_of_content(&self) -> bool {
-        matches!(self, Self::Status(_) | Self::Answer(_)) && !self.may_pass()
+    pub(super) fn may_be_caused_by_payload(&self) -> bool {
+        matches!(self, Self::Status(_) | Self::InvalidResponse(_)) && !self.is_retryable()
     }
 
     /// Whether the application certainly does not know what was asked.
-    pub(super) fn is_unheard(&self) -> bool {
+    pub(super) fn is_undelivered(&self) -> bool {
         matches!(
             self,
-            Self::Busy
-                | Self::Away {
-                    is_heard: false,
+            Self::QueueFull
+                | Self::Transport {
+                    maybe_delivered: false,
                     ..
                 }
         )
     }
 
     /// Whether the same request may be answered a little later.
-    fn may_pass(&self) -> bool {
+    fn is_retryable(&self) -> bool {
         match self {
-            Self::Away { .. } => true,
+            Self::Transport { .. } => true,
             Self::Status(status) => matches!(status.as_u16(), 429 | 502 | 503 | 504),
-            Self::Late | Self::Busy | Self::Redirect(_) | Self::Answer(_) => false,
+            Self::Timeout | Self::QueueFull | Self::Redirect(_) | Self::InvalidResponse(_) => false,
         }
     }
 }
 
 /// The way to one URL.
-pub(super) struct Caller {
+pub(super) struct HookClient {
     client: Client<HttpsConnector<Dialer>, Full<Bytes>>,
     uri: Uri,
     secret: Secret,
     timeout: Duration,
 }
 
-impl Caller {
+impl HookClient {
     pub(super) fn new(hook: &config::Hook) -> Result<Self, String> {
         let roots = match &hook.ca {
             None => RootCertStore::from_iter(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),
-            Some(file) => tls::authorities(file)?,
+            Some(file) => tls::load_root_store(file)?,
         };
-        let trusted = tls::trusting(roots).map_err(|error| error.to_string())?;
+        let tls_config = tls::client_config(roots).map_err(|error| error.to_string())?;
         let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(trusted)
+            .with_tls_config(tls_config)
             .https_or_http()
             .enable_http1()
             .wrap_connector(Dialer::new(hook.timeout));
@@ -120,32 +120,41 @@ impl Caller {
 
     /// Sends a body until it is answered, or the time is over; returns the answers by their events' ids. A
     /// request has as long as `patience` says, which may grow meanwhile.
-    pub(super) async fn ask(
+    pub(super) async fn send_with_retry(
         &self,
         body: &Bytes,
-        patience: impl Fn() -> Duration,
-    ) -> Result<Answers, Trouble> {
-        let begun = Instant::now();
-        let mut pause = PAUSE.0;
-        let mut was_heard = false;
+        request_timeout: impl Fn() -> Duration,
+    ) -> Result<ResponsesById, HookError> {
+        let started_at = Instant::now();
+        let mut backoff = RETRY_BACKOFF.0;
+        let mut any_delivered = false;
         loop {
-            let mut trouble = match in_time(self.once(body), begun, &patience).await {
-                Ok(answer) => return response::answers(&answer).map_err(Trouble::Answer),
-                Err(trouble) => trouble,
-            };
-            was_heard |= !trouble.is_unheard();
-            if let Trouble::Away { is_heard, .. } = &mut trouble {
-                *is_heard = was_heard;
+            let mut error =
+                match with_extending_timeout(self.send_once(body), started_at, &request_timeout)
+                    .await
+                {
+                    Ok(response) => {
+                        return response::parse_responses(&response)
+                            .map_err(HookError::InvalidResponse);
+                    }
+                    Err(error) => error,
+                };
+            any_delivered |= !error.is_undelivered();
+            if let HookError::Transport {
+                maybe_delivered, ..
+            } = &mut error
+            {
+                *maybe_delivered = any_delivered;
             }
-            if !trouble.may_pass() || begun.elapsed() + pause >= self.timeout {
-                return Err(trouble);
+            if !error.is_retryable() || started_at.elapsed() + backoff >= self.timeout {
+                return Err(error);
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSE.1);
+            tokio::time::sleep(backoff).await;
+            backoff = (backoff * 2).min(RETRY_BACKOFF.1);
         }
     }
 
-    async fn once(&self, body: &Bytes) -> Result<Bytes, Trouble> {
+    async fn send_once(&self, body: &Bytes) -> Result<Bytes, HookError> {
         let signature = wire::signature(self.secret.expose(), now_ms() / 1000, body);
         let request = Request::builder()
             .method(Method::POST)
@@ -154,50 +163,50 @@ impl Caller {
             .header(USER_AGENT, concat!("tidings/", env!("CARGO_PKG_VERSION")))
             .header("Tidings-Signature", signature)
             .body(Full::new(body.clone()))
-            .map_err(|error| away(&error, false))?;
-        let answer = self.client.request(request).await;
-        let answer = answer.map_err(|error| away(&error, !error.is_connect()))?;
-        let status = answer.status();
+            .map_err(|error| transport_error(&error, false))?;
+        let response = self.client.request(request).await;
+        let response = response.map_err(|error| transport_error(&error, !error.is_connect()))?;
+        let status = response.status();
         if status.is_redirection() {
-            return Err(Trouble::Redirect(status));
+            return Err(HookError::Redirect(status));
         }
         if !status.is_success() {
-            return Err(Trouble::Status(status));
+            return Err(HookError::Status(status));
         }
-        let body = Limited::new(answer.into_body(), LARGEST_ANSWER);
+        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES);
         let body = body.collect().await;
-        let body = body.map_err(|error| away(&*error, true))?;
+        let body = body.map_err(|error| transport_error(&*error, true))?;
         Ok(body.to_bytes())
     }
 }
 
 /// The outcome of a request, unless it takes longer than it may.
-async fn in_time(
-    request: impl Future<Output = Result<Bytes, Trouble>>,
-    begun: Instant,
-    patience: impl Fn() -> Duration,
-) -> Result<Bytes, Trouble> {
+async fn with_extending_timeout(
+    request: impl Future<Output = Result<Bytes, HookError>>,
+    started_at: Instant,
+    request_timeout: impl Fn() -> Duration,
+) -> Result<Bytes, HookError> {
     let mut request = pin!(request);
     loop {
-        let until = begun + patience();
-        if let Ok(answer) = timeout_at(until, &mut request).await {
-            return answer;
+        let deadline = started_at + request_timeout();
+        if let Ok(response) = timeout_at(deadline, &mut request).await {
+            return response;
         }
-        if begun + patience() <= until {
-            return Err(Trouble::Late);
+        if started_at + request_timeout() <= deadline {
+            return Err(HookError::Timeout);
         }
     }
 }
 
-fn away(error: &dyn Error, is_heard: bool) -> Trouble {
-    Trouble::Away {
-        why: causes(error),
-        is_heard,
+fn transport_error(error: &dyn Error, maybe_delivered: bool) -> HookError {
+    HookError::Transport {
+        reason: error_chain(error),
+        maybe_delivered,
     }
 }
 
 /// An error and what led to it: the first alone says little.
-fn causes(error: &dyn Error) -> String {
+fn error_chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {

@@ -13,40 +13,40 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use tidings_storage::{Stay as Row, StayChange};
+use tidings_storage::{ConnectionRecord as Row, RowChange};
 use tokio::sync::{Notify, oneshot};
 
 use crate::{clock::now_ms, handler::SocketView, protocol::reason::Reason};
 
 /// How long a client may be away before its end is told.
-const AWAY: Duration = Duration::from_secs(3);
+const RECONNECT_GRACE: Duration = Duration::from_secs(3);
 
 /// The same after a restart: clients come back within seconds of it, not all at once.
-const AWAY_AT_START: Duration = Duration::from_secs(10);
+const RESTART_RECONNECT_GRACE: Duration = Duration::from_secs(10);
 
 /// From an attempt to tell of an end to the next. Longer than what an attempt takes, mostly; a second one
 /// has the id of the first.
-const AGAIN: Duration = Duration::from_secs(10);
+const REPORT_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// When to look again at an end whose user is just being let in by another connection.
-const SHORTLY: Duration = Duration::from_millis(200);
+const POSTPONE_DELAY: Duration = Duration::from_millis(200);
 
 /// Ends that may wait to be told.
-const ENDS: usize = 100_000;
+const MAX_PENDING_DISCONNECTS: usize = 100_000;
 
 /// Ends that one connection of their user brings forward.
-const OVERTAKEN: usize = 100;
+const MAX_EARLY_DISCONNECTS: usize = 100;
 
 /// How long an end is known that was told, and how many are: a node that was restarted asks within seconds.
-const KNOWN: Duration = Duration::from_secs(120);
-const TOLD: usize = 1000;
+const REPORTED_TTL: Duration = Duration::from_secs(120);
+const MAX_REPORTED: usize = 1000;
 
 /// Longer than any connection.
-const KEPT_MS: u64 = 400 * 86_400_000;
+const RECORD_TTL_MS: u64 = 400 * 86_400_000;
 
 /// Who was there.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Who {
+pub(super) struct SocketIdentity {
     pub(super) user: Option<Arc<str>>,
     pub(super) namespace: Arc<str>,
     /// The number of its beginning.
@@ -54,462 +54,512 @@ pub(super) struct Who {
 }
 
 /// A user in a namespace.
-pub(super) type Person = (Arc<str>, Arc<str>);
+pub(super) type UserKey = (Arc<str>, Arc<str>);
 
 /// A stay that has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct End {
+pub(super) struct Disconnect {
     pub(super) socket: Arc<str>,
-    pub(super) who: Who,
+    pub(super) identity: SocketIdentity,
     pub(super) reason: &'static str,
 }
 
 #[derive(Default)]
-pub(super) struct Stays {
-    state: Mutex<State>,
+pub(super) struct ConnectionTracker {
+    state: Mutex<TrackerState>,
     /// Notified when there is something to write.
-    pub(super) written: Notify,
+    pub(super) needs_write: Notify,
     /// Notified when a client has gone, or an end was told.
-    pub(super) ended: Notify,
+    pub(super) disconnects_changed: Notify,
 }
 
 #[derive(Default)]
-pub(super) struct State {
-    all: HashMap<Arc<str>, Stay>,
+pub(super) struct TrackerState {
+    by_socket: HashMap<Arc<str>, TrackedConnection>,
     /// When which ends are due.
-    ends: BTreeSet<(Instant, Arc<str>)>,
-    people: HashMap<Person, Stands>,
+    disconnects_by_due: BTreeSet<(Instant, Arc<str>)>,
+    users: HashMap<UserKey, UserConnections>,
     /// Ends that are being told.
-    telling: usize,
+    reporting: usize,
     /// Ends that there was no room for.
-    lost: u64,
+    dropped: u64,
     /// Ends that were told a short while ago, and the numbers of their beginnings: another node may have
     /// an earlier stay of the same socket.
-    told: VecDeque<(Instant, Arc<str>, u64)>,
-    writes: Vec<StayChange>,
-    written: Vec<oneshot::Sender<()>>,
+    reported: VecDeque<(Instant, Arc<str>, u64)>,
+    pending_writes: Vec<RowChange>,
+    write_waiters: Vec<oneshot::Sender<()>>,
 }
 
 /// From when a client came until the application has heard of its end.
-pub(super) struct Stay {
-    pub(super) who: Who,
+pub(super) struct TrackedConnection {
+    pub(super) identity: SocketIdentity,
     /// Its connection; unknown after a restart.
     pub(super) connection: Option<Arc<str>>,
     /// Whether the application knows the socket from before.
-    pub(super) is_known: bool,
+    pub(super) is_known_to_app: bool,
     pub(super) phase: Phase,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     /// The application is being asked whether it may come in.
-    InFlight,
-    In,
-    Gone {
+    Admitting,
+    Connected,
+    Disconnected {
         /// When that is told.
-        due: Instant,
+        due_at: Instant,
         reason: &'static str,
         /// Whether it cannot come back.
         is_final: bool,
         /// Whether the application is being told.
-        is_telling: bool,
+        is_reporting: bool,
     },
 }
 
 /// How the stays of one user stand.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Stands {
-    asked: usize,
-    here: usize,
-    gone: BTreeSet<Arc<str>>,
-    telling: usize,
+struct UserConnections {
+    admitting: usize,
+    connected: usize,
+    disconnected: BTreeSet<Arc<str>>,
+    reporting: usize,
 }
 
 /// A stay that the store has.
-pub(super) struct Kept<'a> {
+pub(super) struct PersistedConnection<'a> {
     /// The hook that it was kept for.
     pub(super) url: &'a str,
     pub(super) socket: &'a str,
-    pub(super) who: Who,
+    pub(super) identity: SocketIdentity,
     row: &'a Row,
 }
 
 /// What is to be written, and who waits for it.
-pub(super) type Writes = (Vec<StayChange>, Vec<oneshot::Sender<()>>);
+pub(super) type PendingWrites = (Vec<RowChange>, Vec<oneshot::Sender<()>>);
 
-impl Who {
+impl SocketIdentity {
     /// Whose stay it is.
-    pub(super) fn person(&self) -> Option<Person> {
+    pub(super) fn user_key(&self) -> Option<UserKey> {
         Some((self.namespace.clone(), self.user.clone()?))
     }
 }
 
-impl Stays {
+impl ConnectionTracker {
     /// A client has gone, perhaps for a moment.
-    pub(super) fn went(&self, view: &SocketView<'_>, reason: Reason) {
-        if self.state().left(view.id, view.connection, reason) {
-            self.ended.notify_one();
+    pub(super) fn on_disconnect(&self, view: &SocketView<'_>, reason: Reason) {
+        if self
+            .state()
+            .mark_disconnected(view.id, view.connection, reason)
+        {
+            self.disconnects_changed.notify_one();
         }
     }
 
     /// The application has let a client in.
-    pub(super) fn let_in(&self, socket: &str, seq: u64) {
-        self.state().change(socket, |stay| {
-            if stay.who.seq == seq && stay.phase == Phase::InFlight {
-                stay.phase = Phase::In;
+    pub(super) fn on_admitted(&self, socket: &str, seq: u64) {
+        self.state().update(socket, |tracked| {
+            if tracked.identity.seq == seq && tracked.phase == Phase::Admitting {
+                tracked.phase = Phase::Connected;
             }
         });
         // An end of its user's may have waited for that.
-        self.ended.notify_one();
+        self.disconnects_changed.notify_one();
     }
 
     /// The application has refused a client, or never heard of it: it needs not hear of its end, unless it
     /// knows the client from before.
     pub(super) fn forget(&self, url: &str, socket: &Arc<str>, seq: u64) {
         let mut state = self.state();
-        let stay = state.all.get(socket);
-        if stay.is_some_and(|stay| stay.who.seq == seq && !stay.is_known) {
-            state.take(socket);
-            state.writes.push((key(url, socket), None));
+        let tracked = state.by_socket.get(socket);
+        if tracked.is_some_and(|tracked| tracked.identity.seq == seq && !tracked.is_known_to_app) {
+            state.remove(socket);
+            state.pending_writes.push((row_key(url, socket), None));
             drop(state);
-            self.written.notify_one();
+            self.needs_write.notify_one();
         }
     }
 
     /// What a former run has left, for this URL or another; returns what is to be written of the latter.
-    pub(super) fn load<'a>(
+    pub(super) fn restore<'a>(
         &self,
         url: &str,
-        kept: impl Iterator<Item = Kept<'a>>,
-    ) -> Vec<StayChange> {
-        let due = Instant::now() + AWAY_AT_START;
+        persisted: impl Iterator<Item = PersistedConnection<'a>>,
+    ) -> Vec<RowChange> {
+        let due_at = Instant::now() + RESTART_RECONNECT_GRACE;
         let mut state = self.state();
         let mut changes = Vec::new();
-        for kept in kept {
-            let socket: Arc<str> = kept.socket.into();
-            if state.all.contains_key(&socket) {
+        for persisted in persisted {
+            let socket: Arc<str> = persisted.socket.into();
+            if state.by_socket.contains_key(&socket) {
                 continue;
             }
-            if kept.url != url {
-                let (_, value, until) = kept.row;
-                changes.push((key(url, &socket), Some((value.clone(), *until))));
+            if persisted.url != url {
+                let (_, value, expires_ms) = persisted.row;
+                changes.push((row_key(url, &socket), Some((value.clone(), *expires_ms))));
             }
-            let stay = Stay {
-                who: kept.who,
+            let tracked = TrackedConnection {
+                identity: persisted.identity,
                 connection: None,
-                is_known: true,
-                phase: Phase::Gone {
-                    due,
+                is_known_to_app: true,
+                phase: Phase::Disconnected {
+                    due_at,
                     reason: Reason::TransportClose.name(),
                     is_final: false,
-                    is_telling: false,
+                    is_reporting: false,
                 },
             };
-            state.put(&socket, stay);
+            state.insert(&socket, tracked);
         }
         changes
     }
 
     /// What is to be written now.
-    pub(super) fn writes(&self) -> Writes {
+    pub(super) fn take_writes(&self) -> PendingWrites {
         let mut state = self.state();
         let state = &mut *state;
         (
-            std::mem::take(&mut state.writes),
-            std::mem::take(&mut state.written),
+            std::mem::take(&mut state.pending_writes),
+            std::mem::take(&mut state.write_waiters),
         )
     }
 
     /// The application has heard of an end, or there was none.
-    pub(super) fn told(&self, url: &str, end: &End) {
+    pub(super) fn confirm_report(&self, url: &str, disconnect: &Disconnect) {
         let mut state = self.state();
         // It may have come back meanwhile.
-        if state.is_gone(end) {
-            state.take(&end.socket);
+        if state.is_still_disconnected(disconnect) {
+            state.remove(&disconnect.socket);
             let now = Instant::now();
-            while state.told.len() >= TOLD
-                || state.told.front().is_some_and(|(at, ..)| now > *at + KNOWN)
+            while state.reported.len() >= MAX_REPORTED
+                || state
+                    .reported
+                    .front()
+                    .is_some_and(|(at, ..)| now > *at + REPORTED_TTL)
             {
-                state.told.pop_front();
+                state.reported.pop_front();
             }
-            let told = (now, end.socket.clone(), end.who.seq);
-            state.told.push_back(told);
-            state.writes.push((key(url, &end.socket), None));
+            let confirmed = (now, disconnect.socket.clone(), disconnect.identity.seq);
+            state.reported.push_back(confirmed);
+            state
+                .pending_writes
+                .push((row_key(url, &disconnect.socket), None));
             drop(state);
-            self.written.notify_one();
+            self.needs_write.notify_one();
         }
-        self.ended.notify_one();
+        self.disconnects_changed.notify_one();
     }
 
     /// The application has not heard of an end: it is due again.
-    pub(super) fn untold(&self, end: &End) {
+    pub(super) fn on_report_failed(&self, disconnect: &Disconnect) {
         let mut state = self.state();
-        if state.is_gone(end) {
-            state.change(&end.socket, |stay| {
-                if let Phase::Gone { is_telling, .. } = &mut stay.phase {
-                    *is_telling = false;
+        if state.is_still_disconnected(disconnect) {
+            state.update(&disconnect.socket, |tracked| {
+                if let Phase::Disconnected { is_reporting, .. } = &mut tracked.phase {
+                    *is_reporting = false;
                 }
             });
         }
         drop(state);
-        self.ended.notify_one();
+        self.disconnects_changed.notify_one();
     }
 
     /// Those of some stays that went on here, or had another after them.
-    pub(super) fn later<'a>(&self, stays: &'a [(String, u64)]) -> Vec<&'a String> {
+    pub(super) fn superseded<'a>(&self, sockets: &'a [(String, u64)]) -> Vec<&'a String> {
         let state = self.state();
-        let is_later = |(socket, seq): &&(String, u64)| {
-            let stay = state.all.get(socket.as_str());
-            let told = state.told.iter().find(|(_, it, _)| **it == **socket);
-            let last = stay
-                .map(|stay| stay.who.seq)
-                .max(told.map(|(_, _, seq)| *seq));
+        let is_superseded = |(socket, seq): &&(String, u64)| {
+            let tracked = state.by_socket.get(socket.as_str());
+            let confirmed = state.reported.iter().find(|(_, it, _)| **it == **socket);
+            let last = tracked
+                .map(|tracked| tracked.identity.seq)
+                .max(confirmed.map(|(_, _, seq)| *seq));
             last.is_some_and(|last| last > *seq)
         };
-        let stays = stays.iter().filter(is_later);
-        stays.map(|(socket, _)| socket).collect()
+        let sockets = sockets.iter().filter(is_superseded);
+        sockets.map(|(socket, _)| socket).collect()
     }
 
     /// Those of some people who are here.
-    pub(super) fn present<'a>(&self, people: &'a [Person]) -> Vec<&'a Person> {
+    pub(super) fn connected_users<'a>(&self, users: &'a [UserKey]) -> Vec<&'a UserKey> {
         let state = self.state();
-        let is_here = |person: &&Person| {
-            let stands = state.people.get(*person);
-            stands.is_some_and(|stands| stands.here + stands.asked > 0)
+        let is_connected = |user_key: &&UserKey| {
+            let counts = state.users.get(*user_key);
+            counts.is_some_and(|counts| counts.connected + counts.admitting > 0)
         };
-        people.iter().filter(is_here).collect()
+        users.iter().filter(is_connected).collect()
     }
 
     /// Ends that were lost since the last call.
-    pub(super) fn lost(&self) -> u64 {
-        std::mem::take(&mut self.state().lost)
+    pub(super) fn take_dropped(&self) -> u64 {
+        std::mem::take(&mut self.state().dropped)
     }
 
     /// All of it, for as long as beginnings and ends are put into the queue.
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+    pub(super) fn state(&self) -> MutexGuard<'_, TrackerState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
+impl TrackerState {
     /// A client has come. Ready once that is written.
-    pub(super) fn came(
+    pub(super) fn on_connect(
         &mut self,
         url: &str,
         socket: &Arc<str>,
-        stay: Stay,
+        tracked: TrackedConnection,
     ) -> oneshot::Receiver<()> {
-        let (written, ready) = oneshot::channel();
-        let value = serde_json::to_vec(&stay.who).unwrap_or_default();
-        let row = Some((value, now_ms() + KEPT_MS));
-        self.writes.push((key(url, socket), row));
-        self.written.push(written);
-        self.put(socket, stay);
-        ready
+        let (written_tx, written_rx) = oneshot::channel();
+        let value = serde_json::to_vec(&tracked.identity).unwrap_or_default();
+        let row = Some((value, now_ms() + RECORD_TTL_MS));
+        self.pending_writes.push((row_key(url, socket), row));
+        self.write_waiters.push(written_tx);
+        self.insert(socket, tracked);
+        written_rx
     }
 
     /// The ends of a user's other connections that are to be told before a new one: a page was loaded anew.
     /// Only those that are final, unless `all` are: other nodes may have taken over the rest. Each with
     /// whether the user has others here; they count as being told from here on.
-    pub(super) fn overtaken(&mut self, who: &Who, all: bool) -> Vec<(End, bool)> {
-        let stands = who.person().and_then(|person| self.people.get(&person));
-        let gone = stands.filter(|stands| stands.asked == 0);
-        let gone = gone.into_iter().flat_map(|stands| &stands.gone);
-        let gone: Vec<_> = gone.take(OVERTAKEN).cloned().collect();
-        let ends = gone.into_iter().filter_map(|socket| {
-            let (end, is_final) = self.all.get(&socket)?.end(&socket)?;
-            let others = (is_final || all).then(|| self.begin(&end))??;
-            Some((end, others))
+    pub(super) fn take_disconnects_before_connect(
+        &mut self,
+        identity: &SocketIdentity,
+        include_recoverable: bool,
+    ) -> Vec<(Disconnect, bool)> {
+        let counts = identity
+            .user_key()
+            .and_then(|user_key| self.users.get(&user_key));
+        let disconnected = counts.filter(|counts| counts.admitting == 0);
+        let disconnected = disconnected
+            .into_iter()
+            .flat_map(|counts| &counts.disconnected);
+        let disconnected: Vec<_> = disconnected.take(MAX_EARLY_DISCONNECTS).cloned().collect();
+        let disconnects = disconnected.into_iter().filter_map(|socket| {
+            let (disconnect, is_final) = self.by_socket.get(&socket)?.disconnect(&socket)?;
+            let others =
+                (is_final || include_recoverable).then(|| self.begin_report(&disconnect))??;
+            Some((disconnect, others))
         });
-        ends.collect()
+        disconnects.collect()
     }
 
     /// An end is to be told now, if it still is one, and its user is not just being let in. Says whether
     /// the user has other connections here.
-    pub(super) fn begin(&mut self, end: &End) -> Option<bool> {
-        let stands = end.who.person().and_then(|person| self.people.get(&person));
-        let (asked, here) = stands.map_or((0, 0), |stands| (stands.asked, stands.here));
-        let mut begun = false;
-        if self.is_gone(end) {
-            if asked > 0 {
-                self.postpone(end);
+    pub(super) fn begin_report(&mut self, disconnect: &Disconnect) -> Option<bool> {
+        let counts = disconnect
+            .identity
+            .user_key()
+            .and_then(|user_key| self.users.get(&user_key));
+        let (admitting, connected) =
+            counts.map_or((0, 0), |counts| (counts.admitting, counts.connected));
+        let mut started = false;
+        if self.is_still_disconnected(disconnect) {
+            if admitting > 0 {
+                self.postpone(disconnect);
                 return None;
             }
-            self.change(&end.socket, |stay| {
-                if let Phase::Gone { is_telling, .. } = &mut stay.phase {
-                    begun = !std::mem::replace(is_telling, true);
+            self.update(&disconnect.socket, |tracked| {
+                if let Phase::Disconnected { is_reporting, .. } = &mut tracked.phase {
+                    started = !std::mem::replace(is_reporting, true);
                 }
             });
         }
-        begun.then_some(here > 0)
+        started.then_some(connected > 0)
     }
 
     /// Whether the application is being told of ends of a user's connections.
-    pub(super) fn is_telling(&self, who: &Who) -> bool {
-        let stands = who.person().and_then(|person| self.people.get(&person));
-        stands.is_some_and(|stands| stands.telling > 0)
+    pub(super) fn is_reporting(&self, identity: &SocketIdentity) -> bool {
+        let counts = identity
+            .user_key()
+            .and_then(|user_key| self.users.get(&user_key));
+        counts.is_some_and(|counts| counts.reporting > 0)
     }
 
     /// An end has to wait for a moment.
-    pub(super) fn postpone(&mut self, end: &End) {
-        if self.is_gone(end) {
-            self.change(&end.socket, |stay| {
-                if let Phase::Gone { due, .. } = &mut stay.phase {
-                    *due = Instant::now() + SHORTLY;
+    pub(super) fn postpone(&mut self, disconnect: &Disconnect) {
+        if self.is_still_disconnected(disconnect) {
+            self.update(&disconnect.socket, |tracked| {
+                if let Phase::Disconnected { due_at, .. } = &mut tracked.phase {
+                    *due_at = Instant::now() + POSTPONE_DELAY;
                 }
             });
         }
     }
 
     /// When the next end is due, if fewer than so many are being told.
-    pub(super) fn next(&self, most: usize) -> Option<Instant> {
-        let next = self.ends.first().filter(|_| self.telling < most);
-        next.map(|(at, _)| *at)
+    pub(super) fn next_due(&self, max: usize) -> Option<Instant> {
+        let next_due = self
+            .disconnects_by_due
+            .first()
+            .filter(|_| self.reporting < max);
+        next_due.map(|(at, _)| *at)
     }
 
     /// The ends that are due, so many at most with those that are being told. Each is due again later,
     /// unless it was told.
-    pub(super) fn due(&mut self, now: Instant, most: usize) -> Vec<End> {
-        let most = most.saturating_sub(self.telling);
-        let mut ends = Vec::new();
-        while ends.len() < most
-            && self.ends.first().is_some_and(|(at, _)| *at <= now)
-            && let Some((_, socket)) = self.ends.pop_first()
+    pub(super) fn due(&mut self, now: Instant, max: usize) -> Vec<Disconnect> {
+        let max = max.saturating_sub(self.reporting);
+        let mut disconnects = Vec::new();
+        while disconnects.len() < max
+            && self
+                .disconnects_by_due
+                .first()
+                .is_some_and(|(at, _)| *at <= now)
+            && let Some((_, socket)) = self.disconnects_by_due.pop_first()
         {
-            let end = self.all.get(&socket).and_then(|stay| stay.end(&socket));
-            self.change(&socket, |stay| {
-                if let Phase::Gone {
-                    due, is_telling, ..
-                } = &mut stay.phase
+            let disconnect = self
+                .by_socket
+                .get(&socket)
+                .and_then(|tracked| tracked.disconnect(&socket));
+            self.update(&socket, |tracked| {
+                if let Phase::Disconnected {
+                    due_at,
+                    is_reporting,
+                    ..
+                } = &mut tracked.phase
                 {
-                    *due = now + AGAIN;
-                    ends.extend(end.filter(|_| !*is_telling).map(|(end, _)| end));
+                    *due_at = now + REPORT_RETRY_DELAY;
+                    disconnects.extend(
+                        disconnect
+                            .filter(|_| !*is_reporting)
+                            .map(|(disconnect, _)| disconnect),
+                    );
                 }
             });
         }
-        ends
+        disconnects
     }
 
     /// True if an end is to be told.
-    fn left(&mut self, socket: &Arc<str>, connection: &Arc<str>, reason: Reason) -> bool {
+    fn mark_disconnected(
+        &mut self,
+        socket: &Arc<str>,
+        connection: &Arc<str>,
+        reason: Reason,
+    ) -> bool {
         // It may be back already, by another connection.
-        let stay = self.all.get(socket);
-        let is_this = |stay: &Stay| stay.connection.as_ref() == Some(connection);
-        if !stay.is_some_and(is_this) {
+        let tracked = self.by_socket.get(socket);
+        let is_this = |tracked: &TrackedConnection| tracked.connection.as_ref() == Some(connection);
+        if !tracked.is_some_and(is_this) {
             return false;
         }
-        if self.ends.len() >= ENDS {
-            self.lost += 1;
-            self.take(socket);
+        if self.disconnects_by_due.len() >= MAX_PENDING_DISCONNECTS {
+            self.dropped += 1;
+            self.remove(socket);
             return false;
         }
-        self.change(socket, |stay| {
-            stay.phase = Phase::Gone {
-                due: Instant::now() + AWAY,
+        self.update(socket, |tracked| {
+            tracked.phase = Phase::Disconnected {
+                due_at: Instant::now() + RECONNECT_GRACE,
                 reason: reason.name(),
                 is_final: !reason.is_recoverable(),
-                is_telling: false,
+                is_reporting: false,
             };
         });
         true
     }
 
     /// Whether an end still is one.
-    fn is_gone(&self, end: &End) -> bool {
-        let stay = self.all.get(&end.socket);
-        stay.is_some_and(|stay| stay.who == end.who && matches!(stay.phase, Phase::Gone { .. }))
+    fn is_still_disconnected(&self, disconnect: &Disconnect) -> bool {
+        let tracked = self.by_socket.get(&disconnect.socket);
+        tracked.is_some_and(|tracked| {
+            tracked.identity == disconnect.identity
+                && matches!(tracked.phase, Phase::Disconnected { .. })
+        })
     }
 
-    fn change(&mut self, socket: &str, change: impl FnOnce(&mut Stay)) {
-        if let Some((socket, mut stay)) = self.take(socket) {
-            change(&mut stay);
-            self.put(&socket, stay);
+    fn update(&mut self, socket: &str, update: impl FnOnce(&mut TrackedConnection)) {
+        if let Some((socket, mut tracked)) = self.remove(socket) {
+            update(&mut tracked);
+            self.insert(&socket, tracked);
         }
     }
 
-    fn put(&mut self, socket: &Arc<str>, stay: Stay) {
-        self.take(socket);
-        if let Phase::Gone {
-            due, is_telling, ..
-        } = stay.phase
+    fn insert(&mut self, socket: &Arc<str>, tracked: TrackedConnection) {
+        self.remove(socket);
+        if let Phase::Disconnected {
+            due_at,
+            is_reporting,
+            ..
+        } = tracked.phase
         {
-            self.ends.insert((due, socket.clone()));
-            self.telling += usize::from(is_telling);
+            self.disconnects_by_due.insert((due_at, socket.clone()));
+            self.reporting += usize::from(is_reporting);
         }
-        if let Some(person) = stay.who.person() {
-            let stands = self.people.entry(person).or_default();
-            match stay.phase {
-                Phase::InFlight => stands.asked += 1,
-                Phase::In => stands.here += 1,
-                Phase::Gone { is_telling, .. } => {
-                    stands.gone.insert(socket.clone());
-                    stands.telling += usize::from(is_telling);
+        if let Some(user_key) = tracked.identity.user_key() {
+            let counts = self.users.entry(user_key).or_default();
+            match tracked.phase {
+                Phase::Admitting => counts.admitting += 1,
+                Phase::Connected => counts.connected += 1,
+                Phase::Disconnected { is_reporting, .. } => {
+                    counts.disconnected.insert(socket.clone());
+                    counts.reporting += usize::from(is_reporting);
                 }
             }
         }
-        self.all.insert(socket.clone(), stay);
+        self.by_socket.insert(socket.clone(), tracked);
     }
 
-    fn take(&mut self, socket: &str) -> Option<(Arc<str>, Stay)> {
-        let (socket, stay) = self.all.remove_entry(socket)?;
-        if let Phase::Gone {
-            due, is_telling, ..
-        } = stay.phase
+    fn remove(&mut self, socket: &str) -> Option<(Arc<str>, TrackedConnection)> {
+        let (socket, tracked) = self.by_socket.remove_entry(socket)?;
+        if let Phase::Disconnected {
+            due_at,
+            is_reporting,
+            ..
+        } = tracked.phase
         {
-            self.ends.remove(&(due, socket.clone()));
-            self.telling -= usize::from(is_telling);
+            self.disconnects_by_due.remove(&(due_at, socket.clone()));
+            self.reporting -= usize::from(is_reporting);
         }
-        if let Some(person) = stay.who.person()
-            && let Some(stands) = self.people.get_mut(&person)
+        if let Some(user_key) = tracked.identity.user_key()
+            && let Some(counts) = self.users.get_mut(&user_key)
         {
-            match stay.phase {
-                Phase::InFlight => stands.asked -= 1,
-                Phase::In => stands.here -= 1,
-                Phase::Gone { is_telling, .. } => {
-                    stands.gone.remove(&socket);
-                    stands.telling -= usize::from(is_telling);
+            match tracked.phase {
+                Phase::Admitting => counts.admitting -= 1,
+                Phase::Connected => counts.connected -= 1,
+                Phase::Disconnected { is_reporting, .. } => {
+                    counts.disconnected.remove(&socket);
+                    counts.reporting -= usize::from(is_reporting);
                 }
             }
-            if *stands == Stands::default() {
-                self.people.remove(&person);
+            if *counts == UserConnections::default() {
+                self.users.remove(&user_key);
             }
         }
-        Some((socket, stay))
+        Some((socket, tracked))
     }
 }
 
-impl Stay {
+impl TrackedConnection {
     /// Its end, and whether that is final.
-    fn end(&self, socket: &Arc<str>) -> Option<(End, bool)> {
-        let Phase::Gone {
+    fn disconnect(&self, socket: &Arc<str>) -> Option<(Disconnect, bool)> {
+        let Phase::Disconnected {
             reason, is_final, ..
         } = self.phase
         else {
             return None;
         };
-        let end = End {
+        let disconnect = Disconnect {
             socket: socket.clone(),
-            who: self.who.clone(),
+            identity: self.identity.clone(),
             reason,
         };
-        Some((end, is_final))
+        Some((disconnect, is_final))
     }
 }
 
 /// The key of a stay in the store.
-fn key(url: &str, socket: &str) -> Vec<u8> {
+fn row_key(url: &str, socket: &str) -> Vec<u8> {
     format!("{url}\n{socket}").into_bytes()
 }
 
 /// A stay as the store has it.
-pub(super) fn read(row: &Row) -> Option<Kept<'_>> {
+pub(super) fn decode_row(row: &Row) -> Option<PersistedConnection<'_>> {
     let (key, value, _) = row;
     let (url, socket) = std::str::from_utf8(key).ok()?.rsplit_once('\n')?;
-    let who = serde_json::from_slice(value).ok()?;
-    Some(Kept {
+    let identity = serde_json::from_slice(value).ok()?;
+    Some(PersistedConnection {
         url,
         socket,
-        who,
+        identity,
         row,
     })
 }
@@ -525,6 +575,6 @@ mod golden {
 
     #[test]
     fn stored_format_is_unchanged() {
-        Samples::load("node", "hook-connection").assert_round_trip::<Who>();
+        Samples::load("node", "hook-connection").assert_round_trip::<SocketIdentity>();
     }
 }

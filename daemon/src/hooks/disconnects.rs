@@ -4,82 +4,90 @@ use std::{collections::HashSet, sync::Arc, time::Instant};
 
 use serde::de::DeserializeOwned;
 use serde_json::value::{RawValue, to_raw_value};
-use tidings_storage::{Stay, StayChange, Store};
+use tidings_storage::{ConnectionRecord, RowChange, Store};
 
 use super::{
-    DISCONNECT, HERE, Hook, PRESENT,
-    connections::{self, End, Person},
+    DISCONNECT_EVENT, Hook, SOCKETS_QUERY, USERS_QUERY,
+    connections::{self, Disconnect, UserKey},
 };
-use crate::{hub::Local, relay::Relay};
+use crate::{hub::LocalNode, relay::Relay};
 
 /// Ends of connections that are being told at once.
-const ENDS: usize = 1000;
+const MAX_IN_FLIGHT_DISCONNECTS: usize = 1000;
 
 /// Takes up what the last run has left; returns what of that is to be written. What is of a URL that is no
 /// hook's any more goes to those that want to hear of such ends and do not know of them: the application
 /// has moved.
-pub(super) fn load(hooks: &[Arc<Hook>], rows: &[Stay]) -> Vec<StayChange> {
+pub(super) fn restore(hooks: &[Arc<Hook>], rows: &[ConnectionRecord]) -> Vec<RowChange> {
     let is_hook = |url: &str| hooks.iter().any(|hook| hook.url() == url);
     let mut changes = Vec::new();
     for hook in hooks {
-        let read = rows.iter().filter_map(connections::read);
-        let (own, others): (Vec<_>, Vec<_>) = read.partition(|stay| stay.url == hook.url());
-        let known: HashSet<&str> = own.iter().map(|stay| stay.socket).collect();
-        let left = others.into_iter().filter(|stay| {
-            let is_left = !is_hook(stay.url) && !known.contains(stay.socket);
-            is_left && hook.wants(&stay.who.namespace, DISCONNECT)
+        let read = rows.iter().filter_map(connections::decode_row);
+        let (own, has_others): (Vec<_>, Vec<_>) = read.partition(|record| record.url == hook.url());
+        let known: HashSet<&str> = own.iter().map(|record| record.socket).collect();
+        let orphaned = has_others.into_iter().filter(|record| {
+            let is_orphaned = !is_hook(record.url) && !known.contains(record.socket);
+            is_orphaned && hook.handles(&record.identity.namespace, DISCONNECT_EVENT)
         });
-        let left: Vec<_> = left.collect();
-        changes.extend(hook.stays.load(hook.url(), own.into_iter().chain(left)));
+        let orphaned: Vec<_> = orphaned.collect();
+        changes.extend(
+            hook.connections
+                .restore(hook.url(), own.into_iter().chain(orphaned)),
+        );
     }
-    let is_left = |row: &&Stay| connections::read(row).is_none_or(|stay| !is_hook(stay.url));
+    let is_orphaned = |row: &&ConnectionRecord| {
+        connections::decode_row(row).is_none_or(|record| !is_hook(record.url))
+    };
     changes.extend(
         rows.iter()
-            .filter(is_left)
+            .filter(is_orphaned)
             .map(|(key, ..)| (key.clone(), None)),
     );
     changes
 }
 
 /// Writes who is connected.
-pub(super) async fn write(hook: &Hook, store: &Store) {
+pub(super) async fn persist_loop(hook: &Hook, store: &Store) {
     loop {
-        hook.stays.written.notified().await;
-        let (stays, waiting) = hook.stays.writes();
-        if stays.is_empty() {
+        hook.connections.needs_write.notified().await;
+        let (changes, waiters) = hook.connections.take_writes();
+        if changes.is_empty() {
             continue;
         }
-        let written = store.note_stays(stays).await;
+        let written = store.update_connections(changes).await;
         let error = written.err().map(|error| error.to_string());
-        hook.figures.wrote(hook.name(), error);
-        for written in waiting {
+        hook.metrics.record_write(hook.name(), error);
+        for written in waiters {
             let _ = written.send(());
         }
     }
 }
 
 /// Tells of connections that have ended, each until the application has heard of it.
-pub(super) async fn tell(hook: &Arc<Hook>, local: &Local, relay: &Relay) {
+pub(super) async fn report_loop(hook: &Arc<Hook>, local: &LocalNode, relay: &Relay) {
     loop {
         if local.is_draining() && relay.cluster().is_none() {
             // Its clients come back after the restart, which looks for them.
             return;
         }
-        let ends = hook.stays.state().due(Instant::now(), ENDS);
-        let elsewhere = Elsewhere::of(&ends, relay).await;
-        for end in ends {
-            if elsewhere.sockets.contains(&*end.socket) {
-                hook.stays.told(hook.url(), &end);
-            } else if elsewhere.is_sure {
-                let mut stays = hook.stays.state();
-                if hook.has_events_of(&end.socket) {
-                    stays.postpone(&end);
-                } else if let Some(others) = stays.begin(&end) {
-                    hook.tell(&end, others || elsewhere.has(&end));
+        let disconnects = hook
+            .connections
+            .state()
+            .due(Instant::now(), MAX_IN_FLIGHT_DISCONNECTS);
+        let peers = PeerConnections::query(&disconnects, relay).await;
+        for disconnect in disconnects {
+            if peers.sockets.contains(&*disconnect.socket) {
+                hook.connections.confirm_report(hook.url(), &disconnect);
+            } else if peers.is_complete {
+                let mut connections = hook.connections.state();
+                if hook.has_pending_events(&disconnect.socket) {
+                    connections.postpone(&disconnect);
+                } else if let Some(has_others) = connections.begin_report(&disconnect) {
+                    hook.report_disconnect(&disconnect, has_others || peers.has_user(&disconnect));
                 }
             }
         }
-        let next = hook.stays.state().next(ENDS);
+        let next = hook.connections.state().next_due(MAX_IN_FLIGHT_DISCONNECTS);
         let due = async {
             match next {
                 Some(next) => tokio::time::sleep_until(next.into()).await,
@@ -89,48 +97,58 @@ pub(super) async fn tell(hook: &Arc<Hook>, local: &Local, relay: &Relay) {
         // Both are cancel-safe.
         tokio::select! {
             () = due => {}
-            () = hook.stays.ended.notified() => {}
+            () = hook.connections.disconnects_changed.notified() => {}
         }
     }
 }
 
 /// What other nodes know of some ends.
 #[derive(Default)]
-struct Elsewhere {
+struct PeerConnections {
     /// The sockets that they have taken over.
     sockets: HashSet<String>,
     /// The users that are there.
-    people: HashSet<Person>,
+    users: HashSet<UserKey>,
     /// Whether all nodes have answered: else it is asked again, as their silence says nothing.
-    is_sure: bool,
+    is_complete: bool,
 }
 
-impl Elsewhere {
-    async fn of(ends: &[End], relay: &Relay) -> Self {
-        if ends.is_empty() || relay.cluster().is_none() {
+impl PeerConnections {
+    async fn query(disconnects: &[Disconnect], relay: &Relay) -> Self {
+        if disconnects.is_empty() || relay.cluster().is_none() {
             return Self {
-                is_sure: true,
+                is_complete: true,
                 ..Self::default()
             };
         }
-        let stays: Vec<_> = ends.iter().map(|end| (&end.socket, end.who.seq)).collect();
-        let people: HashSet<Person> = ends.iter().filter_map(|end| end.who.person()).collect();
-        let people: Vec<&Person> = people.iter().collect();
-        let (sockets, people) = tokio::join!(
-            relay.server_event(HERE, to_raw_value(&stays).into_iter().collect()),
-            relay.server_event(PRESENT, to_raw_value(&people).into_iter().collect()),
+        let socket_seqs: Vec<_> = disconnects
+            .iter()
+            .map(|disconnect| (&disconnect.socket, disconnect.identity.seq))
+            .collect();
+        let users: HashSet<UserKey> = disconnects
+            .iter()
+            .filter_map(|disconnect| disconnect.identity.user_key())
+            .collect();
+        let users: Vec<&UserKey> = users.iter().collect();
+        let (sockets, users) = tokio::join!(
+            relay.server_event(
+                SOCKETS_QUERY,
+                to_raw_value(&socket_seqs).into_iter().collect()
+            ),
+            relay.server_event(USERS_QUERY, to_raw_value(&users).into_iter().collect()),
         );
         Self {
-            is_sure: sockets.silent.is_empty() && people.silent.is_empty(),
+            is_complete: sockets.unresponsive.is_empty() && users.unresponsive.is_empty(),
             sockets: lists(&sockets.value),
-            people: lists(&people.value),
+            users: lists(&users.value),
         }
     }
 
-    fn has(&self, end: &End) -> bool {
-        end.who
-            .person()
-            .is_some_and(|person| self.people.contains(&person))
+    fn has_user(&self, disconnect: &Disconnect) -> bool {
+        disconnect
+            .identity
+            .user_key()
+            .is_some_and(|user| self.users.contains(&user))
     }
 }
 

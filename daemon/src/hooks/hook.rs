@@ -15,73 +15,73 @@ use serde_json::{
 use tokio::sync::{Notify, oneshot};
 
 use super::{
-    CONNECT, DISCONNECT,
-    batching::Pace,
-    client::{Caller, Trouble},
-    connections::{End, Phase, Stay, Stays, Who},
-    metrics::Figures,
-    queue::{self, Full, Queue},
-    response::HookAnswer,
-    wire::Said,
+    CONNECT_EVENT, DISCONNECT_EVENT,
+    batching::AdaptiveBatching,
+    client::{HookClient, HookError},
+    connections::{ConnectionTracker, Disconnect, Phase, SocketIdentity, TrackedConnection},
+    metrics::HookMetrics,
+    queue::{self, Queue, QueueFull},
+    response::HookResponse,
+    wire::HookPayload,
 };
 use crate::{
     clock::now_ms,
     config,
-    handler::{Effect, SocketContext, SocketView, Way},
+    handler::{Effect, EffectSender, SocketContext, SocketView},
     protocol::reason::Reason,
     relay::Relay,
 };
 
 /// How many timeouts a client may wait for its turn to be let in, while others are answered.
-const TO_COME_IN: u32 = 20;
+const LIFECYCLE_QUEUE_TIMEOUTS: u32 = 20;
 
 /// The same for what it asks when it is in: it may have given up.
-const TO_BE_ANSWERED: u32 = 3;
+const EVENT_QUEUE_TIMEOUTS: u32 = 3;
 
 /// One URL, and what waits for it.
 pub(crate) struct Hook {
     settings: config::Hook,
     /// What it is called where people see it: its URL without secrets, and unlike all others.
     name: String,
-    pub(super) caller: Caller,
-    queue: Mutex<Queue<Waiting>>,
+    pub(super) client: HookClient,
+    queue: Mutex<Queue<QueuedEvent>>,
     /// How much it is asked at once.
-    pace: Mutex<Pace>,
+    batching: Mutex<AdaptiveBatching>,
     /// Notified when something may be sent.
     pub(super) changed: Notify,
-    pub(super) stays: Stays,
+    pub(super) connections: ConnectionTracker,
     /// The way to other nodes, once it is there.
     pub(super) relay: OnceLock<Arc<Relay>>,
     /// The number of the last event.
-    last: AtomicU64,
-    pub(crate) figures: Figures,
+    last_seq: AtomicU64,
+    pub(crate) metrics: HookMetrics,
 }
 
 /// What a client waits to be answered with, or why there is nothing.
-pub(crate) type Answered = Result<HookAnswer, Trouble>;
+pub(crate) type HookResult = Result<HookResponse, HookError>;
 
 /// What becomes of an answer.
-pub(super) type Reply = Box<dyn FnOnce(Answered) -> Vec<Effect> + Send>;
+pub(super) type ResponseHandler = Box<dyn FnOnce(HookResult) -> Vec<Effect> + Send>;
 
 /// An event on its way.
-pub(super) struct Waiting {
-    pub(super) said: Said,
+pub(super) struct QueuedEvent {
+    pub(super) payload: HookPayload,
     /// What it is in order with: its socket, or its user where it is about who is there.
     pub(super) lane: Arc<str>,
-    pub(super) since: Instant,
+    pub(super) queued_at: Instant,
     /// How many timeouts it may wait to be sent, while others are answered.
-    pub(super) timeouts: u32,
+    pub(super) max_wait_timeouts: u32,
     /// Whether it has waited too long for that.
-    pub(super) is_late: bool,
+    pub(super) is_expired: bool,
     /// What must be written before it may be said.
-    pub(super) written: Option<oneshot::Receiver<()>>,
+    pub(super) persisted: Option<oneshot::Receiver<()>>,
     /// The way back to its client, if there is one.
-    pub(super) way: Option<oneshot::Receiver<Way>>,
-    pub(super) reply: Reply,
+    pub(super) sender_rx: Option<oneshot::Receiver<EffectSender>>,
+    pub(super) on_response: ResponseHandler,
 }
 
 /// What is asked.
-pub(crate) struct Question {
+pub(crate) struct HookRequest {
     /// The event's name.
     pub(crate) event: String,
     /// Its arguments.
@@ -92,51 +92,51 @@ pub(crate) struct Question {
     pub(crate) ack: bool,
 }
 
-impl queue::Event for Waiting {
+impl queue::QueueItem for QueuedEvent {
     fn bytes(&self) -> usize {
         /// What an event takes besides.
-        const FRAME: usize = 256;
-        let args = self.said.args.iter().map(|arg| arg.get().len());
-        FRAME + args.sum::<usize>()
+        const OVERHEAD_BYTES: usize = 256;
+        let args = self.payload.args.iter().map(|arg| arg.get().len());
+        OVERHEAD_BYTES + args.sum::<usize>()
     }
 }
 
-impl Waiting {
+impl QueuedEvent {
     /// One that nobody waits for but who replies.
-    pub(super) fn new(said: Said, reply: Reply) -> Self {
+    pub(super) fn new(payload: HookPayload, on_response: ResponseHandler) -> Self {
         Self {
-            lane: said.socket.clone(),
-            said,
-            since: Instant::now(),
-            timeouts: TO_BE_ANSWERED,
-            is_late: false,
-            written: None,
-            way: None,
-            reply,
+            lane: payload.socket.clone(),
+            payload,
+            queued_at: Instant::now(),
+            max_wait_timeouts: EVENT_QUEUE_TIMEOUTS,
+            is_expired: false,
+            persisted: None,
+            sender_rx: None,
+            on_response,
         }
     }
 }
 
 impl Hook {
     /// One of a configuration; `others` are the names that are taken.
-    pub(super) fn new(settings: &config::Hook, others: &[String]) -> Result<Self, String> {
-        let shown = settings.url.to_string();
-        let numbered = (2..).map(|number| format!("{shown} ({number})"));
-        let mut names = std::iter::once(shown.clone()).chain(numbered);
-        let name = names.find(|name| !others.contains(name));
-        let caller = Caller::new(settings);
-        let caller = caller.map_err(|why| format!("the hook {shown}: {why}"))?;
+    pub(super) fn new(settings: &config::Hook, taken_names: &[String]) -> Result<Self, String> {
+        let redacted_url = settings.url.to_string();
+        let numbered = (2..).map(|number| format!("{redacted_url} ({number})"));
+        let mut names = std::iter::once(redacted_url.clone()).chain(numbered);
+        let name = names.find(|name| !taken_names.contains(name));
+        let client = HookClient::new(settings);
+        let client = client.map_err(|reason| format!("the hook {redacted_url}: {reason}"))?;
         Ok(Self {
             settings: settings.clone(),
             name: name.expect("numbers do not end"),
-            caller,
+            client,
             queue: Mutex::new(Queue::new(settings.ordered)),
-            pace: Mutex::new(Pace::new(settings.timeout, Instant::now())),
+            batching: Mutex::new(AdaptiveBatching::new(settings.timeout, Instant::now())),
             changed: Notify::new(),
-            stays: Stays::default(),
+            connections: ConnectionTracker::default(),
             relay: OnceLock::new(),
-            last: AtomicU64::new(now_ms() * 1000),
-            figures: Figures::default(),
+            last_seq: AtomicU64::new(now_ms() * 1000),
+            metrics: HookMetrics::default(),
         })
     }
 
@@ -151,114 +151,124 @@ impl Hook {
     }
 
     /// How many events wait to be sent.
-    pub(crate) fn waiting(&self) -> usize {
-        self.queue().waiting()
+    pub(crate) fn queued_count(&self) -> usize {
+        self.queue().queued_count()
     }
 
     /// Asks about a client. `reply` says what becomes of the answer.
-    pub(crate) fn ask(
+    pub(crate) fn enqueue_event(
         &self,
         context: &mut SocketContext<'_>,
-        question: Question,
-        reply: impl FnOnce(Answered) -> Vec<Effect> + Send + 'static,
-    ) -> Result<(), Full> {
-        let said = self.said(&context.socket, question);
-        self.send(context, Waiting::new(said, Box::new(reply)), false)
+        request: HookRequest,
+        on_response: impl FnOnce(HookResult) -> Vec<Effect> + Send + 'static,
+    ) -> Result<(), QueueFull> {
+        let payload = self.build_payload(&context.socket, request);
+        self.enqueue_for_socket(
+            context,
+            QueuedEvent::new(payload, Box::new(on_response)),
+            false,
+        )
     }
 
-    pub(super) fn wants(&self, namespace: &str, event: &str) -> bool {
-        self.settings.namespace == namespace && self.settings.wants(event)
+    pub(super) fn handles(&self, namespace: &str, event: &str) -> bool {
+        self.settings.namespace == namespace && self.settings.matches_event(event)
     }
 
     /// Asks whether a client may come in, or back.
-    pub(super) fn arrives(
+    pub(super) fn request_admission(
         self: &Arc<Self>,
         context: &mut SocketContext<'_>,
-        reply: impl FnOnce(Answered) -> Vec<Effect> + Send + 'static,
+        on_response: impl FnOnce(HookResult) -> Vec<Effect> + Send + 'static,
     ) {
         let socket = &context.socket;
-        let returns = socket.recovered;
-        let about = json!({
-            "recovered": returns,
+        let is_recovered = socket.recovered;
+        let details = json!({
+            "recovered": is_recovered,
             "transport": socket.transport.name(),
             "ip": socket.handshake.ip,
         });
-        let question = Question {
-            event: CONNECT.to_owned(),
-            args: to_raw_value(&about).into_iter().collect(),
+        let request = HookRequest {
+            event: CONNECT_EVENT.to_owned(),
+            args: to_raw_value(&details).into_iter().collect(),
             rooms: Vec::new(),
             ack: false,
         };
-        let said = self.said(socket, question);
-        let (id, seq) = (said.socket.clone(), said.seq);
-        let waiting = |reply: Reply| Waiting {
-            timeouts: TO_COME_IN,
-            ..Waiting::new(said, reply)
+        let payload = self.build_payload(socket, request);
+        let (id, seq) = (payload.socket.clone(), payload.seq);
+        let queued = |on_response: ResponseHandler| QueuedEvent {
+            max_wait_timeouts: LIFECYCLE_QUEUE_TIMEOUTS,
+            ..QueuedEvent::new(payload, on_response)
         };
         // There are no more of these than clients.
-        let sent = if self.wants(socket.namespace, DISCONNECT) {
+        let sent = if self.handles(socket.namespace, DISCONNECT_EVENT) {
             let hook = self.clone();
-            let mut waiting = waiting(Box::new(move |answer| {
-                hook.decided(&id, seq, &answer);
-                reply(answer)
+            let mut queued = queued(Box::new(move |result| {
+                hook.on_admission_result(&id, seq, &result);
+                on_response(result)
             }));
-            let who = who(socket, seq);
-            let mut stays = self.stays.state();
-            if !returns {
+            let identity = socket_identity(socket, seq);
+            let mut connections = self.connections.state();
+            if !is_recovered {
                 let relay = self.relay.get();
                 let is_alone = relay.is_some_and(|relay| relay.cluster().is_none());
-                for (end, others) in stays.overtaken(&who, is_alone) {
-                    self.tell(&end, others);
+                for (disconnect, has_others) in
+                    connections.take_disconnects_before_connect(&identity, is_alone)
+                {
+                    self.report_disconnect(&disconnect, has_others);
                 }
             }
-            if stays.is_telling(&who) {
-                waiting.lane = lane(&who, socket.id);
+            if connections.is_reporting(&identity) {
+                queued.lane = user_lane(&identity, socket.id);
             }
-            let stay = Stay {
-                who,
+            let connection = TrackedConnection {
+                identity,
                 connection: Some(socket.connection.clone()),
-                is_known: returns,
-                phase: Phase::InFlight,
+                is_known_to_app: is_recovered,
+                phase: Phase::Admitting,
             };
-            waiting.written = Some(stays.came(self.url(), socket.id, stay));
-            let sent = self.send(context, waiting, true);
-            drop(stays);
-            self.stays.written.notify_one();
+            queued.persisted = Some(connections.on_connect(self.url(), socket.id, connection));
+            let sent = self.enqueue_for_socket(context, queued, true);
+            drop(connections);
+            self.connections.needs_write.notify_one();
             sent
         } else {
-            self.send(context, waiting(Box::new(reply)), true)
+            self.enqueue_for_socket(context, queued(Box::new(on_response)), true)
         };
         if sent.is_err() {
-            context.ask(Effect::PutOff);
+            context.push_effect(Effect::Defer);
         }
     }
 
     /// A client has come in, over which this hook does not decide.
-    pub(super) fn came(&self, socket: &SocketView<'_>) {
-        let stay = Stay {
-            who: who(socket, self.next()),
+    pub(super) fn on_connect(&self, socket: &SocketView<'_>) {
+        let connection = TrackedConnection {
+            identity: socket_identity(socket, self.next_seq()),
             connection: Some(socket.connection.clone()),
-            is_known: socket.recovered,
-            phase: Phase::In,
+            is_known_to_app: socket.recovered,
+            phase: Phase::Connected,
         };
-        drop(self.stays.state().came(self.url(), socket.id, stay));
-        self.stays.written.notify_one();
+        drop(
+            self.connections
+                .state()
+                .on_connect(self.url(), socket.id, connection),
+        );
+        self.connections.needs_write.notify_one();
     }
 
     /// A client has gone, perhaps for a moment.
-    pub(super) fn went(&self, socket: &SocketView<'_>, reason: Reason) {
-        self.stays.went(socket, reason);
+    pub(super) fn on_disconnect(&self, socket: &SocketView<'_>, reason: Reason) {
+        self.connections.on_disconnect(socket, reason);
     }
 
     /// The application has said whether a client may come in, or nothing.
-    fn decided(&self, socket: &Arc<str>, seq: u64, answer: &Answered) {
-        let is_strange = match answer {
-            Ok(answer) => answer.refuse.is_some(),
-            Err(trouble) => trouble.is_unheard(),
+    fn on_admission_result(&self, socket: &Arc<str>, seq: u64, result: &HookResult) {
+        let is_unknown_to_app = match result {
+            Ok(result) => result.rejection.is_some(),
+            Err(error) => error.is_undelivered(),
         };
-        match answer {
-            _ if is_strange => self.stays.forget(self.url(), socket, seq),
-            Ok(_) => self.stays.let_in(socket, seq),
+        match result {
+            _ if is_unknown_to_app => self.connections.forget(self.url(), socket, seq),
+            Ok(_) => self.connections.on_admitted(socket, seq),
             // It may have taken the client for one that is in, and hears of the end.
             Err(_) => {}
         }
@@ -266,94 +276,106 @@ impl Hook {
 
     /// Tells of an end that has begun to be told. Its id is the same each time. Who calls this has the lock
     /// of the stays, so that what is told next of the user comes after it.
-    pub(super) fn tell(self: &Arc<Self>, end: &End, others: bool) {
-        let said = Said {
-            id: format!("{}:{}:end", end.socket, end.who.seq),
-            seq: self.next(),
-            event: DISCONNECT.to_owned(),
-            socket: end.socket.clone(),
-            user: end.who.user.clone(),
-            namespace: end.who.namespace.clone(),
-            args: to_raw_value(end.reason).into_iter().collect(),
+    pub(super) fn report_disconnect(self: &Arc<Self>, disconnect: &Disconnect, has_others: bool) {
+        let payload = HookPayload {
+            id: format!("{}:{}:end", disconnect.socket, disconnect.identity.seq),
+            seq: self.next_seq(),
+            event: DISCONNECT_EVENT.to_owned(),
+            socket: disconnect.socket.clone(),
+            user: disconnect.identity.user.clone(),
+            namespace: disconnect.identity.namespace.clone(),
+            args: to_raw_value(disconnect.reason).into_iter().collect(),
             rooms: Vec::new(),
             ack: false,
-            others: Some(others),
+            others: Some(has_others),
         };
-        let lane = lane(&end.who, &end.socket);
-        let (hook, end) = (self.clone(), end.clone());
-        let reply: Reply = Box::new(move |answer| {
-            match answer {
-                Ok(_) => hook.stays.told(hook.url(), &end),
-                Err(_) => hook.stays.untold(&end),
+        let lane = user_lane(&disconnect.identity, &disconnect.socket);
+        let (hook, disconnect) = (self.clone(), disconnect.clone());
+        let on_response: ResponseHandler = Box::new(move |result| {
+            match result {
+                Ok(_) => hook.connections.confirm_report(hook.url(), &disconnect),
+                Err(_) => hook.connections.on_report_failed(&disconnect),
             }
             Vec::new()
         });
-        let waiting = Waiting {
+        let queued = QueuedEvent {
             lane,
-            timeouts: TO_COME_IN,
-            ..Waiting::new(said, reply)
+            max_wait_timeouts: LIFECYCLE_QUEUE_TIMEOUTS,
+            ..QueuedEvent::new(payload, on_response)
         };
         // It is full only when the node ends: the next run tells of it.
-        let _ = self.push(waiting, true);
+        let _ = self.push(queued, true);
     }
 
     /// Whether events of a socket's own wait or are under way.
-    pub(super) fn has_events_of(&self, socket: &str) -> bool {
-        self.queue().has(socket)
+    pub(super) fn has_pending_events(&self, socket: &str) -> bool {
+        self.queue().has_lane(socket)
     }
 
-    fn send(
+    fn enqueue_for_socket(
         &self,
         context: &mut SocketContext<'_>,
-        waiting: Waiting,
-        must: bool,
-    ) -> Result<(), Full> {
-        let (lend, way) = oneshot::channel();
-        let way = Some(way);
-        self.push(Waiting { way, ..waiting }, must)?;
-        context.ask(Effect::Lend(Box::new(|way| drop(lend.send(way)))));
+        queued: QueuedEvent,
+        force: bool,
+    ) -> Result<(), QueueFull> {
+        let (sender_tx, sender_rx) = oneshot::channel();
+        let sender_rx = Some(sender_rx);
+        self.push(
+            QueuedEvent {
+                sender_rx,
+                ..queued
+            },
+            force,
+        )?;
+        context.push_effect(Effect::WithSender(Box::new(|sender_rx| {
+            drop(sender_tx.send(sender_rx))
+        })));
         Ok(())
     }
 
-    pub(super) fn push(&self, waiting: Waiting, must: bool) -> Result<(), Full> {
-        let lane = waiting.lane.clone();
-        self.queue().push(&lane, waiting, must)?;
+    pub(super) fn push(&self, queued: QueuedEvent, force: bool) -> Result<(), QueueFull> {
+        let lane = queued.lane.clone();
+        self.queue().push(&lane, queued, force)?;
         self.changed.notify_one();
         Ok(())
     }
 
-    pub(super) fn said(&self, socket: &SocketView<'_>, question: Question) -> Said {
-        let seq = self.next();
-        Said {
+    pub(super) fn build_payload(
+        &self,
+        socket: &SocketView<'_>,
+        request: HookRequest,
+    ) -> HookPayload {
+        let seq = self.next_seq();
+        HookPayload {
             id: format!("{}:{seq}", socket.id),
             seq,
-            event: question.event,
+            event: request.event,
             socket: socket.id.clone(),
             user: socket.user.cloned(),
             namespace: socket.namespace.clone(),
-            args: question.args,
-            rooms: question.rooms,
-            ack: question.ack,
+            args: request.args,
+            rooms: request.rooms,
+            ack: request.ack,
             others: None,
         }
     }
 
     /// The number of the next event.
-    fn next(&self) -> u64 {
-        self.last.fetch_add(1, Relaxed) + 1
+    fn next_seq(&self) -> u64 {
+        self.last_seq.fetch_add(1, Relaxed) + 1
     }
 
-    pub(super) fn queue(&self) -> MutexGuard<'_, Queue<Waiting>> {
+    pub(super) fn queue(&self) -> MutexGuard<'_, Queue<QueuedEvent>> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn pace(&self) -> MutexGuard<'_, Pace> {
-        self.pace.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn batching(&self) -> MutexGuard<'_, AdaptiveBatching> {
+        self.batching.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn who(socket: &SocketView<'_>, seq: u64) -> Who {
-    Who {
+fn socket_identity(socket: &SocketView<'_>, seq: u64) -> SocketIdentity {
+    SocketIdentity {
         user: socket.user.cloned(),
         namespace: socket.namespace.clone(),
         seq,
@@ -361,9 +383,9 @@ fn who(socket: &SocketView<'_>, seq: u64) -> Who {
 }
 
 /// The lane of what is told of a user's being there; no socket is called so.
-fn lane(who: &Who, socket: &Arc<str>) -> Arc<str> {
-    match &who.user {
-        Some(user) => format!("{}\n{user}", who.namespace).into(),
+fn user_lane(identity: &SocketIdentity, socket: &Arc<str>) -> Arc<str> {
+    match &identity.user {
+        Some(user) => format!("{}\n{user}", identity.namespace).into(),
         None => socket.clone(),
     }
 }

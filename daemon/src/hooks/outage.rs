@@ -5,62 +5,62 @@
 #[derive(Debug, Default)]
 pub(super) struct Outage {
     /// Whether there is one, which the log knows.
-    is_on: bool,
+    is_active: bool,
     /// Whether the last try failed.
-    is_down: bool,
+    last_failed: bool,
     /// Whether the log knows that it works again.
-    is_over: bool,
+    recovery_logged: bool,
     /// Why the last one failed.
-    why: String,
+    last_error: String,
     /// Failures that the log does not know, among so many tries.
-    failed: u64,
-    tries: u64,
+    failures: u64,
+    attempts: u64,
 }
 
 /// What the log is to say.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum OutageLine {
+pub(super) enum OutageLog {
     /// It fails.
-    Fails(String),
+    Started(String),
     /// It works again.
-    Works,
+    Recovered,
     /// So many of so many tries have failed since the last line, the last one for this reason.
-    Count(u64, u64, String),
+    Summary(u64, u64, String),
 }
 
 impl Outage {
     /// Something was tried, and has failed for a reason or not.
-    pub(super) fn tried(&mut self, failure: Option<String>) -> Option<OutageLine> {
-        self.is_down = failure.is_some();
-        if !self.is_on {
-            self.is_on = self.is_down;
-            return failure.map(OutageLine::Fails);
+    pub(super) fn record(&mut self, failure: Option<String>) -> Option<OutageLog> {
+        self.last_failed = failure.is_some();
+        if !self.is_active {
+            self.is_active = self.last_failed;
+            return failure.map(OutageLog::Started);
         }
-        self.tries += 1;
-        if let Some(why) = failure {
-            self.failed += 1;
-            self.why = why;
+        self.attempts += 1;
+        if let Some(last_error) = failure {
+            self.failures += 1;
+            self.last_error = last_error;
             return None;
         }
         // Once: what fails now and then works again each time.
-        (!std::mem::replace(&mut self.is_over, true)).then_some(OutageLine::Works)
+        (!std::mem::replace(&mut self.recovery_logged, true)).then_some(OutageLog::Recovered)
     }
 
     /// A minute has passed.
-    pub(super) fn minute(&mut self) -> Option<OutageLine> {
-        let (failed, tries) = (self.failed, self.tries);
-        if failed == 0 {
-            if !self.is_down {
+    pub(super) fn take_summary(&mut self) -> Option<OutageLog> {
+        let (failures, attempts) = (self.failures, self.attempts);
+        if failures == 0 {
+            if !self.last_failed {
                 *self = Self::default();
             }
             return None;
         }
-        (self.failed, self.tries) = (0, 0);
-        self.is_over = !self.is_down;
-        Some(OutageLine::Count(
-            failed,
-            tries,
-            std::mem::take(&mut self.why),
+        (self.failures, self.attempts) = (0, 0);
+        self.recovery_logged = !self.last_failed;
+        Some(OutageLog::Summary(
+            failures,
+            attempts,
+            std::mem::take(&mut self.last_error),
         ))
     }
 }
@@ -69,41 +69,50 @@ impl Outage {
 mod tests {
     use super::*;
 
-    fn no() -> Option<String> {
+    fn failure() -> Option<String> {
         Some("500".to_owned())
     }
 
     #[test]
-    fn an_outage_is_told_at_its_beginning_and_its_end() {
+    fn logs_start_and_end_of_outage() {
         let mut outage = Outage::default();
-        assert_eq!(outage.tried(None), None);
-        assert_eq!(outage.tried(no()), Some(OutageLine::Fails("500".into())));
-        assert_eq!(outage.minute(), None, "nothing was tried");
-        assert_eq!(outage.tried(no()), None);
-        assert_eq!(outage.minute(), Some(OutageLine::Count(1, 1, "500".into())));
-        assert_eq!(outage.tried(None), Some(OutageLine::Works));
-        assert_eq!(outage.minute(), None);
-        assert_eq!(outage.tried(no()), Some(OutageLine::Fails("500".into())));
+        assert_eq!(outage.record(None), None);
+        assert_eq!(
+            outage.record(failure()),
+            Some(OutageLog::Started("500".into()))
+        );
+        assert_eq!(outage.take_summary(), None, "nothing was tried");
+        assert_eq!(outage.record(failure()), None);
+        assert_eq!(
+            outage.take_summary(),
+            Some(OutageLog::Summary(1, 1, "500".into()))
+        );
+        assert_eq!(outage.record(None), Some(OutageLog::Recovered));
+        assert_eq!(outage.take_summary(), None);
+        assert_eq!(
+            outage.record(failure()),
+            Some(OutageLog::Started("500".into()))
+        );
     }
 
     #[test]
-    fn what_fails_now_and_then_is_counted() {
+    fn intermittent_failures_are_summarized() {
         let mut outage = Outage::default();
         for minute in 0..3 {
             let mut lines = Vec::new();
             for nth in 0..1000 {
-                lines.extend(outage.tried((nth % 10 == 0).then(|| "500".to_owned())));
+                lines.extend(outage.record((nth % 10 == 0).then(|| "500".to_owned())));
             }
-            lines.extend(outage.minute());
-            let count = |failed| {
-                OutageLine::Count(failed, if minute == 0 { 999 } else { 1000 }, "500".into())
+            lines.extend(outage.take_summary());
+            let count = |failures| {
+                OutageLog::Summary(failures, if minute == 0 { 999 } else { 1000 }, "500".into())
             };
             match minute {
                 0 => assert_eq!(
                     lines,
                     [
-                        OutageLine::Fails("500".into()),
-                        OutageLine::Works,
+                        OutageLog::Started("500".into()),
+                        OutageLog::Recovered,
                         count(99)
                     ]
                 ),

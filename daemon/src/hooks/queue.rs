@@ -9,29 +9,29 @@ use std::{
 };
 
 /// Events of one socket that may wait or be under way, and their bytes.
-const OF_SOCKET: QueueSize = QueueSize {
+const MAX_PER_SOCKET: QueueSize = QueueSize {
     events: 100,
     bytes: 8 << 20,
 };
 
 /// Those of all sockets.
-const OF_ALL: QueueSize = QueueSize {
+const MAX_TOTAL: QueueSize = QueueSize {
     events: 10_000,
     bytes: 64 << 20,
 };
 
 /// Bytes that are sent together, unless one event alone has more.
-const TOGETHER: usize = 1 << 20;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 
 /// Events that are given up at once.
-const GIVEN_UP: usize = 1000;
+const MAX_EXPIRED_BATCH: usize = 1000;
 
 /// There is no room for more.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Full;
+pub(crate) struct QueueFull;
 
 /// What the queue must know of an event.
-pub(super) trait Event {
+pub(super) trait QueueItem {
     /// How long it is.
     fn bytes(&self) -> usize;
 }
@@ -45,10 +45,10 @@ pub(super) struct QueueSize {
 
 impl QueueSize {
     /// That of some events.
-    pub(super) fn of<'a, T: Event + 'a>(events: impl IntoIterator<Item = &'a T>) -> Self {
-        let mut held = Self::default();
-        events.into_iter().for_each(|event| held.add(event.bytes()));
-        held
+    pub(super) fn of<'a, T: QueueItem + 'a>(events: impl IntoIterator<Item = &'a T>) -> Self {
+        let mut size = Self::default();
+        events.into_iter().for_each(|event| size.add(event.bytes()));
+        size
     }
 
     fn add(&mut self, bytes: usize) {
@@ -61,8 +61,8 @@ impl QueueSize {
         self.bytes -= other.bytes;
     }
 
-    fn has_room(self, bytes: usize, most: Self) -> bool {
-        self.events < most.events && self.bytes + bytes <= most.bytes
+    fn has_capacity(self, bytes: usize, max: Self) -> bool {
+        self.events < max.events && self.bytes + bytes <= max.bytes
     }
 }
 
@@ -72,29 +72,29 @@ pub(super) struct Queue<T> {
     /// Lanes of which something may be sent, the one that waited longest first.
     ready: VecDeque<Arc<str>>,
     /// What waits or is under way.
-    held: QueueSize,
+    size: QueueSize,
     /// Events that wait.
-    waiting: usize,
+    queued_count: usize,
     is_ordered: bool,
     is_closed: bool,
 }
 
 #[derive(Debug)]
 struct Lane<T> {
-    waits: VecDeque<T>,
+    events: VecDeque<T>,
     /// What waits or is under way.
-    held: QueueSize,
+    size: QueueSize,
     /// Whether the next must wait for those under way.
     is_busy: bool,
 }
 
-impl<T: Event> Queue<T> {
+impl<T: QueueItem> Queue<T> {
     pub(super) fn new(is_ordered: bool) -> Self {
         Self {
             lanes: HashMap::new(),
             ready: VecDeque::new(),
-            held: QueueSize::default(),
-            waiting: 0,
+            size: QueueSize::default(),
+            queued_count: 0,
             is_ordered,
             is_closed: false,
         }
@@ -102,60 +102,65 @@ impl<T: Event> Queue<T> {
 
     /// An event of a lane. One that `must` be sent is taken though there is no room: of these there are
     /// no more than sockets.
-    pub(super) fn push(&mut self, socket: &Arc<str>, event: T, must: bool) -> Result<(), Full> {
+    pub(super) fn push(
+        &mut self,
+        socket: &Arc<str>,
+        event: T,
+        force: bool,
+    ) -> Result<(), QueueFull> {
         let bytes = event.bytes();
-        let held = self.lanes.get(socket).map(|lane| lane.held);
-        let has_room = held.unwrap_or_default().has_room(bytes, OF_SOCKET);
-        let is_taken = must || has_room && self.held.has_room(bytes, OF_ALL);
-        if self.is_closed || !is_taken {
-            return Err(Full);
+        let size = self.lanes.get(socket).map(|lane| lane.size);
+        let has_capacity = size.unwrap_or_default().has_capacity(bytes, MAX_PER_SOCKET);
+        let is_accepted = force || has_capacity && self.size.has_capacity(bytes, MAX_TOTAL);
+        if self.is_closed || !is_accepted {
+            return Err(QueueFull);
         }
         let lane = self.lanes.entry(socket.clone()).or_insert_with(|| Lane {
-            waits: VecDeque::new(),
-            held: QueueSize::default(),
+            events: VecDeque::new(),
+            size: QueueSize::default(),
             is_busy: false,
         });
-        if lane.waits.is_empty() && !lane.is_busy {
+        if lane.events.is_empty() && !lane.is_busy {
             self.ready.push_back(socket.clone());
         }
-        lane.waits.push_back(event);
-        lane.held.add(bytes);
-        self.held.add(bytes);
-        self.waiting += 1;
+        lane.events.push_back(event);
+        lane.size.add(bytes);
+        self.size.add(bytes);
+        self.queued_count += 1;
         Ok(())
     }
 
     /// Events to be sent together, at most so many; or those that are too late for that, which wait for no
     /// answer.
-    pub(super) fn take(&mut self, most: usize, is_late: impl Fn(&T) -> bool) -> Vec<T> {
-        let (mut most, mut bytes) = (most, 0);
+    pub(super) fn take_batch(&mut self, max: usize, is_expired: impl Fn(&T) -> bool) -> Vec<T> {
+        let (mut max, mut bytes) = (max, 0);
         let mut taken = Vec::new();
-        let mut are_late = None;
-        while taken.len() < most
-            && bytes < TOGETHER
+        let mut batch_expired = None;
+        while taken.len() < max
+            && bytes < MAX_BATCH_BYTES
             && let Some(socket) = self.ready.pop_front()
         {
             let Some(lane) = self.lanes.get_mut(&socket) else {
                 continue;
             };
-            while taken.len() < most
-                && let Some(event) = lane.waits.pop_front()
+            while taken.len() < max
+                && let Some(event) = lane.events.pop_front()
             {
-                let late = is_late(&event);
-                let fits = late || bytes == 0 || bytes + event.bytes() <= TOGETHER;
-                if !fits || *are_late.get_or_insert(late) != late {
-                    lane.waits.push_front(event);
+                let expired = is_expired(&event);
+                let fits = expired || bytes == 0 || bytes + event.bytes() <= MAX_BATCH_BYTES;
+                if !fits || *batch_expired.get_or_insert(expired) != expired {
+                    lane.events.push_front(event);
                     break;
                 }
-                match late {
-                    true => most = GIVEN_UP,
+                match expired {
+                    true => max = MAX_EXPIRED_BATCH,
                     false => bytes += event.bytes(),
                 }
                 taken.push(event);
-                self.waiting -= 1;
+                self.queued_count -= 1;
                 lane.is_busy = self.is_ordered;
             }
-            if !lane.is_busy && !lane.waits.is_empty() {
+            if !lane.is_busy && !lane.events.is_empty() {
                 // The request is full.
                 self.ready.push_front(socket);
                 break;
@@ -165,16 +170,16 @@ impl<T: Event> Queue<T> {
     }
 
     /// Some events of a socket are done, all that were sent together.
-    pub(super) fn done(&mut self, socket: &Arc<str>, done: QueueSize) {
+    pub(super) fn release(&mut self, socket: &Arc<str>, completed: QueueSize) {
         let Some(lane) = self.lanes.get_mut(socket) else {
             return;
         };
-        lane.held.remove(done);
-        self.held.remove(done);
-        if std::mem::take(&mut lane.is_busy) && !lane.waits.is_empty() {
+        lane.size.remove(completed);
+        self.size.remove(completed);
+        if std::mem::take(&mut lane.is_busy) && !lane.events.is_empty() {
             self.ready.push_back(socket.clone());
         }
-        if lane.held.events == 0 {
+        if lane.size.events == 0 {
             self.lanes.remove(socket);
         }
     }
@@ -183,13 +188,13 @@ impl<T: Event> Queue<T> {
     pub(super) fn close(&mut self) -> Vec<T> {
         self.is_closed = true;
         self.ready.clear();
-        self.waiting = 0;
+        self.queued_count = 0;
         let lanes = self.lanes.drain();
-        lanes.flat_map(|(_, lane)| lane.waits).collect()
+        lanes.flat_map(|(_, lane)| lane.events).collect()
     }
 
     /// Whether something of a lane waits or is under way.
-    pub(super) fn has(&self, lane: &str) -> bool {
+    pub(super) fn has_lane(&self, lane: &str) -> bool {
         self.lanes.contains_key(lane)
     }
 
@@ -199,8 +204,8 @@ impl<T: Event> Queue<T> {
     }
 
     /// How many events wait to be sent.
-    pub(super) fn waiting(&self) -> usize {
-        self.waiting
+    pub(super) fn queued_count(&self) -> usize {
+        self.queued_count
     }
 
     /// Whether nothing waits or is under way.
@@ -218,9 +223,9 @@ mod tests {
     use super::*;
 
     /// Of whom, and its number.
-    type Sent = (Arc<str>, usize);
+    type TestEvent = (Arc<str>, usize);
 
-    impl Event for Sent {
+    impl QueueItem for TestEvent {
         fn bytes(&self) -> usize {
             self.1
         }
@@ -230,28 +235,28 @@ mod tests {
         format!("s{}", number % 3).into()
     }
 
-    fn counts(batch: &[Sent]) -> BTreeMap<Arc<str>, QueueSize> {
+    fn counts(batch: &[TestEvent]) -> BTreeMap<Arc<str>, QueueSize> {
         let mut counts = BTreeMap::new();
         for (socket, bytes) in batch {
-            let held: &mut QueueSize = counts.entry(socket.clone()).or_default();
-            held.add(*bytes);
+            let size: &mut QueueSize = counts.entry(socket.clone()).or_default();
+            size.add(*bytes);
         }
         counts
     }
 
     proptest! {
         #[test]
-        fn each_event_is_sent_once_and_in_order(
+        fn delivers_each_event_once_in_order(
             is_ordered: bool,
             steps in proptest::collection::vec((0u8..4, any::<u8>()), 0..300))
         {
             let mut queue = Queue::new(is_ordered);
             let (mut pushed, mut sent) = (Vec::new(), Vec::new());
-            let mut under_way: Vec<Vec<Sent>> = Vec::new();
-            let step = |queue: &mut Queue<Sent>, under_way: &mut Vec<Vec<Sent>>, nth: usize| {
-                let batch = under_way.remove(nth % under_way.len());
+            let mut in_flight: Vec<Vec<TestEvent>> = Vec::new();
+            let step = |queue: &mut Queue<TestEvent>, in_flight: &mut Vec<Vec<TestEvent>>, nth: usize| {
+                let batch = in_flight.remove(nth % in_flight.len());
                 for (socket, count) in counts(&batch) {
-                    queue.done(&socket, count);
+                    queue.release(&socket, count);
                 }
             };
             for (number, (what, which)) in steps.into_iter().enumerate() {
@@ -263,24 +268,24 @@ mod tests {
                         pushed.push(event);
                     }
                     2 => {
-                        let batch = queue.take(1 + usize::from(which % 5), |(_, number)| number % 7 == 0);
-                        let mut before = under_way.iter().flatten();
+                        let batch = queue.take_batch(1 + usize::from(which % 5), |(_, number)| number % 7 == 0);
+                        let mut before = in_flight.iter().flatten();
                         let follows = before.any(|(it, _)| batch.iter().any(|(socket, _)| socket == it));
                         prop_assert!(!is_ordered || !follows);
                         sent.extend(batch.clone());
-                        if !batch.is_empty() { under_way.push(batch); }
+                        if !batch.is_empty() { in_flight.push(batch); }
                     }
-                    _ if under_way.is_empty() => {}
-                    _ => step(&mut queue, &mut under_way, usize::from(which)),
+                    _ if in_flight.is_empty() => {}
+                    _ => step(&mut queue, &mut in_flight, usize::from(which)),
                 }
             }
-            while queue.is_ready() || !under_way.is_empty() {
-                let batch = queue.take(7, |_| false);
+            while queue.is_ready() || !in_flight.is_empty() {
+                let batch = queue.take_batch(7, |_| false);
                 sent.extend(batch.clone());
-                if !batch.is_empty() { under_way.push(batch); }
-                step(&mut queue, &mut under_way, 0);
+                if !batch.is_empty() { in_flight.push(batch); }
+                step(&mut queue, &mut in_flight, 0);
             }
-            prop_assert!(queue.is_idle() && queue.held == QueueSize::default() && queue.waiting() == 0);
+            prop_assert!(queue.is_idle() && queue.size == QueueSize::default() && queue.queued_count() == 0);
             // Each socket's in its order.
             pushed.sort();
             sent.sort_by(|a, b| a.0.cmp(&b.0));
@@ -289,30 +294,33 @@ mod tests {
     }
 
     #[test]
-    fn there_is_room_for_some_of_each_and_for_some_of_all() {
+    fn enforces_per_socket_and_total_limits() {
         let mut queue = Queue::new(true);
         let socket = |number: usize| Arc::from(format!("s{number}"));
         let event = |number: usize| (socket(number), 1);
-        for _ in 0..OF_SOCKET.events {
+        for _ in 0..MAX_PER_SOCKET.events {
             queue.push(&socket(0), event(0), false).unwrap();
         }
-        assert_eq!(queue.push(&socket(0), event(0), false), Err(Full));
+        assert_eq!(queue.push(&socket(0), event(0), false), Err(QueueFull));
         assert_eq!(queue.push(&socket(0), event(0), true), Ok(()));
-        for number in OF_SOCKET.events + 1..OF_ALL.events {
+        for number in MAX_PER_SOCKET.events + 1..MAX_TOTAL.events {
             queue.push(&socket(number), event(number), false).unwrap();
         }
-        assert_eq!(queue.push(&socket(1), event(1), false), Err(Full));
-        let taken = queue.take(OF_SOCKET.events + 1, |_| false);
+        assert_eq!(queue.push(&socket(1), event(1), false), Err(QueueFull));
+        let taken = queue.take_batch(MAX_PER_SOCKET.events + 1, |_| false);
         let full = queue.push(&socket(1), event(1), false);
-        assert_eq!(full, Err(Full), "it is under way");
-        queue.done(&socket(0), QueueSize::of(&taken));
+        assert_eq!(full, Err(QueueFull), "it is under way");
+        queue.release(&socket(0), QueueSize::of(&taken));
         assert_eq!(queue.push(&socket(1), event(1), false), Ok(()));
-        assert_eq!(queue.close().len(), OF_ALL.events - OF_SOCKET.events);
-        assert_eq!(queue.push(&socket(1), event(1), true), Err(Full));
+        assert_eq!(
+            queue.close().len(),
+            MAX_TOTAL.events - MAX_PER_SOCKET.events
+        );
+        assert_eq!(queue.push(&socket(1), event(1), true), Err(QueueFull));
     }
 
     #[test]
-    fn what_is_late_takes_nobodys_place() {
+    fn expired_events_do_not_count_towards_batch_size() {
         let mut queue = Queue::new(true);
         let sockets: [Arc<str>; 2] = ["a".into(), "b".into()];
         for number in 0..50 {
@@ -320,28 +328,33 @@ mod tests {
                 queue.push(socket, (socket.clone(), number), false).unwrap();
             }
         }
-        let taken = queue.take(1, |(_, number)| *number < 49);
+        let taken = queue.take_batch(1, |(_, number)| *number < 49);
         assert_eq!(taken.len(), 98, "all that is late of both");
-        for (socket, held) in counts(&taken) {
-            queue.done(&socket, held);
+        for (socket, size) in counts(&taken) {
+            queue.release(&socket, size);
         }
-        assert_eq!(queue.take(1, |_| false).len(), 1);
+        assert_eq!(queue.take_batch(1, |_| false).len(), 1);
     }
 
     #[test]
-    fn long_events_are_fewer_and_go_alone() {
+    fn large_events_are_sent_alone() {
         let mut queue = Queue::new(true);
         let socket: Arc<str> = "s".into();
         let mut push = |bytes| queue.push(&socket, (socket.clone(), bytes), false);
-        for bytes in [TOGETHER * 2 + 1, 10, TOGETHER, TOGETHER * 4] {
+        for bytes in [
+            MAX_BATCH_BYTES * 2 + 1,
+            10,
+            MAX_BATCH_BYTES,
+            MAX_BATCH_BYTES * 4,
+        ] {
             push(bytes).unwrap();
         }
-        assert_eq!(push(TOGETHER), Err(Full));
+        assert_eq!(push(MAX_BATCH_BYTES), Err(QueueFull));
         let mut sizes = Vec::new();
         while queue.is_ready() {
-            let taken = queue.take(9, |_| false);
+            let taken = queue.take_batch(9, |_| false);
             sizes.push(taken.len());
-            queue.done(&socket, QueueSize::of(&taken));
+            queue.release(&socket, QueueSize::of(&taken));
         }
         assert_eq!(sizes, [1, 1, 1, 1]);
     }

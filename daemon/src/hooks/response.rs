@@ -8,44 +8,44 @@ use std::{collections::HashMap, fmt};
 
 use serde_json::value::RawValue;
 
-use crate::json_object::{Object, kind};
+use crate::json_object::{RawObject, describe_type};
 
 /// What an application answers to one event.
 #[derive(Debug, Default)]
-pub(crate) struct HookAnswer {
+pub(crate) struct HookResponse {
     /// The arguments of the acknowledgement.
     pub(crate) ack: Vec<Box<RawValue>>,
     /// Why not.
-    pub(crate) refuse: Option<Refused>,
+    pub(crate) rejection: Option<HookRejection>,
     /// What a subscriber gets first.
     pub(crate) snapshot: Option<Box<RawValue>>,
     /// What is to be done before the client is answered.
-    pub(super) wishes: Vec<Wish>,
+    pub(super) actions: Vec<HookAction>,
 }
 
 /// Why a client does not get what it wants.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Refused {
+pub(crate) struct HookRejection {
     pub(crate) code: String,
     pub(crate) message: String,
 }
 
 /// One thing that is to be done.
 #[derive(Debug)]
-pub(super) enum Wish {
+pub(super) enum HookAction {
     /// Put the client into rooms.
     Join(Vec<String>),
     /// Take it out of some.
     Leave(Vec<String>),
     /// Emit an event.
-    Emit(Box<Emit>),
+    Emit(Box<EmitAction>),
     /// Put the client out of the namespace, or close its connection as well.
     Disconnect(bool),
 }
 
 /// An event that is to be sent, as the HTTP API takes it.
 #[derive(Debug, Default)]
-pub(super) struct Emit {
+pub(super) struct EmitAction {
     /// Those of users, too.
     pub(super) rooms: Vec<String>,
     pub(super) broadcast: bool,
@@ -57,157 +57,163 @@ pub(super) struct Emit {
 }
 
 /// Each event's answer by its id, or why that cannot be understood.
-pub(super) type Answers = HashMap<String, Result<HookAnswer, Wrong>>;
+pub(super) type ResponsesById = HashMap<String, Result<HookResponse, ResponseError>>;
 
 /// What is wrong, and where that stands.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Wrong {
-    place: String,
-    what: String,
+pub(crate) struct ResponseError {
+    path: String,
+    message: String,
 }
 
-impl fmt::Display for Wrong {
+impl fmt::Display for ResponseError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &*self.place {
-            "" => f.write_str(&self.what),
-            place => write!(f, "`{place}` {}", self.what),
+        match &*self.path {
+            "" => f.write_str(&self.message),
+            path => write!(f, "`{path}` {}", self.message),
         }
     }
 }
 
-impl Wrong {
-    fn new(what: impl Into<String>) -> Self {
+impl ResponseError {
+    fn new(message: impl Into<String>) -> Self {
         Self {
-            place: String::new(),
-            what: what.into(),
+            path: String::new(),
+            message: message.into(),
         }
     }
 
     /// A value of another kind.
-    fn kind(found: &RawValue, allowed: &str) -> Self {
-        Self::new(format!("is {}; it must be {allowed}", kind(found)))
+    fn wrong_type(found: &RawValue, allowed: &str) -> Self {
+        Self::new(format!("is {}; it must be {allowed}", describe_type(found)))
     }
 
     /// The same in a larger value: `place` is a field's name, or an item's as `[1]`.
-    fn within(self, place: &str) -> Self {
-        let dot = match self.place.as_bytes().first() {
+    fn prefix_path(self, path: &str) -> Self {
+        let dot = match self.path.as_bytes().first() {
             None | Some(b'[') => "",
             Some(_) => ".",
         };
         Self {
-            place: format!("{place}{dot}{}", self.place),
+            path: format!("{path}{dot}{}", self.path),
             ..self
         }
     }
 }
 
-type Read<T> = Result<T, Wrong>;
+type ParseResult<T> = Result<T, ResponseError>;
 
 /// The answers in a body. Who has nothing to say may say nothing.
-pub(super) fn answers(body: &[u8]) -> Read<Answers> {
+pub(super) fn parse_responses(body: &[u8]) -> ParseResult<ResponsesById> {
     // The mark that some programs put before UTF-8.
     let body = body.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(body);
     let body = body.trim_ascii();
     // An empty list is PHP's empty array.
     if [&b""[..], b"null", b"[]"].contains(&body) {
-        return Ok(Answers::new());
+        return Ok(ResponsesById::new());
     }
     let body: &RawValue =
-        serde_json::from_slice(body).map_err(|error| Wrong::new(error.to_string()))?;
-    let it = |wrong: Wrong| Wrong::new(format!("it {wrong}"));
-    let mut fields = Fields::of(body).map_err(it)?;
-    let results = fields.read("results", list)?.unwrap_or_default();
-    fields.end(&["results"])?;
-    let mut answers = Answers::new();
+        serde_json::from_slice(body).map_err(|error| ResponseError::new(error.to_string()))?;
+    let about_body = |error: ResponseError| ResponseError::new(format!("it {error}"));
+    let mut fields = Fields::parse(body).map_err(about_body)?;
+    let results = fields.read("results", parse_list)?.unwrap_or_default();
+    fields.deny_unknown(&["results"])?;
+    let mut responses = ResponsesById::new();
     for (nth, result) in results.into_iter().enumerate() {
         if result.get() == "null" {
             continue;
         }
-        let place = format!("results[{nth}]");
-        let within = |wrong: Wrong| wrong.within(&place);
-        let mut fields = Fields::of(result).map_err(within)?;
-        let id = fields.needed("id").map_err(within)?;
-        answers.insert(id, answer(fields).map_err(within));
+        let path = format!("results[{nth}]");
+        let add_prefix = |error: ResponseError| error.prefix_path(&path);
+        let mut fields = Fields::parse(result).map_err(add_prefix)?;
+        let id = fields.required_string("id").map_err(add_prefix)?;
+        responses.insert(id, parse_response(fields).map_err(add_prefix));
     }
-    Ok(answers)
+    Ok(responses)
 }
 
 /// The rest of a result.
-fn answer(mut fields: Fields<'_>) -> Read<HookAnswer> {
-    let answer = HookAnswer {
-        ack: fields.read("ack", arguments)?.unwrap_or_default(),
-        refuse: fields.read("refuse", refused)?,
+fn parse_response(mut fields: Fields<'_>) -> ParseResult<HookResponse> {
+    let response = HookResponse {
+        ack: fields.read("ack", parse_args)?.unwrap_or_default(),
+        rejection: fields.read("refuse", parse_rejection)?,
         snapshot: fields.take("snapshot").map(ToOwned::to_owned),
-        wishes: fields.read("do", wishes)?.unwrap_or_default(),
+        actions: fields.read("do", parse_actions)?.unwrap_or_default(),
     };
-    fields.end(&["id", "ack", "refuse", "snapshot", "do"])?;
-    Ok(answer)
+    fields.deny_unknown(&["id", "ack", "refuse", "snapshot", "do"])?;
+    Ok(response)
 }
 
-fn refused(value: &RawValue) -> Read<Refused> {
-    let mut fields = Fields::of(value)?;
+fn parse_rejection(value: &RawValue) -> ParseResult<HookRejection> {
+    let mut fields = Fields::parse(value)?;
     let code = fields.text("code")?;
-    let refused = Refused {
+    let rejection = HookRejection {
         code: code.unwrap_or_else(|| "forbidden".to_owned()),
         message: fields.text("message")?.unwrap_or_default(),
     };
-    fields.end(&["code", "message"])?;
-    Ok(refused)
+    fields.deny_unknown(&["code", "message"])?;
+    Ok(rejection)
 }
 
-fn wishes(value: &RawValue) -> Read<Vec<Wish>> {
-    let mut wishes = Vec::new();
-    for (nth, value) in list(value)?.into_iter().enumerate() {
+fn parse_actions(value: &RawValue) -> ParseResult<Vec<HookAction>> {
+    let mut actions = Vec::new();
+    for (nth, value) in parse_list(value)?.into_iter().enumerate() {
         if value.get() != "null" {
-            let wish = wish(value).map_err(|wrong| wrong.within(&format!("[{nth}]")))?;
-            wishes.extend(wish);
+            let action =
+                parse_action(value).map_err(|error| error.prefix_path(&format!("[{nth}]")))?;
+            actions.extend(action);
         }
     }
-    Ok(wishes)
+    Ok(actions)
 }
 
 /// None if all that it could name is `null`.
-fn wish(value: &RawValue) -> Read<Option<Wish>> {
-    let mut fields = Fields::of(value)?;
-    let wishes = [
-        fields.read("join", names)?.map(Wish::Join),
-        fields.read("leave", names)?.map(Wish::Leave),
-        fields.read("emit", emit)?.map(Box::new).map(Wish::Emit),
-        fields.read("disconnect", flag)?.map(Wish::Disconnect),
+fn parse_action(value: &RawValue) -> ParseResult<Option<HookAction>> {
+    let mut fields = Fields::parse(value)?;
+    let actions = [
+        fields.read("join", parse_names)?.map(HookAction::Join),
+        fields.read("leave", parse_names)?.map(HookAction::Leave),
+        fields
+            .read("emit", parse_emit)?
+            .map(Box::new)
+            .map(HookAction::Emit),
+        fields
+            .read("disconnect", parse_bool)?
+            .map(HookAction::Disconnect),
     ];
-    fields.end(&["join", "leave", "emit", "disconnect"])?;
-    let mut wishes = wishes.into_iter().flatten();
-    match (wishes.next(), wishes.next()) {
-        (_, Some(_)) => Err(Wrong::new(
+    fields.deny_unknown(&["join", "leave", "emit", "disconnect"])?;
+    let mut actions = actions.into_iter().flatten();
+    match (actions.next(), actions.next()) {
+        (_, Some(_)) => Err(ResponseError::new(
             "has several of `join`, `leave`, `emit`, `disconnect`; each must stand in an object of its own",
         )),
-        (wish, None) => Ok(wish),
+        (action, None) => Ok(action),
     }
 }
 
-fn emit(value: &RawValue) -> Read<Emit> {
-    let mut fields = Fields::of(value)?;
-    let mut rooms = fields.read("rooms", names)?.unwrap_or_default();
+fn parse_emit(value: &RawValue) -> ParseResult<EmitAction> {
+    let mut fields = Fields::parse(value)?;
+    let mut rooms = fields.read("rooms", parse_names)?.unwrap_or_default();
     rooms.extend(fields.text("room")?);
-    let mut users = fields.read("users", names)?.unwrap_or_default();
+    let mut users = fields.read("users", parse_names)?.unwrap_or_default();
     users.extend(fields.text("user")?);
     rooms.extend(users.into_iter().map(|user| format!("user:{user}")));
-    let args = fields.read("args", arguments)?;
+    let args = fields.read("args", parse_args)?;
     // As in the HTTP API: one argument that is `null`, unless there are others.
-    let data = fields.take_any("data");
+    let data = fields.take_nullable("data");
     let data = data.filter(|data| args.is_none() || data.get() != "null");
     let mut args = args.unwrap_or_default();
     args.extend(data.map(ToOwned::to_owned));
-    let emit = Emit {
+    let emit = EmitAction {
         rooms,
-        broadcast: fields.read("broadcast", flag)?.unwrap_or_default(),
-        except: fields.read("except", names)?.unwrap_or_default(),
+        broadcast: fields.read("broadcast", parse_bool)?.unwrap_or_default(),
+        except: fields.read("except", parse_names)?.unwrap_or_default(),
         namespace: fields.text("namespace")?,
-        event: fields.needed("event")?,
+        event: fields.required_string("event")?,
         args,
-        volatile: fields.read("volatile", flag)?.unwrap_or_default(),
+        volatile: fields.read("volatile", parse_bool)?.unwrap_or_default(),
     };
-    fields.end(&[
+    fields.deny_unknown(&[
         "room",
         "rooms",
         "user",
@@ -224,21 +230,21 @@ fn emit(value: &RawValue) -> Read<Emit> {
 }
 
 /// The fields of an object that were not read yet.
-struct Fields<'a>(Object<'a>);
+struct Fields<'a>(RawObject<'a>);
 
 impl<'a> Fields<'a> {
-    fn of(value: &'a RawValue) -> Read<Self> {
+    fn parse(value: &'a RawValue) -> ParseResult<Self> {
         if !value.get().starts_with('{') {
-            return Err(Wrong::kind(value, "an object"));
+            return Err(ResponseError::wrong_type(value, "an object"));
         }
         let object = serde_json::from_str(value.get());
         object
             .map(Self)
-            .map_err(|error| Wrong::new(error.to_string()))
+            .map_err(|error| ResponseError::new(error.to_string()))
     }
 
     /// A field's value, also `null`. .NET and Go write `Id` for `id`, unless they are told otherwise.
-    fn take_any(&mut self, name: &str) -> Option<&'a RawValue> {
+    fn take_nullable(&mut self, name: &str) -> Option<&'a RawValue> {
         let fields = &mut self.0.0;
         let found = fields
             .iter()
@@ -248,86 +254,92 @@ impl<'a> Fields<'a> {
 
     /// A field's value; `null` counts as absent.
     fn take(&mut self, name: &str) -> Option<&'a RawValue> {
-        self.take_any(name).filter(|value| value.get() != "null")
+        self.take_nullable(name)
+            .filter(|value| value.get() != "null")
     }
 
-    fn read<T>(&mut self, name: &str, read: impl Fn(&'a RawValue) -> Read<T>) -> Read<Option<T>> {
+    fn read<T>(
+        &mut self,
+        name: &str,
+        read: impl Fn(&'a RawValue) -> ParseResult<T>,
+    ) -> ParseResult<Option<T>> {
         let value = self.take(name).map(read).transpose();
-        value.map_err(|wrong| wrong.within(name))
+        value.map_err(|error| error.prefix_path(name))
     }
 
     /// A text; an empty one is what Go has for nothing.
-    fn text(&mut self, name: &str) -> Read<Option<String>> {
+    fn text(&mut self, name: &str) -> ParseResult<Option<String>> {
         let text = self.read(name, text)?;
         Ok(text.filter(|text| !text.is_empty()))
     }
 
-    fn needed(&mut self, name: &str) -> Read<String> {
-        let missing = || Wrong::new("is missing").within(name);
+    fn required_string(&mut self, name: &str) -> ParseResult<String> {
+        let missing = || ResponseError::new("is missing").prefix_path(name);
         self.text(name)?.ok_or_else(missing)
     }
 
     /// Nothing else may be there, but for what is `null`.
-    fn end(&self, known: &[&str]) -> Read<()> {
+    fn deny_unknown(&self, known: &[&str]) -> ParseResult<()> {
         let mut others = self.0.0.iter().filter(|(_, value)| value.get() != "null");
         let Some((name, _)) = others.next() else {
             return Ok(());
         };
-        let what = match known.iter().any(|known| known.eq_ignore_ascii_case(name)) {
+        let message = match known.iter().any(|known| known.eq_ignore_ascii_case(name)) {
             true => "is there twice".to_owned(),
             false => format!("is not known; known are {}", known.join(", ")),
         };
-        Err(Wrong::new(what).within(&name.escape_debug().to_string()))
+        Err(ResponseError::new(message).prefix_path(&name.escape_debug().to_string()))
     }
 }
 
 /// The items of a list. PHP makes an object of one whose numbers have holes, in its order.
-fn list(value: &RawValue) -> Read<Vec<&RawValue>> {
-    let wrong = || Wrong::kind(value, "a list");
+fn parse_list(value: &RawValue) -> ParseResult<Vec<&RawValue>> {
+    let type_error = || ResponseError::wrong_type(value, "a list");
     if value.get().starts_with('{') {
-        let Fields(Object(fields)) = Fields::of(value)?;
+        let Fields(RawObject(fields)) = Fields::parse(value)?;
         let is_number = |name: &str| !name.is_empty() && name.bytes().all(|it| it.is_ascii_digit());
         let is_list = !fields.is_empty() && fields.iter().all(|(name, _)| is_number(name));
         let items = fields.into_iter().map(|(_, value)| value);
-        return is_list.then(|| items.collect()).ok_or_else(wrong);
+        return is_list.then(|| items.collect()).ok_or_else(type_error);
     }
-    serde_json::from_str(value.get()).map_err(|_| wrong())
+    serde_json::from_str(value.get()).map_err(|_| type_error())
 }
 
 /// Arguments, each as it was written.
-fn arguments(value: &RawValue) -> Read<Vec<Box<RawValue>>> {
-    let items = list(value)?.into_iter();
+fn parse_args(value: &RawValue) -> ParseResult<Vec<Box<RawValue>>> {
+    let items = parse_list(value)?.into_iter();
     Ok(items.map(ToOwned::to_owned).collect())
 }
 
 /// One name or some.
-fn names(value: &RawValue) -> Read<Vec<String>> {
+fn parse_names(value: &RawValue) -> ParseResult<Vec<String>> {
     if !value.get().starts_with(['[', '{']) {
         return Ok(vec![text(value)?]);
     }
-    let items = list(value)?.into_iter().enumerate();
+    let items = parse_list(value)?.into_iter().enumerate();
     let items = items.filter(|(_, item)| item.get() != "null");
     items
-        .map(|(nth, item)| text(item).map_err(|wrong| wrong.within(&format!("[{nth}]"))))
+        .map(|(nth, item)| text(item).map_err(|error| error.prefix_path(&format!("[{nth}]"))))
         .collect()
 }
 
 /// A text, or a whole number, as databases have for ids.
-fn text(value: &RawValue) -> Read<String> {
+fn text(value: &RawValue) -> ParseResult<String> {
     let written = value.get();
     let digits = written.strip_prefix('-').unwrap_or(written);
     if digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return Ok(written.to_owned());
     }
-    serde_json::from_str(written).map_err(|_| Wrong::kind(value, "a text or a whole number"))
+    serde_json::from_str(written)
+        .map_err(|_| ResponseError::wrong_type(value, "a text or a whole number"))
 }
 
 /// PHP and databases have numbers for it.
-fn flag(value: &RawValue) -> Read<bool> {
+fn parse_bool(value: &RawValue) -> ParseResult<bool> {
     match value.get() {
         "true" | "1" | "\"true\"" => Ok(true),
         "false" | "0" | "\"false\"" => Ok(false),
-        _ => Err(Wrong::kind(value, "true or false")),
+        _ => Err(ResponseError::wrong_type(value, "true or false")),
     }
 }
 

@@ -10,7 +10,7 @@ use sha2::Sha256;
 
 /// One event, as the application gets it.
 #[derive(Debug, Serialize)]
-pub(crate) struct Said {
+pub(crate) struct HookPayload {
     /// Tells it from all others; the same if it comes again.
     pub(crate) id: String,
     /// Later events of a client have larger ones.
@@ -31,10 +31,10 @@ pub(crate) struct Said {
 }
 
 /// The body of a request.
-pub(super) fn request(events: Vec<&Said>) -> Bytes {
+pub(super) fn request(events: Vec<&HookPayload>) -> Bytes {
     #[derive(Serialize)]
     struct Request<'a> {
-        events: Vec<&'a Said>,
+        events: Vec<&'a HookPayload>,
     }
     let request = Request { events };
     // None of these types has keys or values that JSON cannot take.
@@ -42,13 +42,13 @@ pub(super) fn request(events: Vec<&Said>) -> Bytes {
 }
 
 /// The header `Tidings-Signature` of a body that is sent at this time, in seconds.
-pub(super) fn signature(secret: &str, at: u64, body: &[u8]) -> String {
+pub(super) fn signature(secret: &str, timestamp: u64, body: &[u8]) -> String {
     let mut mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).expect("keys have any length");
-    mac.update(format!("{at}.").as_bytes());
+    mac.update(format!("{timestamp}.").as_bytes());
     mac.update(body);
     let hex = mac.finalize().into_bytes();
     let hex: String = hex.iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("t={at},v1={hex}")
+    format!("t={timestamp},v1={hex}")
 }
 
 #[cfg(test)]
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signs_as_anybody_can_check() {
+    fn signature_matches_openssl_hmac() {
         // printf '1790000000.{}' | openssl dgst -sha256 -hmac secret
         let expected = "t=1790000000,v1=\
                         d0cadd434460d4af55e7ab90d79c1802591d7001a77c9e06471d0e3ec8cc85ae";

@@ -11,69 +11,69 @@ use tidings_storage::Store;
 use tokio::{sync::Semaphore, task::JoinSet};
 
 use super::{
-    Answered, Hook, Waiting, actions::Effects, batching::InFlight, client::Trouble, disconnects,
-    queue::QueueSize, response, wire,
+    Hook, HookResult, QueuedEvent, actions::ActionRunner, batching::InFlight, client::HookError,
+    disconnects, queue::QueueSize, response, wire,
 };
-use crate::{hub::Local, relay::Relay};
+use crate::{hub::LocalNode, relay::Relay};
 
 /// What the tasks need of the node.
-pub(super) type Parts = (Arc<Local>, Arc<Relay>);
+pub(super) type WorkerDeps = (Arc<LocalNode>, Arc<Relay>);
 
 /// How long events are gathered while others are under way.
-const GATHERED: Duration = Duration::from_millis(5);
+const BATCH_DELAY: Duration = Duration::from_millis(5);
 
 /// Requests at once for events that could not be answered together.
-const APART: usize = 4;
+const MAX_SPLIT_REQUESTS: usize = 4;
 
 /// Requests that are under way at once.
-const REQUESTS: usize = 32;
+const MAX_IN_FLIGHT_REQUESTS: usize = 32;
 
 /// How often the log has a count of what fails again and again.
-const MINUTE: Duration = Duration::from_secs(60);
+const SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Answers by the ids of their events.
-type Answers = Result<response::Answers, Trouble>;
+type BatchResult = Result<response::ResponsesById, HookError>;
 
 /// Whoever still waits for an answer learns that there will be none.
-struct Closing<'a>(&'a [Arc<Hook>]);
+struct CloseQueuesOnDrop<'a>(&'a [Arc<Hook>]);
 
-impl Drop for Closing<'_> {
+impl Drop for CloseQueuesOnDrop<'_> {
     fn drop(&mut self) {
         for hook in self.0 {
-            let given_up = hook.queue().close();
-            drop(given_up);
+            let abandoned = hook.queue().close();
+            drop(abandoned);
         }
     }
 }
 
 /// Does the work of all hooks.
-pub(super) async fn run(hooks: &[Arc<Hook>], store: &Store, (local, relay): Parts) {
+pub(super) async fn run(hooks: &[Arc<Hook>], store: &Store, (local, relay): WorkerDeps) {
     if hooks.is_empty() {
         return;
     }
-    let _closing = Closing(hooks);
-    let rows = match store.stays().await {
+    let _close_guard = CloseQueuesOnDrop(hooks);
+    let rows = match store.connections().await {
         Ok(rows) => rows,
         Err(error) => {
             tracing::error!(%error, "hooks are not told of connections that ended with the last run");
             Vec::new()
         }
     };
-    let changes = disconnects::load(hooks, &rows);
+    let changes = disconnects::restore(hooks, &rows);
     if !changes.is_empty()
-        && let Err(error) = store.note_stays(changes).await
+        && let Err(error) = store.update_connections(changes).await
     {
         tracing::warn!(%error, "what former hooks have left could not be taken over");
     }
     let work = hooks.iter().map(|hook| {
         let _ = hook.relay.set(relay.clone());
-        let effects = Effects(local.clone());
+        let runner = ActionRunner(local.clone());
         async {
             tokio::join!(
-                call(hook, effects),
-                disconnects::write(hook, store),
-                disconnects::tell(hook, &local, &relay),
-                count(hook)
+                dispatch_loop(hook, runner),
+                disconnects::persist_loop(hook, store),
+                disconnects::report_loop(hook, &local, &relay),
+                summary_loop(hook)
             )
         }
     });
@@ -81,30 +81,33 @@ pub(super) async fn run(hooks: &[Arc<Hook>], store: &Store, (local, relay): Part
 }
 
 /// Sends what waits.
-async fn call(hook: &Arc<Hook>, effects: Effects) {
-    let places = Arc::new(Semaphore::new(REQUESTS));
+async fn dispatch_loop(hook: &Arc<Hook>, runner: ActionRunner) {
+    let permits = Arc::new(Semaphore::new(MAX_IN_FLIGHT_REQUESTS));
     let mut requests = JoinSet::new();
     loop {
         hook.changed.notified().await;
         while hook.queue().is_ready() {
-            let is_calling = places.available_permits() < REQUESTS;
-            if is_calling && hook.waiting() < hook.pace().most(Instant::now()) {
-                tokio::time::sleep(GATHERED).await;
+            let has_in_flight = permits.available_permits() < MAX_IN_FLIGHT_REQUESTS;
+            if has_in_flight && hook.queued_count() < hook.batching().batch_size(Instant::now()) {
+                tokio::time::sleep(BATCH_DELAY).await;
             }
-            let Ok(place) = places.clone().acquire_owned().await else {
+            let Ok(permit) = permits.clone().acquire_owned().await else {
                 return;
             };
             let now = Instant::now();
-            let most = hook.pace().most(now);
-            let is_late = |event: &Waiting| hook.pace().is_late(event.since, event.timeouts, now);
-            let mut events = hook.queue().take(most, is_late);
+            let batch_size = hook.batching().batch_size(now);
+            let is_expired = |event: &QueuedEvent| {
+                hook.batching()
+                    .is_expired(event.queued_at, event.max_wait_timeouts, now)
+            };
+            let mut events = hook.queue().take_batch(batch_size, is_expired);
             for event in &mut events {
-                event.is_late = is_late(event);
+                event.is_expired = is_expired(event);
             }
-            let (hook, effects) = (hook.clone(), effects.clone());
+            let (hook, runner) = (hook.clone(), runner.clone());
             requests.spawn(async move {
-                send(&hook, &effects, events).await;
-                drop(place);
+                send_batch(&hook, &runner, events).await;
+                drop(permit);
             });
             while requests.try_join_next().is_some() {}
         }
@@ -112,140 +115,155 @@ async fn call(hook: &Arc<Hook>, effects: Effects) {
 }
 
 /// Sends some events in one request, and does what the answers say.
-async fn send(hook: &Hook, effects: &Effects, mut events: Vec<Waiting>) {
-    for written in events.iter_mut().filter_map(|event| event.written.take()) {
+async fn send_batch(hook: &Hook, runner: &ActionRunner, mut events: Vec<QueuedEvent>) {
+    for persisted in events.iter_mut().filter_map(|event| event.persisted.take()) {
         // If it cannot be written, the node has other worries.
-        let _ = written.await;
+        let _ = persisted.await;
     }
     // Each lane's stand next to one another.
-    let mut lanes: Vec<Vec<Waiting>> = Vec::new();
+    let mut lanes: Vec<Vec<QueuedEvent>> = Vec::new();
     for event in events {
         match lanes.last_mut() {
             Some(lane) if lane.iter().any(|it| it.lane == event.lane) => lane.push(event),
             _ => lanes.push(vec![event]),
         }
     }
-    let mut answers = ask(hook, body(lanes.iter().flatten())).await;
-    let is_spoilt = matches!(&answers, Err(trouble) if trouble.is_of_content());
-    if is_spoilt && lanes.len() > 1 {
+    let mut responses = call_hook(hook, encode_batch(lanes.iter().flatten())).await;
+    let should_split = matches!(&responses, Err(error) if error.may_be_caused_by_payload());
+    if should_split && lanes.len() > 1 {
         // One client's event may have done it, and the others are not to suffer.
-        let apart: Vec<_> = lanes.iter().map(body).collect();
-        let apart = apart.into_iter().map(|body| ask(hook, body));
-        let apart: Vec<_> = stream::iter(apart).buffered(APART).collect().await;
-        let works = lanes.into_iter().zip(apart);
-        let works = works
-            .map(|(events, mut answers)| finish(hook, effects, answered(events, &mut answers)));
-        join_all(works).await;
+        let split: Vec<_> = lanes.iter().map(encode_batch).collect();
+        let split = split.into_iter().map(|body| call_hook(hook, body));
+        let split: Vec<_> = stream::iter(split)
+            .buffered(MAX_SPLIT_REQUESTS)
+            .collect()
+            .await;
+        let completions = lanes.into_iter().zip(split);
+        let completions = completions.map(|(events, mut responses)| {
+            complete_lane(hook, runner, match_responses(events, &mut responses))
+        });
+        join_all(completions).await;
         return;
     }
-    let works = lanes.into_iter();
-    let works: Vec<_> = works.map(|events| answered(events, &mut answers)).collect();
+    let completions = lanes.into_iter();
+    let completions: Vec<_> = completions
+        .map(|events| match_responses(events, &mut responses))
+        .collect();
     join_all(
-        works
+        completions
             .into_iter()
-            .map(|events| finish(hook, effects, events)),
+            .map(|events| complete_lane(hook, runner, events)),
     )
     .await;
 }
 
 /// The events of one lane, each with its answer.
-fn answered(events: Vec<Waiting>, answers: &mut Answers) -> Vec<(Waiting, Answered)> {
+fn match_responses(
+    events: Vec<QueuedEvent>,
+    responses: &mut BatchResult,
+) -> Vec<(QueuedEvent, HookResult)> {
     let events = events.into_iter().map(|event| {
-        let answer = match answers {
-            _ if event.is_late => Err(Trouble::Busy),
-            Ok(answers) => {
-                let answer = answers.remove(&event.said.id).transpose();
-                answer
+        let result = match responses {
+            _ if event.is_expired => Err(HookError::QueueFull),
+            Ok(responses) => {
+                let result = responses.remove(&event.payload.id).transpose();
+                result
                     .map(Option::unwrap_or_default)
-                    .map_err(Trouble::Answer)
+                    .map_err(HookError::InvalidResponse)
             }
-            Err(trouble) => Err(trouble.clone()),
+            Err(error) => Err(error.clone()),
         };
-        (event, answer)
+        (event, result)
     });
     events.collect()
 }
 
 /// Deals with the answers to one lane's events, in order.
-async fn finish(hook: &Hook, effects: &Effects, events: Vec<(Waiting, Answered)>) {
+async fn complete_lane(hook: &Hook, runner: &ActionRunner, events: Vec<(QueuedEvent, HookResult)>) {
     let done = QueueSize::of(events.iter().map(|(event, _)| event));
     let Some(lane) = events.first().map(|(event, _)| event.lane.clone()) else {
         return;
     };
-    for (event, answer) in events {
-        settle(hook, effects, event, answer).await;
+    for (event, result) in events {
+        complete_event(hook, runner, event, result).await;
     }
-    hook.queue().done(&lane, done);
+    hook.queue().release(&lane, done);
     hook.changed.notify_one();
 }
 
 /// What is sent of some events: those that have not waited too long, if there are any; and how many.
-fn body<'a>(events: impl IntoIterator<Item = &'a Waiting>) -> Option<(Bytes, usize)> {
-    let events = events.into_iter().filter(|event| !event.is_late);
-    let events: Vec<_> = events.map(|event| &event.said).collect();
+fn encode_batch<'a>(events: impl IntoIterator<Item = &'a QueuedEvent>) -> Option<(Bytes, usize)> {
+    let events = events.into_iter().filter(|event| !event.is_expired);
+    let events: Vec<_> = events.map(|event| &event.payload).collect();
     let count = events.len();
     (count > 0).then(|| (wire::request(events), count))
 }
 
 /// Asks, and notes whether there was an answer.
-async fn ask(hook: &Hook, body: Option<(Bytes, usize)>) -> Answers {
+async fn call_hook(hook: &Hook, body: Option<(Bytes, usize)>) -> BatchResult {
     let Some((body, events)) = body else {
-        return Ok(response::Answers::new());
+        return Ok(response::ResponsesById::new());
     };
-    let at = Instant::now();
-    let answers = hook
-        .caller
-        .ask(&body, || hook.pace().patience(events))
+    let sent_at = Instant::now();
+    let responses = hook
+        .client
+        .send_with_retry(&body, || hook.batching().request_timeout(events))
         .await;
-    let (asked, now) = (InFlight { at, events }, Instant::now());
-    match &answers {
-        Ok(_) => hook.pace().answered(asked, now),
-        Err(Trouble::Late) => hook.pace().late(asked, now),
-        Err(Trouble::Away { .. }) => hook.pace().away(),
+    let (request, now) = (InFlight { sent_at, events }, Instant::now());
+    match &responses {
+        Ok(_) => hook.batching().on_response(request, now),
+        Err(HookError::Timeout) => hook.batching().on_timeout(request, now),
+        Err(HookError::Transport { .. }) => hook.batching().on_transport_error(),
         Err(_) => {}
     }
-    let wrong = answers.iter().flat_map(|answers| answers.values());
-    let wrong = wrong.filter_map(|answer| answer.as_ref().err()).next();
-    let wrong = wrong.cloned().map(Trouble::Answer);
-    let trouble = answers.as_ref().err().or(wrong.as_ref());
-    hook.figures.asked(hook.name(), trouble);
-    answers
+    let invalid = responses.iter().flat_map(|responses| responses.values());
+    let invalid = invalid.filter_map(|result| result.as_ref().err()).next();
+    let invalid = invalid.cloned().map(HookError::InvalidResponse);
+    let error = responses.as_ref().err().or(invalid.as_ref());
+    hook.metrics.record_request(hook.name(), error);
+    responses
 }
 
 /// Does what an answer asks for, and then answers the client.
-async fn settle(hook: &Hook, effects: &Effects, event: Waiting, mut answer: Answered) {
-    let Waiting {
-        said,
-        since,
-        way,
-        reply,
+async fn complete_event(
+    hook: &Hook,
+    runner: &ActionRunner,
+    event: QueuedEvent,
+    mut result: HookResult,
+) {
+    let QueuedEvent {
+        payload,
+        queued_at,
+        sender_rx: sender,
+        on_response,
         ..
     } = event;
-    let way = match way {
-        Some(way) => way.await.ok(),
+    let sender = match sender {
+        Some(sender) => sender.await.ok(),
         None => None,
     };
-    if let Ok(answer) = &mut answer {
-        let wishes = std::mem::take(&mut answer.wishes);
-        effects.carry_out(hook, &said, way.as_ref(), wishes).await;
+    if let Ok(result) = &mut result {
+        let actions = std::mem::take(&mut result.actions);
+        runner.run(hook, &payload, sender.as_ref(), actions).await;
     }
-    let figures = &hook.figures;
-    let counter = match answer {
-        Ok(_) => &figures.answered,
-        Err(_) => &figures.unanswered,
+    let metrics = &hook.metrics;
+    let counter = match result {
+        Ok(_) => &metrics.answered,
+        Err(_) => &metrics.unanswered,
     };
     counter.fetch_add(1, Relaxed);
-    let effects = reply(answer);
-    if let Some(way) = way.filter(|_| !effects.is_empty()) {
-        way.send(effects).await;
+    let runner = on_response(result);
+    if let Some(sender) = sender.filter(|_| !runner.is_empty()) {
+        sender.send(runner).await;
     }
-    figures.took.took(since.elapsed());
+    metrics.latency.record(queued_at.elapsed());
 }
 
 /// Has the log say how often things fail.
-async fn count(hook: &Hook) {
+async fn summary_loop(hook: &Hook) {
     loop {
-        tokio::time::sleep(MINUTE).await;
-        hook.figures.minute(hook.name(), hook.stays.lost());
+        tokio::time::sleep(SUMMARY_INTERVAL).await;
+        hook.metrics
+            .log_summary(hook.name(), hook.connections.take_dropped());
     }
 }

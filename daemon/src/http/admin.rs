@@ -8,12 +8,12 @@ use serde_json::{Value, json};
 
 use super::{
     health,
-    private::{Api, JsonAnswer, cluster, slots, status::view as detailed},
+    private::{Api, JsonResponse, cluster, slots, status::detailed_json as detailed},
 };
 use crate::{
     app::admin_rpc::{
-        AdminCall, BAD_SETTINGS, CLUSTER, CallError, DETAILED, FORGET, HEALTH, RELOAD, RENEW,
-        SLOTS, perform,
+        AdminCall, BAD_SETTINGS_CODE, CLUSTER_PATH, CallError, DETAILED_HEALTH_PATH,
+        FORGET_PATH_PREFIX, HEALTH_PATH, RELOAD_PATH, RENEW_PATH, SLOTS_PATH, perform,
     },
     clock::now_ms,
 };
@@ -22,27 +22,27 @@ use crate::{
 const COPY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Status, code and message.
-type Refused = (u16, &'static str, String);
+type AdminError = (u16, &'static str, String);
 
 /// Answers a request on the admin socket; `path` may have a query.
-pub(super) async fn answer(api: &Api, method: &str, path: &str, body: &[u8]) -> JsonAnswer {
-    let done = match (method, path) {
-        ("GET", CLUSTER) => Ok(cluster::view(&api.node).await),
-        ("GET", SLOTS) => Ok(slots::view(&api.node).await),
-        ("GET", HEALTH) => Ok(json!(health::report(&api.node))),
-        ("GET", DETAILED) => Ok(detailed(api).await.0),
-        ("POST", RELOAD) => match api.reload().await {
+pub(super) async fn handle(api: &Api, method: &str, path: &str, body: &[u8]) -> JsonResponse {
+    let result = match (method, path) {
+        ("GET", CLUSTER_PATH) => Ok(cluster::to_json(&api.node).await),
+        ("GET", SLOTS_PATH) => Ok(slots::to_json(&api.node).await),
+        ("GET", HEALTH_PATH) => Ok(json!(health::report(&api.node))),
+        ("GET", DETAILED_HEALTH_PATH) => Ok(detailed(api).await.0),
+        ("POST", RELOAD_PATH) => match api.reload().await {
             Ok(reloaded) => Ok(json!(reloaded)),
-            Err(message) => Err((422, BAD_SETTINGS, message)),
+            Err(message) => Err((422, BAD_SETTINGS_CODE, message)),
         },
-        ("POST", RENEW) => renew(api),
-        ("POST", path) if path.starts_with(FORGET) => {
-            let done = slots::forget(api, &path[FORGET.len()..]).await;
-            return done.unwrap_or_else(|refusal| refusal.answer());
+        ("POST", RENEW_PATH) => renew(api),
+        ("POST", path) if path.starts_with(FORGET_PATH_PREFIX) => {
+            let result = slots::forget_node(api, &path[FORGET_PATH_PREFIX.len()..]).await;
+            return result.unwrap_or_else(|error| error.to_json_response());
         }
-        _ => of_accounts(api, method, path, body).await,
+        _ => handle_accounts(api, method, path, body).await,
     };
-    let (status, body) = match done {
+    let (status, body) = match result {
         Ok(body) => (200, body),
         Err((status, code, message)) => {
             let error = json!({ "code": code, "message": message });
@@ -50,10 +50,10 @@ pub(super) async fn answer(api: &Api, method: &str, path: &str, body: &[u8]) -> 
         }
     };
     let status = StatusCode::from_u16(status).expect("each of them is a status");
-    JsonAnswer::new(status, body.to_string())
+    JsonResponse::new(status, body.to_string())
 }
 
-fn renew(api: &Api) -> Result<Value, Refused> {
+fn renew(api: &Api) -> Result<Value, AdminError> {
     let Some(acme) = &api.node.acme else {
         let message = "this node gets no certificate from a CA: there is no [acme]";
         return Err((409, "conflict", message.to_owned()));
@@ -62,10 +62,15 @@ fn renew(api: &Api) -> Result<Value, Refused> {
     Ok(json!({}))
 }
 
-async fn of_accounts(api: &Api, method: &str, path: &str, body: &[u8]) -> Result<Value, Refused> {
+async fn handle_accounts(
+    api: &Api,
+    method: &str,
+    path: &str,
+    body: &[u8],
+) -> Result<Value, AdminError> {
     let call = AdminCall::from_http(method, path, body).map_err(|error| match error {
         CallError::NotFound(_) => (404, "not_found", error.to_string()),
-        CallError::Body(_) => (400, "invalid_params", error.to_string()),
+        CallError::InvalidBody(_) => (400, "invalid_params", error.to_string()),
     })?;
     // A name would seem free that the cluster has, and the new entry would replace that one.
     if api.node.relay().is_still_copying(COPY_TIMEOUT).await {
@@ -73,6 +78,6 @@ async fn of_accounts(api: &Api, method: &str, path: &str, body: &[u8]) -> Result
                        retry when it is ready";
         return Err((503, "unavailable", message.to_owned()));
     }
-    let done = perform(&api.accounts, call, now_ms()).await;
-    done.map_err(|error| (error.status(), error.code(), error.to_string()))
+    let result = perform(&api.accounts, call, now_ms()).await;
+    result.map_err(|error| (error.status(), error.code(), error.to_string()))
 }

@@ -7,9 +7,9 @@ use hyper::{
     header::{CONNECTION, CONTENT_LENGTH, HeaderName, HeaderValue, TRANSFER_ENCODING},
 };
 
-use super::public_state::Entrance;
+use super::public_state::PublicContext;
 use crate::{
-    linked_servers::{message::Opened, verdict::Verdict},
+    linked_servers::{message::ConnectionInfo, verdict::Verdict},
     protocol::poll_response::Rejection,
 };
 
@@ -17,50 +17,56 @@ use crate::{
 #[derive(Debug, Default)]
 pub(super) struct Admission {
     /// Headers of its request by which the application knows it again.
-    pub(super) marks: Vec<(String, String)>,
+    pub(super) request_headers: Vec<(String, String)>,
     /// Headers of the answer.
-    headers: Vec<(String, String)>,
+    response_headers: Vec<(String, String)>,
 }
 
 /// Why one may not: the node's own reason, or the application's answer.
-pub(super) enum Refused {
-    Here(Rejection),
-    There(Response<Full<Bytes>>),
+pub(super) enum AdmissionError {
+    Node(Rejection),
+    LinkedServer(Response<Full<Bytes>>),
 }
 
 impl Admission {
     /// Adds to an answer what the application sends along.
-    pub(super) fn add_to(&self, headers: &mut HeaderMap) {
-        add(headers, &self.headers);
+    pub(super) fn add_response_headers(&self, response_headers: &mut HeaderMap) {
+        append_headers(response_headers, &self.response_headers);
     }
 }
 
 /// Asks the application of a client whether it may connect, if that wants to be asked.
-pub(super) async fn admit(at: &Entrance, client: &Opened) -> Result<Admission, Refused> {
-    let backends = &at.front.node.local.backends;
-    let asked = backends.ask_about(client).await;
-    let asked = asked.map_err(|_| Refused::Here(Rejection::Unavailable))?;
-    let Some((backend, verdict)) = asked else {
+pub(super) async fn admit(
+    ctx: &PublicContext,
+    client: &ConnectionInfo,
+) -> Result<Admission, AdmissionError> {
+    let servers = &ctx.state.node.local.linked_servers;
+    let response = servers.request_verdict(client).await;
+    let response = response.map_err(|_| AdmissionError::Node(Rejection::Unavailable))?;
+    let Some((server, verdict)) = response else {
         return Ok(Admission::default());
     };
     let Verdict {
-        refusal,
-        headers,
+        rejection,
+        headers: response_headers,
         token,
     } = verdict;
-    let Some((status, body)) = refusal else {
-        let marks = backend.marks(token);
-        return Ok(Admission { marks, headers });
+    let Some((status, body)) = rejection else {
+        let request_headers = server.routing_headers(token);
+        return Ok(Admission {
+            request_headers,
+            response_headers,
+        });
     };
-    let mut answer = Response::new(Full::new(body));
-    *answer.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::FORBIDDEN);
-    add(answer.headers_mut(), &headers);
-    Err(Refused::There(answer))
+    let mut response = Response::new(Full::new(body));
+    *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::FORBIDDEN);
+    append_headers(response.headers_mut(), &response_headers);
+    Err(AdmissionError::LinkedServer(response))
 }
 
 /// Adds headers, but for those of the connection, which has its own.
-fn add(headers: &mut HeaderMap, more: &[(String, String)]) {
-    for (name, value) in more {
+fn append_headers(headers: &mut HeaderMap, extra: &[(String, String)]) {
+    for (name, value) in extra {
         let name = HeaderName::try_from(name);
         let value = HeaderValue::from_bytes(value.as_bytes());
         if let (Ok(name), Ok(value)) = (name, value)

@@ -1,7 +1,7 @@
 //! Files of a page that are built into the program.
 
 /// Where a file is served, what it is, and its text.
-pub(crate) type File = (&'static str, &'static str, &'static str);
+pub(crate) type EmbeddedFile = (&'static str, &'static str, &'static str);
 
 pub(crate) const HTML: &str = "text/html; charset=utf-8";
 pub(crate) const CSS: &str = "text/css; charset=utf-8";
@@ -18,31 +18,33 @@ macro_rules! files {
 pub(crate) use files;
 
 /// The file that is served at a path.
-pub(crate) fn find(files: &[File], path: &str) -> Option<File> {
+pub(crate) fn find(files: &[EmbeddedFile], path: &str) -> Option<EmbeddedFile> {
     files.iter().find(|(known, ..)| *known == path).copied()
 }
 
 /// What holds for each page that is built in.
 #[cfg(test)]
 pub(crate) mod tests {
-    use super::{File, SCRIPT, find};
+    use super::{EmbeddedFile, SCRIPT, find};
 
     /// The parts of a text between two marks.
-    pub(crate) fn named<'t>(text: &'t str, before: &str, end: char) -> Vec<&'t str> {
+    pub(crate) fn substrings_between<'t>(text: &'t str, before: &str, end: char) -> Vec<&'t str> {
         let parts = text.split(before).skip(1);
         parts.map(|part| part.split(end).next().unwrap()).collect()
     }
 
     /// Whatever a page in the folder `root` names is served, and its policy needs no exception.
-    pub(crate) fn check(files: &[File], root: &str) {
+    pub(crate) fn assert_self_contained(files: &[EmbeddedFile], root: &str) {
         let text = |path: &str| {
             let found = find(files, path);
             found.unwrap_or_else(|| panic!("{path} is not served")).2
         };
         let html = text(root);
-        let links = named(html, "href=\"", '"').into_iter();
+        let links = substrings_between(html, "href=\"", '"').into_iter();
         let links = links.filter(|link| !link.starts_with('#'));
-        let links: Vec<_> = links.chain(named(html, "src=\"", '"')).collect();
+        let links: Vec<_> = links
+            .chain(substrings_between(html, "src=\"", '"'))
+            .collect();
         assert!(links.len() >= 3, "{links:?}");
         for link in links {
             match link.starts_with('/') {
@@ -56,7 +58,7 @@ pub(crate) mod tests {
             assert!(!html.contains(forbidden), "{forbidden} in the page");
         }
         for (path, _, script) in files.iter().filter(|(_, kind, _)| *kind == SCRIPT) {
-            for module in named(script, "from './", '\'') {
+            for module in substrings_between(script, "from './", '\'') {
                 text(&format!("{root}{module}"));
             }
             for forbidden in [

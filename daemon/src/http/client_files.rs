@@ -12,10 +12,10 @@ use hyper::{
 use sha2::{Digest, Sha256};
 
 use super::public::PublicRequest;
-use crate::files::if_there;
+use crate::files::ignore_not_found;
 
 /// The files that Socket.IO serves; each may have a source map.
-const NAMES: [&str; 4] = [
+const BUNDLE_NAMES: [&str; 4] = [
     "socket.io.js",
     "socket.io.min.js",
     "socket.io.esm.min.js",
@@ -23,7 +23,7 @@ const NAMES: [&str; 4] = [
 ];
 
 #[derive(Debug)]
-struct File {
+struct CachedFile {
     body: Bytes,
     etag: HeaderValue,
     content_type: &'static str,
@@ -31,59 +31,59 @@ struct File {
 
 /// The files, by path. Empty where no folder is configured.
 #[derive(Debug, Default)]
-pub struct ClientFiles(BTreeMap<String, File>);
+pub struct ClientFiles(BTreeMap<String, CachedFile>);
 
 impl ClientFiles {
     /// Reads the `dist` folder of an installed `socket.io-client`; they will be below `path`.
-    pub fn load(folder: &Path, path: &str) -> io::Result<Self> {
+    pub fn load(dir: &Path, path: &str) -> io::Result<Self> {
         let mut files = BTreeMap::new();
-        for name in NAMES
+        for name in BUNDLE_NAMES
             .iter()
             .flat_map(|name| [(*name).to_owned(), format!("{name}.map")])
         {
-            let body = if_there(std::fs::read(folder.join(&name)))?;
-            files.extend(body.map(|body| (format!("{path}{name}"), File::new(&name, body))));
+            let body = ignore_not_found(std::fs::read(dir.join(&name)))?;
+            files.extend(body.map(|body| (format!("{path}{name}"), CachedFile::new(&name, body))));
         }
         if files.is_empty() {
-            let message = format!("holds none of {}", NAMES.join(", "));
+            let message = format!("holds none of {}", BUNDLE_NAMES.join(", "));
             return Err(io::Error::new(io::ErrorKind::NotFound, message));
         }
         Ok(Self(files))
     }
 
     /// Whether a path names one of the files.
-    pub fn has(&self, path: &str) -> bool {
+    pub fn has_path(&self, path: &str) -> bool {
         self.0.contains_key(path)
     }
 
     /// Answers a request for one of the files.
-    pub fn answer(&self, request: &PublicRequest) -> Response<Full<Bytes>> {
+    pub fn reply(&self, request: &PublicRequest) -> Response<Full<Bytes>> {
         let Some(file) = self.0.get(&request.path) else {
             return super::public::not_found();
         };
-        let known = request.headers.get_all(IF_NONE_MATCH).iter().any(|etag| {
+        let is_cached = request.headers.get_all(IF_NONE_MATCH).iter().any(|etag| {
             let etags = etag.to_str().unwrap_or_default().split(',');
             etags
                 .map(|etag| etag.trim().trim_start_matches("W/"))
                 .any(|etag| file.etag == etag)
         });
-        let mut answer = Response::new(Full::new(if known {
+        let mut reply = Response::new(Full::new(if is_cached {
             Bytes::new()
         } else {
             file.body.clone()
         }));
-        if known {
-            *answer.status_mut() = StatusCode::NOT_MODIFIED;
+        if is_cached {
+            *reply.status_mut() = StatusCode::NOT_MODIFIED;
         }
-        let headers = answer.headers_mut();
+        let headers = reply.headers_mut();
         headers.insert(ETAG, file.etag.clone());
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("public, max-age=0"));
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(file.content_type));
-        answer
+        reply
     }
 }
 
-impl File {
+impl CachedFile {
     fn new(name: &str, body: Vec<u8>) -> Self {
         let digest = Sha256::digest(&body);
         let tag: String = digest
@@ -108,14 +108,14 @@ mod tests {
     use hyper::{HeaderMap, Method};
 
     use super::*;
-    use crate::http::public::From;
+    use crate::http::public::ClientInfo;
 
     fn request(path: &str, etag: Option<&str>) -> PublicRequest {
         let mut headers = HeaderMap::new();
         if let Some(etag) = etag {
             headers.insert(IF_NONE_MATCH, etag.parse().unwrap());
         }
-        let from = From {
+        let client = ClientInfo {
             ip: [127, 0, 0, 1].into(),
             secure: false,
         };
@@ -125,35 +125,40 @@ mod tests {
             path,
             headers,
             body: Bytes::new(),
-            from,
+            client,
         }
     }
 
     #[test]
-    fn serves_the_files_that_are_there_and_knows_them_again() {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::write(folder.path().join("socket.io.min.js"), "client").unwrap();
-        std::fs::write(folder.path().join("socket.io.min.js.map"), "{}").unwrap();
-        std::fs::write(folder.path().join("secret.txt"), "no").unwrap();
-        let files = ClientFiles::load(folder.path(), "/socket.io/").unwrap();
-        assert!(files.has("/socket.io/socket.io.min.js.map"));
-        assert!(!files.has("/socket.io/socket.io.js") && !files.has("/socket.io/secret.txt"));
+    fn serves_bundles_and_honors_etag() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("socket.io.min.js"), "client").unwrap();
+        std::fs::write(dir.path().join("socket.io.min.js.map"), "{}").unwrap();
+        std::fs::write(dir.path().join("secret.txt"), "no").unwrap();
+        let files = ClientFiles::load(dir.path(), "/socket.io/").unwrap();
+        assert!(files.has_path("/socket.io/socket.io.min.js.map"));
+        assert!(
+            !files.has_path("/socket.io/socket.io.js") && !files.has_path("/socket.io/secret.txt")
+        );
 
-        let first = files.answer(&request("/socket.io/socket.io.min.js", None));
+        let first = files.reply(&request("/socket.io/socket.io.min.js", None));
         assert_eq!(first.status(), StatusCode::OK);
         let etag = first.headers()[ETAG].to_str().unwrap().to_owned();
-        for known in [etag.clone(), format!("W/{etag}"), format!("\"x\", {etag}")] {
-            let again = files.answer(&request("/socket.io/socket.io.min.js", Some(&known)));
-            assert_eq!(again.status(), StatusCode::NOT_MODIFIED, "{known}");
+        for if_none_match in [etag.clone(), format!("W/{etag}"), format!("\"x\", {etag}")] {
+            let again = files.reply(&request(
+                "/socket.io/socket.io.min.js",
+                Some(&if_none_match),
+            ));
+            assert_eq!(again.status(), StatusCode::NOT_MODIFIED, "{if_none_match}");
         }
-        let other = files.answer(&request("/socket.io/socket.io.min.js", Some("\"x\"")));
+        let other = files.reply(&request("/socket.io/socket.io.min.js", Some("\"x\"")));
         assert_eq!(other.status(), StatusCode::OK);
     }
 
     #[test]
-    fn a_folder_without_the_client_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let error = ClientFiles::load(folder.path(), "/socket.io/").unwrap_err();
+    fn rejects_dir_without_bundles() {
+        let dir = tempfile::tempdir().unwrap();
+        let error = ClientFiles::load(dir.path(), "/socket.io/").unwrap_err();
         assert!(error.to_string().contains("socket.io.js"), "{error}");
     }
 }

@@ -18,11 +18,11 @@ const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 /// What ends a name or a bare value of `Forwarded`.
-const SPECIAL: [char; 4] = ['=', '"', ',', ';'];
+const FORWARDED_DELIMITERS: [char; 4] = ['=', '"', ',', ';'];
 
 /// Whose headers are believed, and which.
 #[derive(Clone, Debug)]
-pub struct Trust {
+pub struct TrustedProxies {
     /// The proxies.
     pub proxies: Vec<IpNet>,
     /// The header in which they name the client.
@@ -31,47 +31,55 @@ pub struct Trust {
 
 /// Headers of a trusted proxy name different clients, and nobody has said which are its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Disputed;
+pub struct ConflictingHeaders;
 
-impl Trust {
+impl TrustedProxies {
     /// Whether `ip` is one of the trusted proxies; an IPv4 address may come as IPv4-mapped IPv6.
-    pub fn has(&self, ip: IpAddr) -> bool {
+    pub fn contains(&self, ip: IpAddr) -> bool {
         let ip = ip.to_canonical();
         self.proxies.iter().any(|net| net.contains(&ip))
     }
 
     /// The client's address: the first from the right that is not a trusted proxy, or the last that can
     /// be believed.
-    pub fn client_ip(&self, peer: IpAddr, headers: &HeaderMap) -> Result<IpAddr, Disputed> {
+    pub fn client_ip(
+        &self,
+        peer: IpAddr,
+        headers: &HeaderMap,
+    ) -> Result<IpAddr, ConflictingHeaders> {
         let peer = peer.to_canonical();
-        if !self.has(peer) {
+        if !self.contains(peer) {
             return Ok(peer);
         }
-        let one = |name: &HeaderName| list(headers, name).pop().and_then(address);
+        let last_address =
+            |name: &HeaderName| header_entries(headers, name).pop().and_then(parse_address);
         match &self.header {
             ClientIpHeader::Auto => {}
             ClientIpHeader::Named(name) if *name == FORWARDED => {
-                return Ok(last(&self.standard(peer, &forwarded(headers))));
+                return Ok(farthest(
+                    &self.forwarded_chain(peer, &parse_forwarded(headers)),
+                ));
             }
             ClientIpHeader::Named(name) if *name == X_FORWARDED_FOR => {
-                return Ok(last(&self.older(peer, headers)));
+                return Ok(farthest(&self.xff_chain(peer, headers)));
             }
-            ClientIpHeader::Named(name) => return Ok(one(name).unwrap_or(peer)),
+            ClientIpHeader::Named(name) => return Ok(last_address(name).unwrap_or(peer)),
         }
-        let standard = headers.contains_key(FORWARDED);
-        let standard = standard.then(|| self.standard(peer, &forwarded(headers)));
-        let older = headers.contains_key(X_FORWARDED_FOR);
-        let older = older.then(|| self.older(peer, headers));
-        if let (Some(standard), Some(older)) = (&standard, &older)
-            && last(standard) != last(older)
+        let forwarded_chain = headers.contains_key(FORWARDED);
+        let forwarded_chain =
+            forwarded_chain.then(|| self.forwarded_chain(peer, &parse_forwarded(headers)));
+        let xff_chain = headers.contains_key(X_FORWARDED_FOR);
+        let xff_chain = xff_chain.then(|| self.xff_chain(peer, headers));
+        if let (Some(forwarded_chain), Some(xff_chain)) = (&forwarded_chain, &xff_chain)
+            && farthest(forwarded_chain) != farthest(xff_chain)
         {
-            return Err(Disputed);
+            return Err(ConflictingHeaders);
         }
-        let real = one(&X_REAL_IP);
-        match (standard.or(older), real) {
+        let real = last_address(&X_REAL_IP);
+        match (forwarded_chain.or(xff_chain), real) {
             // A proxy behind another one names that.
-            (Some(way), Some(real)) if !way.contains(&real) => Err(Disputed),
-            (Some(way), _) => Ok(last(&way)),
+            (Some(chain), Some(real)) if !chain.contains(&real) => Err(ConflictingHeaders),
+            (Some(chain), _) => Ok(farthest(&chain)),
             (None, real) => Ok(real.unwrap_or(peer)),
         }
     }
@@ -79,15 +87,15 @@ impl Trust {
     /// Whether the client spoke TLS, if a trusted proxy says so either way.
     pub fn client_tls(&self, peer: IpAddr, headers: &HeaderMap) -> Option<bool> {
         let peer = peer.to_canonical();
-        if !self.has(peer) {
+        if !self.contains(peer) {
             return None;
         }
-        let older = || list(headers, &X_FORWARDED_PROTO).pop();
+        let from_xfp = || header_entries(headers, &X_FORWARDED_PROTO).pop();
         // Said by the proxy that named the client, as others may speak plain HTTP to one another.
-        let elements = forwarded(headers);
-        let standard = || {
-            let way = self.standard(peer, &elements);
-            let named = elements.len().checked_sub(way.len() - 1)?;
+        let elements = parse_forwarded(headers);
+        let from_forwarded = || {
+            let chain = self.forwarded_chain(peer, &elements);
+            let named = elements.len().checked_sub(chain.len() - 1)?;
             let nearest = elements.last()?;
             let element = elements.get(named).unwrap_or(nearest);
             element
@@ -95,9 +103,9 @@ impl Trust {
                 .or_else(|| nearest.parameter("proto"))
         };
         let proto = match &self.header {
-            ClientIpHeader::Auto => older().or_else(standard),
-            ClientIpHeader::Named(name) if *name == FORWARDED => standard().or_else(older),
-            ClientIpHeader::Named(_) => older(),
+            ClientIpHeader::Auto => from_xfp().or_else(from_forwarded),
+            ClientIpHeader::Named(name) if *name == FORWARDED => from_forwarded().or_else(from_xfp),
+            ClientIpHeader::Named(_) => from_xfp(),
         }?;
         match proto.to_ascii_lowercase().as_str() {
             "https" | "wss" => Some(true),
@@ -107,51 +115,56 @@ impl Trust {
     }
 
     /// The way as `Forwarded` has it.
-    fn standard(&self, peer: IpAddr, elements: &[Element<'_>]) -> Vec<IpAddr> {
-        self.way(peer, elements.iter().map(|it| it.parameter("for")))
+    fn forwarded_chain(&self, peer: IpAddr, elements: &[ForwardedElement<'_>]) -> Vec<IpAddr> {
+        self.chain(peer, elements.iter().map(|it| it.parameter("for")))
     }
 
     /// The way as `X-Forwarded-For` has it.
-    fn older(&self, peer: IpAddr, headers: &HeaderMap) -> Vec<IpAddr> {
-        self.way(peer, list(headers, &X_FORWARDED_FOR).into_iter().map(Some))
+    fn xff_chain(&self, peer: IpAddr, headers: &HeaderMap) -> Vec<IpAddr> {
+        self.chain(
+            peer,
+            header_entries(headers, &X_FORWARDED_FOR)
+                .into_iter()
+                .map(Some),
+        )
     }
 
     /// Goes from proxy to proxy, nearest first, until one is not trusted or not understood.
-    fn way<'a>(
+    fn chain<'a>(
         &self,
         peer: IpAddr,
         hops: impl DoubleEndedIterator<Item = Option<&'a str>>,
     ) -> Vec<IpAddr> {
-        let mut way = vec![peer];
+        let mut chain = vec![peer];
         for hop in hops.rev() {
-            let Some(ip) = hop.and_then(address) else {
+            let Some(ip) = hop.and_then(parse_address) else {
                 break;
             };
-            way.push(ip);
-            if !self.has(ip) {
+            chain.push(ip);
+            if !self.contains(ip) {
                 break;
             }
         }
-        way
+        chain
     }
 }
 
 /// The farthest that can be believed.
-fn last(way: &[IpAddr]) -> IpAddr {
-    *way.last().expect("a way begins with the peer")
+fn farthest(chain: &[IpAddr]) -> IpAddr {
+    *chain.last().expect("a way begins with the peer")
 }
 
 /// The headers that are there of those that may name the client.
-pub fn sent(headers: &HeaderMap) -> String {
+pub fn header_names(headers: &HeaderMap) -> String {
     let usual = [FORWARDED, X_FORWARDED_FOR, X_REAL_IP];
-    let sent = usual.iter().filter(|name| headers.contains_key(*name));
-    let sent: Vec<&str> = sent.map(HeaderName::as_str).collect();
-    sent.join(" and ")
+    let header_names = usual.iter().filter(|name| headers.contains_key(*name));
+    let header_names: Vec<&str> = header_names.map(HeaderName::as_str).collect();
+    header_names.join(" and ")
 }
 
 /// An address as proxies write it: bare, with a port, in brackets. `unknown` and made-up names are
 /// none.
-fn address(text: &str) -> Option<IpAddr> {
+fn parse_address(text: &str) -> Option<IpAddr> {
     let bracketed = text
         .strip_prefix('[')
         .and_then(|rest| rest.strip_suffix(']'));
@@ -167,16 +180,16 @@ fn address(text: &str) -> Option<IpAddr> {
 
 /// The entries of an `X-Forwarded-*` header over all its lines. A line that is not text stands as
 /// an empty entry: it must not make the one before it look nearer.
-fn list<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Vec<&'a str> {
+fn header_entries<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Vec<&'a str> {
     let lines = headers.get_all(name).iter();
     let texts = lines.map(|line| line.to_str().unwrap_or_default());
     texts
         .flat_map(|text| text.split(','))
-        .map(|entry| unquoted(entry.trim()))
+        .map(|entry| unquote(entry.trim()))
         .collect()
 }
 
-fn unquoted(text: &str) -> &str {
+fn unquote(text: &str) -> &str {
     text.strip_prefix('"')
         .and_then(|rest| rest.strip_suffix('"'))
         .unwrap_or(text)
@@ -185,9 +198,9 @@ fn unquoted(text: &str) -> &str {
 /// What one proxy says in `Forwarded`: names and values, unquoted. Escapes are left as they are: no
 /// address and no protocol has one.
 #[derive(Debug, Default)]
-struct Element<'a>(Vec<(&'a str, &'a str)>);
+struct ForwardedElement<'a>(Vec<(&'a str, &'a str)>);
 
-impl<'a> Element<'a> {
+impl<'a> ForwardedElement<'a> {
     fn parameter(&self, name: &str) -> Option<&'a str> {
         self.0
             .iter()
@@ -197,26 +210,26 @@ impl<'a> Element<'a> {
 }
 
 /// The elements of `Forwarded` over all its lines. A malformed line stands as an empty element.
-fn forwarded(headers: &HeaderMap) -> Vec<Element<'_>> {
+fn parse_forwarded(headers: &HeaderMap) -> Vec<ForwardedElement<'_>> {
     let lines = headers.get_all(FORWARDED).iter();
     let elements = lines.map(|line| line.to_str().ok().and_then(elements));
     elements
-        .flat_map(|elements| elements.unwrap_or_else(|| vec![Element::default()]))
+        .flat_map(|elements| elements.unwrap_or_else(|| vec![ForwardedElement::default()]))
         .collect()
 }
 
 /// Strict, as a quote that a client leaves open would swallow what the proxy appends: after a
 /// closing quote there must be a separator, which no quoted address begins with.
-fn elements(line: &str) -> Option<Vec<Element<'_>>> {
-    let mut elements = vec![Element::default()];
+fn elements(line: &str) -> Option<Vec<ForwardedElement<'_>>> {
+    let mut elements = vec![ForwardedElement::default()];
     let mut rest = line.trim_start();
     while !rest.is_empty() {
-        let (name, value, after) = pair(rest)?;
+        let (name, value, after) = parse_pair(rest)?;
         elements.last_mut()?.0.push((name, value));
         rest = after.trim_start();
         match rest.chars().next() {
             None => break,
-            Some(',') => elements.push(Element::default()),
+            Some(',') => elements.push(ForwardedElement::default()),
             Some(';') => {}
             Some(_) => return None,
         }
@@ -226,10 +239,10 @@ fn elements(line: &str) -> Option<Vec<Element<'_>>> {
 }
 
 /// Takes one `name=value` off the front; the value unquoted.
-fn pair(text: &str) -> Option<(&str, &str, &str)> {
+fn parse_pair(text: &str) -> Option<(&str, &str, &str)> {
     let (name, rest) = text
         .split_once('=')
-        .filter(|(name, _)| !name.contains(SPECIAL))?;
+        .filter(|(name, _)| !name.contains(FORWARDED_DELIMITERS))?;
     if let Some(quoted) = rest.strip_prefix('"') {
         let mut escaped = false;
         let end = quoted.find(|c| {
@@ -239,7 +252,7 @@ fn pair(text: &str) -> Option<(&str, &str, &str)> {
         })?;
         return Some((name.trim_end(), &quoted[..end], &quoted[end + 1..]));
     }
-    let (value, after) = rest.split_at(rest.find(&SPECIAL[1..]).unwrap_or(rest.len()));
+    let (value, after) = rest.split_at(rest.find(&FORWARDED_DELIMITERS[1..]).unwrap_or(rest.len()));
     Some((name.trim_end(), value.trim_end(), after))
 }
 

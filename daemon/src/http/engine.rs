@@ -16,35 +16,35 @@ use hyper::{
 use tokio::sync::oneshot;
 
 use super::{
-    admission::{self, Admission, Refused},
-    body_budget::NoRoom,
-    public::{From, json},
-    public_state::Entrance,
-    upgrade::{self, Purpose},
+    admission::{self, Admission, AdmissionError},
+    body_budget::BudgetExhausted,
+    public::{ClientInfo, json_response},
+    public_state::PublicContext,
+    upgrade::{self, UpgradeTarget},
 };
 use crate::{
     clock::now_ms,
     cookies,
     handler::Handshake,
-    ids::{BootTag, Place},
+    ids::{BootTag, ConnectionLocation},
     limits::LimitKind,
-    linked_servers::message::Opened,
+    linked_servers::message::ConnectionInfo,
     protocol::{
-        poll_response::{PollAnswer, PostAnswer, Rejection},
+        poll_response::{PollResponse, PostResponse, Rejection},
         reason::Transport,
     },
-    rejection_log::{self, Cause, refused},
-    shard::{connection::Terms, polling},
+    rejection_log::{self, Cause, log_rejection},
+    shard::{connection::RateLimitClass, polling},
 };
 
 /// How long a client is asked to stay away from a node that is full or leaving.
-const COME_BACK: Duration = Duration::from_secs(5);
+const UNAVAILABLE_RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// How long the body of a request may take to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The answer; `upgrade` if the request asked for a WebSocket.
-fn refusal(rejection: Rejection, upgrade: bool) -> Response<Full<Bytes>> {
+fn rejection_response(rejection: Rejection, upgrade: bool) -> Response<Full<Bytes>> {
     let (code, message) = match rejection {
         Rejection::UnknownTransport => (0, "Transport unknown"),
         Rejection::UnknownSid => (1, "Session ID unknown"),
@@ -56,17 +56,22 @@ fn refusal(rejection: Rejection, upgrade: bool) -> Response<Full<Bytes>> {
         Rejection::TooLarge => return status(StatusCode::PAYLOAD_TOO_LARGE),
         Rejection::RateLimited(wait) => {
             let message = "too many connections from this address";
-            return passing(StatusCode::TOO_MANY_REQUESTS, "rate_limited", message, wait);
+            return retry_later_response(
+                StatusCode::TOO_MANY_REQUESTS,
+                "rate_limited",
+                message,
+                wait,
+            );
         }
         Rejection::Unavailable => {
             let message = "this node takes no more connections";
             let status = StatusCode::SERVICE_UNAVAILABLE;
-            return passing(status, "unavailable", message, COME_BACK);
+            return retry_later_response(status, "unavailable", message, UNAVAILABLE_RETRY_AFTER);
         }
         Rejection::ShuttingDown => {
             let message = "this node is shutting down";
             let status = StatusCode::SERVICE_UNAVAILABLE;
-            return passing(status, "shutting_down", message, COME_BACK);
+            return retry_later_response(status, "shutting_down", message, UNAVAILABLE_RETRY_AFTER);
         }
     };
     let status = match rejection {
@@ -74,17 +79,17 @@ fn refusal(rejection: Rejection, upgrade: bool) -> Response<Full<Bytes>> {
         _ => StatusCode::BAD_REQUEST,
     };
     if !upgrade {
-        return json(
+        return json_response(
             status,
             format!("{{\"code\":{code},\"message\":\"{message}\"}}"),
         );
     }
-    let mut answer = Response::new(Full::from(message));
-    *answer.status_mut() = status;
-    let headers = answer.headers_mut();
+    let mut response = Response::new(Full::from(message));
+    *response.status_mut() = status;
+    let headers = response.headers_mut();
     headers.insert(CONNECTION, HeaderValue::from_static("close"));
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/html"));
-    answer
+    response
 }
 
 /// What the query of a request says.
@@ -120,43 +125,47 @@ impl Query {
 }
 
 /// Answers a request on an Engine.IO path.
-pub(crate) async fn answer(
-    at: &Entrance,
-    from: &From,
+pub(crate) async fn handle_request(
+    ctx: &PublicContext,
+    client: &ClientInfo,
     raw: bool,
     request: Request<Incoming>,
 ) -> Response<Full<Bytes>> {
     let upgrade = upgrade::is_upgrade(request.headers());
-    let query = match asked(at, from, &request).await {
+    let query = match parse_and_admit(ctx, client, &request).await {
         Ok(query) => query,
-        Err(refused) => return refused.answer(upgrade),
+        Err(error) => return error.into_response(upgrade),
     };
-    match serve(at, from, raw, upgrade, query, request).await {
-        Ok(answer) => answer,
-        Err(rejection) => refusal(rejection, upgrade),
+    match serve(ctx, client, raw, upgrade, query, request).await {
+        Ok(reply) => reply,
+        Err(rejection) => rejection_response(rejection, upgrade),
     }
 }
 
 /// What a request asks for, and what the application says of it if it is a client's first.
-async fn asked<B>(at: &Entrance, from: &From, request: &Request<B>) -> Result<Query, Refused> {
+async fn parse_and_admit<B>(
+    ctx: &PublicContext,
+    client: &ClientInfo,
+    request: &Request<B>,
+) -> Result<Query, AdmissionError> {
     let mut query = Query::parse(request.uri().query());
-    if query.sid.is_none() && at.front.node.local.backends.are_judging() {
-        let transport = offered(at, from, &query).map_err(Refused::Here)?;
-        let handshake = Arc::new(handshake(at, from, &query, request));
-        let client = Opened {
+    if query.sid.is_none() && ctx.state.node.local.linked_servers.any_vets_clients() {
+        let transport = offered_transport(ctx, client, &query).map_err(AdmissionError::Node)?;
+        let handshake = Arc::new(build_handshake(ctx, client, &query, request));
+        let opened = ConnectionInfo {
             handshake,
             transport,
         };
-        query.admission = Box::pin(admission::admit(at, &client)).await?;
+        query.admission = Box::pin(admission::admit(ctx, &opened)).await?;
     }
     Ok(query)
 }
 
-impl Refused {
-    fn answer(self, upgrade: bool) -> Response<Full<Bytes>> {
+impl AdmissionError {
+    fn into_response(self, upgrade: bool) -> Response<Full<Bytes>> {
         match self {
-            Self::Here(rejection) => refusal(rejection, upgrade),
-            Self::There(answer) => answer,
+            Self::Node(rejection) => rejection_response(rejection, upgrade),
+            Self::LinkedServer(response) => response,
         }
     }
 }
@@ -164,70 +173,76 @@ impl Refused {
 /// Decides over a request for a WebSocket: the answer, and what the WebSocket is for unless that is
 /// a refusal.
 pub(crate) async fn upgrade<B>(
-    at: &Entrance,
-    from: &From,
+    ctx: &PublicContext,
+    client: &ClientInfo,
     raw: bool,
     request: &Request<B>,
-) -> (Response<Full<Bytes>>, Option<Purpose>) {
-    let query = match asked(at, from, request).await {
+) -> (Response<Full<Bytes>>, Option<UpgradeTarget>) {
+    let query = match parse_and_admit(ctx, client, request).await {
         Ok(query) => query,
-        Err(refused) => return (refused.answer(true), None),
+        Err(error) => return (error.into_response(true), None),
     };
-    let decided = async {
-        let transport = offered(at, from, &query)?;
-        websocket(at, from, raw, transport, query, request).await
+    let result = async {
+        let transport = offered_transport(ctx, client, &query)?;
+        accept_websocket(ctx, client, raw, transport, query, request).await
     };
-    match decided.await {
-        Ok((answer, purpose)) => (answer, Some(purpose)),
-        Err(rejection) => (refusal(rejection, true), None),
+    match result.await {
+        Ok((response, purpose)) => (response, Some(purpose)),
+        Err(rejection) => (rejection_response(rejection, true), None),
     }
 }
 
 /// The answer to a page that may not connect.
-pub(crate) fn forbidden<B>(request: &Request<B>) -> Response<Full<Bytes>> {
-    refusal(Rejection::Forbidden, upgrade::is_upgrade(request.headers()))
+pub(crate) fn forbidden_response<B>(request: &Request<B>) -> Response<Full<Bytes>> {
+    rejection_response(Rejection::Forbidden, upgrade::is_upgrade(request.headers()))
 }
 
 async fn serve(
-    at: &Entrance,
-    from: &From,
+    ctx: &PublicContext,
+    client: &ClientInfo,
     raw: bool,
     upgrade: bool,
     query: Query,
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, Rejection> {
-    let transport = offered(at, from, &query)?;
+    let transport = offered_transport(ctx, client, &query)?;
     if upgrade {
-        let (answer, purpose) = websocket(at, from, raw, transport, query, &request).await?;
-        upgrade::take_over(at.shard.clone(), request, purpose);
-        return Ok(answer);
+        let (response, purpose) =
+            accept_websocket(ctx, client, raw, transport, query, &request).await?;
+        upgrade::spawn_upgrade(ctx.shard.clone(), request, purpose);
+        return Ok(response);
     }
     if let Some(sid) = query.sid {
-        return serve_known(at, from, transport, sid, request).await;
+        return serve_existing(ctx, client, transport, sid, request).await;
     }
-    begins(from, &query, transport, Transport::Polling, &request)?;
-    let terms = admit(at, from)?;
-    let handshake = Arc::new(handshake(at, from, &query, &request));
-    let (reply, answer) = oneshot::channel();
+    validate_handshake(client, &query, transport, Transport::Polling, &request)?;
+    let rate_limit_class = check_limits(ctx, client)?;
+    let handshake = Arc::new(build_handshake(ctx, client, &query, &request));
+    let (reply_tx, response) = oneshot::channel();
     {
-        let mut state = at.shard.state.borrow_mut();
-        let key = state.open(Transport::Polling, raw, handshake, terms, None);
-        state.poll_connection(key, reply);
+        let mut state = ctx.shard.state.borrow_mut();
+        let key = state.open(Transport::Polling, raw, handshake, rate_limit_class, None);
+        state.poll_connection(key, reply_tx);
     }
-    let answer = answer.await;
-    let mut answer = polled(answer.unwrap_or(PollAnswer::Rejected(Rejection::UnknownSid)))?;
-    query.admission.add_to(answer.headers_mut());
-    Ok(answer)
+    let response = response.await;
+    let mut response =
+        poll_to_http(response.unwrap_or(PollResponse::Rejected(Rejection::UnknownSid)))?;
+    query.admission.add_response_headers(response.headers_mut());
+    Ok(response)
 }
 
 /// The transport that a request names, if it is offered.
-fn offered(at: &Entrance, from: &From, query: &Query) -> Result<Transport, Rejection> {
-    let offered = at.front.settings.transports;
+fn offered_transport(
+    ctx: &PublicContext,
+    client: &ClientInfo,
+    query: &Query,
+) -> Result<Transport, Rejection> {
+    let offered_transport = ctx.state.settings.transports;
     match query.transport.as_deref() {
-        Some("polling") if offered.polling => Ok(Transport::Polling),
-        Some("websocket") if offered.websocket => Ok(Transport::WebSocket),
+        Some("polling") if offered_transport.polling => Ok(Transport::Polling),
+        Some("websocket") if offered_transport.websocket => Ok(Transport::WebSocket),
         Some(known @ ("polling" | "websocket")) => {
-            refused(Cause::Transport, || format!("{known} from {}", from.ip));
+            log_rejection(Cause::Transport, || format!("{known} from {}", client.ip));
             Err(Rejection::UnknownTransport)
         }
         _ => Err(Rejection::UnknownTransport),
@@ -235,123 +250,125 @@ fn offered(at: &Entrance, from: &From, query: &Query) -> Result<Transport, Rejec
 }
 
 /// Whether a request may open a connection; `carrier` is what it came by.
-fn begins<B>(
-    from: &From,
+fn validate_handshake<B>(
+    client: &ClientInfo,
     query: &Query,
     transport: Transport,
-    carrier: Transport,
+    actual_transport: Transport,
     request: &Request<B>,
 ) -> Result<(), Rejection> {
     if request.method() != Method::GET {
         return Err(Rejection::BadMethod);
     }
-    if transport != carrier {
+    if transport != actual_transport {
         return Err(Rejection::BadRequest);
     }
     if query.version.as_deref() != Some("4") {
-        refused(Cause::Version, || from.ip.to_string());
+        log_rejection(Cause::Version, || client.ip.to_string());
         return Err(Rejection::BadVersion);
     }
     Ok(())
 }
 
 /// A request for a WebSocket: for a new connection, or for one that polls.
-async fn websocket<B>(
-    at: &Entrance,
-    from: &From,
+async fn accept_websocket<B>(
+    ctx: &PublicContext,
+    client: &ClientInfo,
     raw: bool,
     transport: Transport,
     query: Query,
     request: &Request<B>,
-) -> Result<(Response<Full<Bytes>>, Purpose), Rejection> {
+) -> Result<(Response<Full<Bytes>>, UpgradeTarget), Rejection> {
     if let Some(sid) = query.sid {
-        let place = at.shard.plane.place(&sid)?;
+        let location = ctx.shard.plane.location(&sid)?;
         if transport != Transport::WebSocket {
             return Err(Rejection::BadRequest);
         }
-        let answer = upgrade::accept(request.headers()).ok_or(Rejection::BadRequest)?;
-        let purpose = match place {
-            Place::Here(_) => Purpose::Upgrade { sid },
+        let response = upgrade::accept(request.headers()).ok_or(Rejection::BadRequest)?;
+        let purpose = match location {
+            ConnectionLocation::Local(_) => UpgradeTarget::Upgrade { sid },
             // Few need it, and its state is not small.
-            Place::There(boot) => Box::pin(tunnel(at, boot, &sid)).await?,
+            ConnectionLocation::Remote(boot) => Box::pin(tunnel(ctx, boot, &sid)).await?,
         };
-        return Ok((answer, purpose));
+        return Ok((response, purpose));
     }
-    begins(from, &query, transport, Transport::WebSocket, request)?;
-    let mut answer = upgrade::accept(request.headers()).ok_or(Rejection::BadRequest)?;
-    query.admission.add_to(answer.headers_mut());
-    let purpose = Purpose::Open {
+    validate_handshake(client, &query, transport, Transport::WebSocket, request)?;
+    let mut response = upgrade::accept(request.headers()).ok_or(Rejection::BadRequest)?;
+    query.admission.add_response_headers(response.headers_mut());
+    let purpose = UpgradeTarget::Open {
         raw,
-        terms: admit(at, from)?,
-        handshake: Arc::new(handshake(at, from, &query, request)),
+        rate_limit_class: check_limits(ctx, client)?,
+        handshake: Arc::new(build_handshake(ctx, client, &query, request)),
     };
-    Ok((answer, purpose))
+    Ok((response, purpose))
 }
 
 /// The way of a WebSocket to the peer that holds its connection.
-async fn tunnel(at: &Entrance, boot: BootTag, sid: &str) -> Result<Purpose, Rejection> {
-    let node = &at.front.node;
+async fn tunnel(ctx: &PublicContext, boot: BootTag, sid: &str) -> Result<UpgradeTarget, Rejection> {
+    let node = &ctx.state.node;
     if node.is_draining() {
         // It goes on to poll, through another node.
         return Err(Rejection::ShuttingDown);
     }
     let tunnel = node.relay.open_tunnel(boot, sid).await?;
-    Ok(Purpose::Tunnel(Box::new(tunnel)))
+    Ok(UpgradeTarget::Tunnel(Box::new(tunnel)))
 }
 
 /// A poll or a post of a connection that exists, on this shard, another one, or another node.
-async fn serve_known(
-    at: &Entrance,
-    from: &From,
+async fn serve_existing(
+    ctx: &PublicContext,
+    client: &ClientInfo,
     transport: Transport,
     sid: String,
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, Rejection> {
-    let node = &at.front.node;
-    let place = node.place(&sid)?;
+    let node = &ctx.state.node;
+    let location = node.location(&sid)?;
     let sid: Arc<str> = sid.into();
     match *request.method() {
         _ if transport != Transport::Polling => Err(Rejection::BadRequest),
-        Method::GET => polled(match place {
-            Place::Here(owner) if owner == at.shard.index => {
-                let (reply, answer) = oneshot::channel();
-                at.shard.state.borrow_mut().poll(&sid, reply);
-                node.polled(owner, sid, answer).await
+        Method::GET => poll_to_http(match location {
+            ConnectionLocation::Local(owner) if owner == ctx.shard.index => {
+                let (reply_tx, response) = oneshot::channel();
+                ctx.shard.state.borrow_mut().poll(&sid, reply_tx);
+                node.wait_for_poll_response(owner, sid, response).await
             }
-            Place::Here(owner) => node.poll(owner, sid).await,
-            Place::There(boot) => {
-                let carried = node.relay.carry_poll(boot, &sid);
-                let carried = at.shard.for_guest(carried).await;
-                carried.unwrap_or(PollAnswer::Rejected(Rejection::ShuttingDown))
+            ConnectionLocation::Local(owner) => node.poll(owner, sid).await,
+            ConnectionLocation::Remote(boot) => {
+                let proxied = node.relay.proxy_poll(boot, &sid);
+                let proxied = ctx.shard.run_proxied(proxied).await;
+                proxied.unwrap_or(PollResponse::Rejected(Rejection::ShuttingDown))
             }
         }),
         Method::POST => {
-            if place == Place::Here(at.shard.index) && !at.shard.state.borrow().has(&sid) {
+            if location == ConnectionLocation::Local(ctx.shard.index)
+                && !ctx.shard.state.borrow().has_connection(&sid)
+            {
                 return Err(Rejection::UnknownSid);
             }
-            let taken = at
-                .front
-                .bodies
-                .take(request.body(), node.settings.payload)
+            let permit = ctx
+                .state
+                .body_budget
+                .acquire(request.body(), node.settings.max_payload_bytes)
                 .await;
-            let _taken = taken.map_err(|NoRoom| Rejection::Unavailable)?;
-            let body = body(request, node.settings.payload).await;
+            let _permit = permit.map_err(|BudgetExhausted| Rejection::Unavailable)?;
+            let body = body(request, node.settings.max_payload_bytes).await;
             let body = body.inspect_err(|rejection| {
                 if *rejection == Rejection::TooLarge {
-                    refused(Cause::Payload, || from.ip.to_string());
+                    log_rejection(Cause::PayloadTooLarge, || client.ip.to_string());
                 }
             })?;
-            posted(match place {
-                Place::Here(owner) if owner == at.shard.index => {
-                    let (reply, answer) = oneshot::channel();
-                    let state = &at.shard.state;
+            post_to_http(match location {
+                ConnectionLocation::Local(owner) if owner == ctx.shard.index => {
+                    let (reply_tx, response) = oneshot::channel();
+                    let state = &ctx.shard.state;
                     state
                         .borrow_mut()
-                        .step(|state| state.post(&sid, body, reply));
-                    polling::posted(answer).await
+                        .step(|state| state.post(&sid, body, reply_tx));
+                    polling::wait_for_post_response(response).await
                 }
-                Place::Here(owner) => node.post(owner, sid, body).await,
-                Place::There(boot) => node.relay.carry_post(boot, &sid, body).await,
+                ConnectionLocation::Local(owner) => node.post(owner, sid, body).await,
+                ConnectionLocation::Remote(boot) => node.relay.proxy_post(boot, &sid, body).await,
             })
         }
         _ => Err(Rejection::BadRequest),
@@ -359,59 +376,66 @@ async fn serve_known(
 }
 
 /// Whether a new connection may open, and on what terms.
-fn admit(at: &Entrance, from: &From) -> Result<Terms, Rejection> {
-    let node = &at.front.node;
+fn check_limits(ctx: &PublicContext, client: &ClientInfo) -> Result<RateLimitClass, Rejection> {
+    let node = &ctx.state.node;
     if node.is_draining() {
         return Err(Rejection::ShuttingDown);
     }
-    let access = at.front.access.now();
-    let limit = access.connections;
+    let access = ctx.state.access.load();
+    let limit = access.max_connections;
     if limit > 0 && node.connections() >= limit {
-        node.limits.hold(LimitKind::Connections);
-        refused(Cause::Connections, || from.ip.to_string());
+        node.limits.record_rejection(LimitKind::Connections);
+        log_rejection(Cause::ConnectionLimit, || client.ip.to_string());
         return Err(Rejection::Unavailable);
     }
-    if !access.limits_addresses(&*node.handler) {
-        return Ok(Terms::Free);
+    if !access.limits_by_ip(&*node.handler) {
+        return Ok(RateLimitClass::Exempt);
     }
-    match node.limits.handshake(from.ip, now_ms()) {
-        Ok(()) => Ok(Terms::Counted),
+    match node.limits.check_handshake(client.ip, now_ms()) {
+        Ok(()) => Ok(RateLimitClass::Counted),
         // One that lost its connection here may be coming back.
-        Err(_) if node.recovery.lost().redeem(from.ip) => Ok(Terms::RecoveryOnly),
+        Err(_) if node.recovery.reconnect_allowance().redeem(client.ip) => {
+            Ok(RateLimitClass::RecoveryOnly)
+        }
         Err(wait) => {
-            rejection_log::crowded(from.ip);
+            rejection_log::log_rate_limited_ip(client.ip);
             Err(Rejection::RateLimited(wait.0))
         }
     }
 }
 
-fn handshake<B>(at: &Entrance, from: &From, query: &Query, request: &Request<B>) -> Handshake {
+fn build_handshake<B>(
+    ctx: &PublicContext,
+    client: &ClientInfo,
+    query: &Query,
+    request: &Request<B>,
+) -> Handshake {
     let headers = request.headers();
-    let keeps = at.front.node.handler.keeps_handshake();
-    let texts = || {
+    let keep_request = ctx.state.node.handler.keeps_handshake();
+    let header_pairs = || {
         let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
         headers
             .iter()
             .map(|(name, value)| (name.to_string(), text(value)))
-            .chain(query.admission.marks.iter().cloned())
+            .chain(query.admission.request_headers.iter().cloned())
             .collect()
     };
     Handshake {
-        ip: from.ip,
-        secure: from.secure,
-        hears_why: hears_why(headers),
-        reads_all: reads_all(headers),
+        ip: client.ip,
+        secure: client.secure,
+        reads_close_frame: reads_close_frame(headers),
+        accepts_unlimited_packets: accepts_unlimited_packets(headers),
         cookie: cookies::header(headers),
         recovery: query.recovery,
-        url: keeps.then(|| request.uri().to_string()),
-        headers: keeps.then(texts),
+        url: keep_request.then(|| request.uri().to_string()),
+        headers: keep_request.then(header_pairs),
     }
 }
 
 /// Whether a client goes on after a close frame. Java's and Android's, which use OkHttp, read no
 /// further, and .NET's takes no notice: both stay away until their heartbeat fails. .NET's is known by
 /// saying nothing of itself.
-fn hears_why(headers: &HeaderMap) -> bool {
+fn reads_close_frame(headers: &HeaderMap) -> bool {
     let agent = headers.get(USER_AGENT).map(HeaderValue::as_bytes);
     let is_named = agent.is_some()
         || headers.contains_key(ORIGIN)
@@ -421,7 +445,7 @@ fn hears_why(headers: &HeaderMap) -> bool {
 
 /// Whether a client reads any number of packets in an answer. Browsers do, which name their languages,
 /// and the JavaScript client elsewhere.
-fn reads_all(headers: &HeaderMap) -> bool {
+fn accepts_unlimited_packets(headers: &HeaderMap) -> bool {
     let agent = headers.get(USER_AGENT);
     headers.contains_key(ACCEPT_LANGUAGE) || agent.is_some_and(|it| it == "node-XMLHttpRequest")
 }
@@ -439,43 +463,48 @@ pub(crate) async fn body(request: Request<Incoming>, limit: usize) -> Result<Byt
     }
 }
 
-fn polled(answer: PollAnswer) -> Result<Response<Full<Bytes>>, Rejection> {
-    match answer {
-        PollAnswer::Packets(body, _) => Ok(uncached("text/plain; charset=UTF-8", body)),
-        PollAnswer::Rejected(rejection) => Err(rejection),
+fn poll_to_http(response: PollResponse) -> Result<Response<Full<Bytes>>, Rejection> {
+    match response {
+        PollResponse::Packets(body, _) => Ok(uncached_response("text/plain; charset=UTF-8", body)),
+        PollResponse::Rejected(rejection) => Err(rejection),
     }
 }
 
-fn posted(answer: PostAnswer) -> Result<Response<Full<Bytes>>, Rejection> {
-    match answer {
-        PostAnswer::Ok(body) => Ok(uncached("text/html", body)),
-        PostAnswer::Rejected(rejection) => Err(rejection),
+fn post_to_http(response: PostResponse) -> Result<Response<Full<Bytes>>, Rejection> {
+    match response {
+        PostResponse::Ok(body) => Ok(uncached_response("text/html", body)),
+        PostResponse::Rejected(rejection) => Err(rejection),
     }
 }
 
-fn uncached(content_type: &'static str, body: Bytes) -> Response<Full<Bytes>> {
-    let mut answer = Response::new(Full::new(body));
-    let headers = answer.headers_mut();
+fn uncached_response(content_type: &'static str, body: Bytes) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::new(body));
+    let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    answer
+    response
 }
 
 fn status(status: StatusCode) -> Response<Full<Bytes>> {
-    let mut answer = Response::new(Full::default());
-    *answer.status_mut() = status;
-    answer
+    let mut response = Response::new(Full::default());
+    *response.status_mut() = status;
+    response
 }
 
 /// A refusal for now: the client may come back after a while.
-fn passing(status: StatusCode, code: &str, message: &str, wait: Duration) -> Response<Full<Bytes>> {
-    let mut answer = json(
+fn retry_later_response(
+    status: StatusCode,
+    code: &str,
+    message: &str,
+    wait: Duration,
+) -> Response<Full<Bytes>> {
+    let mut response = json_response(
         status,
         format!("{{\"code\":\"{code}\",\"message\":\"{message}\"}}"),
     );
     let seconds = wait.as_secs_f64().ceil().max(1.0) as u64;
-    answer
+    response
         .headers_mut()
         .insert(RETRY_AFTER, HeaderValue::from(seconds));
-    answer
+    response
 }

@@ -26,17 +26,17 @@ use super::upgrade::is_upgrade;
 const MAX_HEADERS: usize = 64;
 
 /// What a connection began with.
-pub(crate) struct First {
+pub(crate) struct FirstRead {
     /// What was read.
     pub(crate) bytes: Bytes,
     /// The request, if it is a whole one for a WebSocket, and the length of its head.
     pub(crate) websocket: Option<(Box<Request<()>>, usize)>,
 }
 
-impl First {
+impl FirstRead {
     /// Looks at what the first read brought. A head has at most `limit` bytes.
-    pub(crate) fn of(bytes: &[u8], limit: usize) -> Self {
-        let head = websocket_request(&bytes[..bytes.len().min(limit)]);
+    pub(crate) fn parse(bytes: &[u8], limit: usize) -> Self {
+        let head = parse_websocket_request(&bytes[..bytes.len().min(limit)]);
         Self {
             bytes: Bytes::copy_from_slice(bytes),
             websocket: head.map(|(request, length)| (Box::new(request), length)),
@@ -45,7 +45,7 @@ impl First {
 }
 
 /// The request and the length of its head. What is not plainly right is left to hyper to refuse.
-fn websocket_request(bytes: &[u8]) -> Option<(Request<()>, usize)> {
+fn parse_websocket_request(bytes: &[u8]) -> Option<(Request<()>, usize)> {
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut parsed = httparse::Request::new(&mut headers);
     let httparse::Status::Complete(length) = parsed.parse(bytes).ok()? else {
@@ -55,22 +55,23 @@ fn websocket_request(bytes: &[u8]) -> Option<(Request<()>, usize)> {
         return None;
     }
     let mut request = Request::builder().uri(parsed.path?).body(()).ok()?;
-    let found = request.headers_mut();
-    found.reserve(parsed.headers.len());
+    let header_map = request.headers_mut();
+    header_map.reserve(parsed.headers.len());
     for header in parsed.headers.iter() {
         let name = HeaderName::from_bytes(header.name.as_bytes()).ok()?;
-        found.append(name, HeaderValue::from_bytes(header.value).ok()?);
+        header_map.append(name, HeaderValue::from_bytes(header.value).ok()?);
     }
-    let has_body = found.contains_key(CONTENT_LENGTH) || found.contains_key(TRANSFER_ENCODING);
-    (!has_body && is_upgrade(found)).then_some((request, length))
+    let has_body =
+        header_map.contains_key(CONTENT_LENGTH) || header_map.contains_key(TRANSFER_ENCODING);
+    (!has_body && is_upgrade(header_map)).then_some((request, length))
 }
 
 /// The head of an answer that has no body.
-pub(crate) fn encode<B>(answer: &Response<B>) -> Bytes {
-    let status = answer.status();
+pub(crate) fn encode_response_head<B>(response: &Response<B>) -> Bytes {
+    let status = response.status();
     let reason = status.canonical_reason().unwrap_or_default();
     let mut head = format!("HTTP/1.1 {} {reason}\r\n", status.as_str()).into_bytes();
-    for (name, value) in answer.headers() {
+    for (name, value) in response.headers() {
         head.extend_from_slice(name.as_str().as_bytes());
         head.extend_from_slice(b": ");
         head.extend_from_slice(value.as_bytes());
@@ -81,22 +82,22 @@ pub(crate) fn encode<B>(answer: &Response<B>) -> Bytes {
 }
 
 /// A stream of which the first bytes have been read already.
-pub(crate) struct Ahead<S = TcpStream> {
+pub(crate) struct PrefixedStream<S = TcpStream> {
     pub(crate) bytes: Bytes,
     pub(crate) stream: S,
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Ahead<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for PrefixedStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
+        buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.bytes.is_empty() {
-            return Pin::new(&mut self.stream).poll_read(cx, into);
+            return Pin::new(&mut self.stream).poll_read(cx, buf);
         }
-        let len = self.bytes.len().min(into.remaining());
-        into.put_slice(&self.bytes[..len]);
+        let len = self.bytes.len().min(buf.remaining());
+        buf.put_slice(&self.bytes[..len]);
         self.bytes.advance(len);
         if self.bytes.is_empty() {
             // An empty rest would keep the whole.
@@ -106,7 +107,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Ahead<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Ahead<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for PrefixedStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -139,21 +140,21 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Ahead<S> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{Just, any, proptest};
-    use tidings_bounds::{spoilt, within};
+    use tidings_bounds::{assert_memory_bound, mutated};
 
     use super::*;
 
-    const UPGRADE: &str = "GET /socket.io/?EIO=4&transport=websocket HTTP/1.1\r\nHost: a\r\n\
+    const UPGRADE_REQUEST: &str = "GET /socket.io/?EIO=4&transport=websocket HTTP/1.1\r\nHost: a\r\n\
         Connection: keep-alive, Upgrade\r\nUpgrade: websocket\r\nX-A: 1\r\nX-A: 2\r\n\r\n";
 
     fn is_websocket(text: &str) -> bool {
-        First::of(text.as_bytes(), 8192).websocket.is_some()
+        FirstRead::parse(text.as_bytes(), 8192).websocket.is_some()
     }
 
     #[test]
-    fn a_websockets_head_is_taken_whole() {
-        let text = format!("{UPGRADE}\x01\x02");
-        let first = First::of(text.as_bytes(), 8192);
+    fn parses_complete_websocket_request() {
+        let text = format!("{UPGRADE_REQUEST}\x01\x02");
+        let first = FirstRead::parse(text.as_bytes(), 8192);
         let (request, length) = first.websocket.unwrap();
         assert_eq!(request.uri().query(), Some("EIO=4&transport=websocket"));
         assert_eq!(request.headers().get_all("x-a").iter().count(), 2);
@@ -161,18 +162,18 @@ mod tests {
     }
 
     #[test]
-    fn all_else_is_left_to_hyper() {
-        assert!(is_websocket(UPGRADE));
+    fn other_requests_fall_back_to_hyper() {
+        assert!(is_websocket(UPGRADE_REQUEST));
         for other in [
-            &UPGRADE[..UPGRADE.len() - 1],
-            &UPGRADE.replace("GET", "POST"),
-            &UPGRADE.replace("HTTP/1.1", "HTTP/1.0"),
-            &UPGRADE.replace("Upgrade: websocket", "Upgrade: h2c"),
-            &UPGRADE.replace("X-A: 1", "Content-Length: 1"),
-            &UPGRADE.replace("X-A: 1", "Transfer-Encoding: chunked"),
-            &UPGRADE.replace("X-A: 1", "X A: 1"),
-            &UPGRADE.replace("X-A: 1", &"X-A: 1\r\n".repeat(MAX_HEADERS)),
-            &UPGRADE.replace("X-A: 1", &format!("X-A: {}", "x".repeat(8192))),
+            &UPGRADE_REQUEST[..UPGRADE_REQUEST.len() - 1],
+            &UPGRADE_REQUEST.replace("GET", "POST"),
+            &UPGRADE_REQUEST.replace("HTTP/1.1", "HTTP/1.0"),
+            &UPGRADE_REQUEST.replace("Upgrade: websocket", "Upgrade: h2c"),
+            &UPGRADE_REQUEST.replace("X-A: 1", "Content-Length: 1"),
+            &UPGRADE_REQUEST.replace("X-A: 1", "Transfer-Encoding: chunked"),
+            &UPGRADE_REQUEST.replace("X-A: 1", "X A: 1"),
+            &UPGRADE_REQUEST.replace("X-A: 1", &"X-A: 1\r\n".repeat(MAX_HEADERS)),
+            &UPGRADE_REQUEST.replace("X-A: 1", &format!("X-A: {}", "x".repeat(8192))),
             "",
         ] {
             assert!(!is_websocket(other), "{other}");
@@ -180,12 +181,12 @@ mod tests {
     }
 
     #[test]
-    fn an_answers_head_is_written_as_http() {
-        let answer = Response::builder()
+    fn encodes_response_head() {
+        let response = Response::builder()
             .status(101)
             .header("upgrade", "websocket")
             .body(());
-        let text = encode(&answer.unwrap());
+        let text = encode_response_head(&response.unwrap());
         assert_eq!(
             text,
             "HTTP/1.1 101 Switching Protocols\r\nupgrade: websocket\r\n\r\n"
@@ -194,13 +195,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_comes_takes_little_memory(bytes in spoilt(Just(UPGRADE.into()))) {
-            within(20, &bytes, || First::of(&bytes, 64 << 10).websocket.is_some());
+        fn memory_is_bounded_for_any_input(bytes in mutated(Just(UPGRADE_REQUEST.into()))) {
+            assert_memory_bound(20, &bytes, || FirstRead::parse(&bytes, 64 << 10).websocket.is_some());
         }
 
         #[test]
         fn never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200), limit in 0usize..300) {
-            let _ = First::of(&bytes, limit);
+            let _ = FirstRead::parse(&bytes, limit);
         }
     }
 }

@@ -10,7 +10,7 @@ use hyper::{Response, StatusCode};
 use serde::Serialize;
 use tidings_storage::{Health, mongo::MongoHealth};
 
-use super::public::json;
+use super::public::json_response;
 use crate::{node::Node, shard::context::Phase};
 pub(crate) use monitor::run as monitor;
 
@@ -65,9 +65,10 @@ const DEGRADATIONS: [Reason; 7] = [
         node.cluster_health.has_no_quorum.load(Relaxed)
     }),
     ("events_not_kept", |node| {
-        let failing = node.recovery.history().is_failing();
+        let failing = node.recovery.history().storage_failure();
         let is_failing = failing.is_some_and(|it| it.since.elapsed() >= GRACE_PERIOD);
-        node.recovery.is_on() && (is_failing || node.cluster_health.keeps_no_events.load(Relaxed))
+        node.recovery.is_enabled()
+            && (is_failing || node.cluster_health.is_not_committing.load(Relaxed))
     }),
     ("peer_unreachable", |node| {
         node.cluster_health.has_unlinked_peer.load(Relaxed)
@@ -80,9 +81,11 @@ const DEGRADATIONS: [Reason; 7] = [
         matches!(health, Some(MongoHealth::Degraded { .. }))
     }),
     ("missed_changes", |node| {
-        node.streams.iter().any(|it| it.lost_lately().is_some())
+        node.streams.iter().any(|it| it.recent_gap_ms().is_some())
     }),
-    ("no_certificate", |node| node.certificate.is_bare()),
+    ("no_certificate", |node| {
+        node.certificate.is_missing_or_invalid()
+    }),
 ];
 
 /// Returns the names of all reasons that a [`Report`] can have.
@@ -102,7 +105,7 @@ pub(crate) fn report(node: &Node) -> Report {
     let status = match (node.phase(), node.recovery.store().health()) {
         (Phase::Draining | Phase::Closed, _) => Status::Draining,
         (Phase::Ready, _) if node.is_stuck() => Status::Stuck,
-        (_, Health::Stuck(_)) => Status::Stuck,
+        (_, Health::Stalled(_)) => Status::Stuck,
         (_, Health::Failed(_)) => Status::Failed,
         (Phase::Starting, _) => {
             reasons.extend(node.relay().cluster().map(|_| NOT_JOINED));
@@ -121,7 +124,7 @@ pub(crate) fn report(node: &Node) -> Report {
 }
 
 /// The response of a health route.
-pub(crate) fn answer(node: &Node, probe: Probe) -> Response<Full<Bytes>> {
+pub(crate) fn respond(node: &Node, probe: Probe) -> Response<Full<Bytes>> {
     let report = report(node);
     let code = match (report.status, probe) {
         (Status::Ok | Status::Degraded, _)
@@ -131,5 +134,5 @@ pub(crate) fn answer(node: &Node, probe: Probe) -> Response<Full<Bytes>> {
             StatusCode::SERVICE_UNAVAILABLE
         }
     };
-    json(code, serde_json::json!(report).to_string())
+    json_response(code, serde_json::json!(report).to_string())
 }

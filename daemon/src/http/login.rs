@@ -12,7 +12,9 @@ use hyper::{
 use serde::Deserialize;
 use tidings_storage::Session;
 
-use super::public::{From, PublicRequest, error, json, not_allowed, not_found};
+use super::public::{
+    ClientInfo, PublicRequest, error_response, json_response, method_not_allowed, not_found,
+};
 use crate::{
     app::accounts::{AccountError, Accounts, SessionView},
     clock::now_ms,
@@ -21,19 +23,19 @@ use crate::{
     limits::{Limits, RetryAfter},
 };
 
-const LOGIN: &str = "/auth/login";
-const LOGOUT: &str = "/auth/logout";
+const LOGIN_PATH: &str = "/auth/login";
+const LOGOUT_PATH: &str = "/auth/logout";
 
-type Answer = Response<Full<Bytes>>;
+type LoginResponse = Response<Full<Bytes>>;
 
 /// Logs clients in and out.
 #[derive(Clone)]
-pub struct Login {
+pub struct LoginRoutes {
     accounts: Accounts,
     /// Counts attempts.
     limits: Limits,
     /// The name of the session cookie.
-    cookie: Arc<str>,
+    cookie_name: Arc<str>,
 }
 
 #[derive(Deserialize)]
@@ -45,7 +47,7 @@ struct Credentials {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-struct Named {
+struct LogoutRequest {
     #[serde(
         rename = "sessionID",
         deserialize_with = "tidings_base::id::deserialize"
@@ -55,114 +57,122 @@ struct Named {
     user_id: String,
 }
 
-impl Login {
+impl LoginRoutes {
     /// Logins to these accounts, counted against `limits`, kept in a cookie of this name.
-    pub fn new(accounts: Accounts, limits: Limits, cookie: String) -> Self {
+    pub fn new(accounts: Accounts, limits: Limits, cookie_name: String) -> Self {
         Self {
             accounts,
             limits,
-            cookie: cookie.into(),
+            cookie_name: cookie_name.into(),
         }
     }
 
     /// Whether a path is one of those answered here.
-    pub fn has(&self, path: &str) -> bool {
-        path == LOGIN || path == LOGOUT
+    pub fn has_path(&self, path: &str) -> bool {
+        path == LOGIN_PATH || path == LOGOUT_PATH
     }
 
     /// Answers a request to such a path.
-    pub fn answer(&self, request: PublicRequest) -> BoxFuture<Answer> {
+    pub fn reply(&self, request: PublicRequest) -> BoxFuture<LoginResponse> {
         let this = self.clone();
         Box::pin(async move {
             if request.method != Method::POST {
-                return not_allowed("POST", "this path allows POST only");
+                return method_not_allowed("POST", "this path allows POST only");
             }
             match request.path.as_str() {
-                LOGIN => this.login(&request).await,
-                LOGOUT => this.logout(&request).await,
+                LOGIN_PATH => this.login(&request).await,
+                LOGOUT_PATH => this.logout(&request).await,
                 _ => not_found(),
             }
         })
     }
 
-    async fn login(&self, request: &PublicRequest) -> Answer {
+    async fn login(&self, request: &PublicRequest) -> LoginResponse {
         // A form of another site cannot send this type, so it cannot log its visitor in as
         // somebody else.
         if !is_json(&request.headers) {
             let message = "the Content-Type must be application/json";
-            return error(
+            return error_response(
                 StatusCode::UNSUPPORTED_MEDIA_TYPE,
                 "unsupported_media_type",
                 message,
             );
         }
-        let allowed = "the body must be {\"username\", \"password\"}, both strings";
+        let message = "the body must be {\"username\", \"password\"}, both strings";
         let Ok(given) = serde_json::from_slice::<Credentials>(&request.body) else {
-            return error(StatusCode::BAD_REQUEST, "invalid_params", allowed);
+            return error_response(StatusCode::BAD_REQUEST, "invalid_params", message);
         };
         let now_ms = now_ms();
-        if let Err(after) = self.limits.login(request.from.ip, &given.username, now_ms) {
-            return limited(after);
+        if let Err(after) = self
+            .limits
+            .check_login(request.client.ip, &given.username, now_ms)
+        {
+            return rate_limited_response(after);
         }
         match self
             .accounts
             .login(&given.username, &given.password, now_ms)
             .await
         {
-            Ok(session) => self.welcome(&session, request.from, now_ms),
-            Err(refused) => {
-                let answer = failed(&refused);
-                if answer.status() == StatusCode::SERVICE_UNAVAILABLE {
-                    let (ip, name) = (request.from.ip, &given.username);
+            Ok(session) => self.session_response(&session, request.client, now_ms),
+            Err(account_error) => {
+                let response = account_error_response(&account_error);
+                if response.status() == StatusCode::SERVICE_UNAVAILABLE {
+                    let (ip, name) = (request.client.ip, &given.username);
                     self.limits.refund_login(ip, name, now_ms);
                 }
-                answer
+                response
             }
         }
     }
 
-    fn welcome(&self, session: &Session, from: From, now_ms: u64) -> Answer {
+    fn session_response(
+        &self,
+        session: &Session,
+        client: ClientInfo,
+        now_ms: u64,
+    ) -> LoginResponse {
         let cookie = SetCookie {
-            name: &self.cookie,
-            value: &self.accounts.keyring().now().sign(&session.id),
+            name: &self.cookie_name,
+            value: &self.accounts.keyring().load().sign(&session.id),
             max_age: Duration::from_millis(session.expires_ms.saturating_sub(now_ms)),
-            secure: from.secure,
+            secure: client.secure,
             same_site: SameSite::Lax,
         };
         let body = serde_json::to_string(&SessionView::from(session)).expect("it is plain text");
-        with_cookie(json(StatusCode::OK, body), &cookie)
+        with_cookie(json_response(StatusCode::OK, body), &cookie)
     }
 
     /// Ends the session that the body names, and that of the cookie. Which of them there were is
     /// not told.
-    async fn logout(&self, request: &PublicRequest) -> Answer {
-        let mut ended = self.cookie_sessions(&request.headers);
+    async fn logout(&self, request: &PublicRequest) -> LoginResponse {
+        let mut sessions = self.cookie_sessions(&request.headers);
         if !request.body.is_empty() {
-            let allowed = "the body must be {\"sessionID\", \"userId\"}, both strings, or empty";
-            let Ok(named) = serde_json::from_slice::<Named>(&request.body) else {
-                return error(StatusCode::BAD_REQUEST, "invalid_params", allowed);
+            let message = "the body must be {\"sessionID\", \"userId\"}, both strings, or empty";
+            let Ok(logout) = serde_json::from_slice::<LogoutRequest>(&request.body) else {
+                return error_response(StatusCode::BAD_REQUEST, "invalid_params", message);
             };
-            ended.push((named.session_id, Some(named.user_id)));
+            sessions.push((logout.session_id, Some(logout.user_id)));
         }
-        for (session, user) in ended {
+        for (session, user) in sessions {
             let user = user.as_deref();
-            if let Err(refused) = self.accounts.log_out(&session, user, now_ms()).await {
-                return failed(&refused);
+            if let Err(account_error) = self.accounts.log_out(&session, user, now_ms()).await {
+                return account_error_response(&account_error);
             }
         }
-        let mut answer = Response::new(Full::default());
-        *answer.status_mut() = StatusCode::NO_CONTENT;
+        let mut response = Response::new(Full::default());
+        *response.status_mut() = StatusCode::NO_CONTENT;
         with_cookie(
-            answer,
-            &SetCookie::removal(&self.cookie, request.from.secure),
+            response,
+            &SetCookie::removal(&self.cookie_name, request.client.secure),
         )
     }
 
     /// The sessions of the cookies with a right signature.
     fn cookie_sessions(&self, headers: &HeaderMap) -> Vec<(String, Option<String>)> {
         let header = cookies::header(headers).unwrap_or_default();
-        let values = cookies::values(&header, &self.cookie);
-        let sessions = values.filter_map(|value| self.accounts.keyring().now().verify(value));
+        let values = cookies::values(&header, &self.cookie_name);
+        let sessions = values.filter_map(|value| self.accounts.keyring().load().verify(value));
         sessions.map(|session| (session, None)).collect()
     }
 }
@@ -178,31 +188,31 @@ pub(super) fn is_json(headers: &HeaderMap) -> bool {
     given.trim().eq_ignore_ascii_case("application/json")
 }
 
-fn limited(after: RetryAfter) -> Answer {
+fn rate_limited_response(after: RetryAfter) -> LoginResponse {
     let message = "too many attempts to log in";
-    let mut answer = error(StatusCode::TOO_MANY_REQUESTS, "rate_limited", message);
-    answer
+    let mut response = error_response(StatusCode::TOO_MANY_REQUESTS, "rate_limited", message);
+    response
         .headers_mut()
         .insert(RETRY_AFTER, HeaderValue::from(after.seconds()));
-    answer
+    response
 }
 
-fn failed(refused: &AccountError) -> Answer {
-    let status = StatusCode::from_u16(refused.status()).expect("it names a status");
-    let mut answer = error(status, refused.code(), &refused.to_string());
+fn account_error_response(account_error: &AccountError) -> LoginResponse {
+    let status = StatusCode::from_u16(account_error.status()).expect("it names a status");
+    let mut response = error_response(status, account_error.code(), &account_error.to_string());
     if status == StatusCode::SERVICE_UNAVAILABLE {
-        answer
+        response
             .headers_mut()
             .insert(RETRY_AFTER, HeaderValue::from_static("1"));
     }
-    answer
+    response
 }
 
-fn with_cookie(mut answer: Answer, cookie: &SetCookie<'_>) -> Answer {
+fn with_cookie(mut response: LoginResponse, cookie: &SetCookie<'_>) -> LoginResponse {
     let cookie = HeaderValue::from_str(&cookie.to_string());
     let cookie = cookie.expect("its name is a token and its value is escaped");
-    answer.headers_mut().append(SET_COOKIE, cookie);
-    answer
+    response.headers_mut().append(SET_COOKIE, cookie);
+    response
 }
 
 #[cfg(test)]
@@ -210,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_json_counts_as_json() {
+    fn recognizes_json_content_type() {
         for (given, expected) in [
             (Some("application/json"), true),
             (Some("Application/JSON; charset=utf-8"), true),

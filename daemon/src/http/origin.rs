@@ -33,7 +33,7 @@ pub enum OriginRule {
     /// `https://app.example.com`, and nothing else.
     Exact(WebOrigin),
     /// `https://*.example.com`: every name below it, but not itself.
-    Below(WebOrigin),
+    Subdomains(WebOrigin),
 }
 
 /// An origin as RFC 6454 serialises it, in lower case, without the scheme's own port. Clients that
@@ -67,7 +67,7 @@ pub enum OriginVerdict {
     /// A listed page of another site: answer with [`OriginVerdict::cors`].
     Listed(HeaderValue),
     /// To be answered with 403, and without CORS headers.
-    Refused,
+    Rejected,
 }
 
 impl OriginPolicy {
@@ -86,13 +86,13 @@ impl OriginPolicy {
             return OriginVerdict::Same;
         };
         let (None, Ok(text)) = (lines.next(), line.to_str()) else {
-            return OriginVerdict::Refused;
+            return OriginVerdict::Rejected;
         };
         let origin = WebOrigin::from_str(text).ok();
         let host = headers.get(HOST).and_then(|host| host.to_str().ok());
         if origin
             .as_ref()
-            .is_some_and(|origin| origin.is_host(host, tls))
+            .is_some_and(|origin| origin.matches_host(host, tls))
         {
             return OriginVerdict::Same;
         }
@@ -103,14 +103,14 @@ impl OriginPolicy {
         if listed {
             OriginVerdict::Listed(line.clone())
         } else {
-            OriginVerdict::Refused
+            OriginVerdict::Rejected
         }
     }
 }
 
 /// A page that is refused, as the log may name it: what else its browser sent may be secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Page {
+pub struct RejectedOrigin {
     origin: Option<WebOrigin>,
     /// What its request is for, as far as this node knows.
     host: Option<WebOrigin>,
@@ -118,9 +118,9 @@ pub struct Page {
     pub differs_by_scheme: bool,
 }
 
-impl Page {
+impl RejectedOrigin {
     /// The page that sent a request; `tls` is as for [`OriginPolicy::check`].
-    pub fn of(headers: &HeaderMap, tls: bool) -> Self {
+    pub fn from_headers(headers: &HeaderMap, tls: bool) -> Self {
         let text = |name| {
             let value = headers.get(name)?;
             value.to_str().ok()
@@ -129,14 +129,16 @@ impl Page {
         let scheme = if tls { "https" } else { "http" };
         let host = text(HOST);
         Self {
-            differs_by_scheme: origin.as_ref().is_some_and(|it| it.is_host(host, !tls)),
+            differs_by_scheme: origin
+                .as_ref()
+                .is_some_and(|it| it.matches_host(host, !tls)),
             origin,
             host: host.and_then(|host| format!("{scheme}://{host}").parse().ok()),
         }
     }
 }
 
-impl Display for Page {
+impl Display for RejectedOrigin {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match &self.origin {
             Some(origin) => origin.write(f, "")?,
@@ -153,16 +155,16 @@ impl Display for Page {
 impl OriginVerdict {
     /// Whether the request may go on.
     pub fn is_allowed(&self) -> bool {
-        *self != Self::Refused
+        *self != Self::Rejected
     }
 
     /// Adds what a browser must see to give the answer to the page, and what keeps a cache from
     /// giving it to another page.
-    pub fn cors(&self, answer: &mut HeaderMap) {
-        answer.append(VARY, HeaderValue::from_static("Origin"));
+    pub fn add_cors_headers(&self, response: &mut HeaderMap) {
+        response.append(VARY, HeaderValue::from_static("Origin"));
         if let Self::Listed(origin) = self {
-            answer.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
-            answer.insert(
+            response.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
+            response.insert(
                 ACCESS_CONTROL_ALLOW_CREDENTIALS,
                 HeaderValue::from_static("true"),
             );
@@ -170,17 +172,17 @@ impl OriginVerdict {
     }
 
     /// Adds what answers a preflight, to go out with status 204 and no body.
-    pub fn preflight(&self, request: &HeaderMap, answer: &mut HeaderMap) {
-        self.cors(answer);
+    pub fn add_preflight_headers(&self, request: &HeaderMap, response: &mut HeaderMap) {
+        self.add_cors_headers(response);
         if matches!(self, Self::Listed(_)) {
-            let asked = request.get(ACCESS_CONTROL_REQUEST_HEADERS).cloned();
-            answer.insert(ACCESS_CONTROL_ALLOW_METHODS, PREFLIGHT_METHODS);
-            answer.insert(
+            let requested = request.get(ACCESS_CONTROL_REQUEST_HEADERS).cloned();
+            response.insert(ACCESS_CONTROL_ALLOW_METHODS, PREFLIGHT_METHODS);
+            response.insert(
                 ACCESS_CONTROL_ALLOW_HEADERS,
-                asked.unwrap_or(PREFLIGHT_HEADERS),
+                requested.unwrap_or(PREFLIGHT_HEADERS),
             );
-            answer.insert(ACCESS_CONTROL_MAX_AGE, PREFLIGHT_MAX_AGE);
-            answer.append(
+            response.insert(ACCESS_CONTROL_MAX_AGE, PREFLIGHT_MAX_AGE);
+            response.append(
                 VARY,
                 HeaderValue::from_static("Access-Control-Request-Headers"),
             );
@@ -195,7 +197,7 @@ impl OriginRule {
             Self::Null => text == "null",
             Self::File => text == "file://",
             Self::Exact(listed) => origin == Some(listed),
-            Self::Below(listed) => origin.is_some_and(|origin| origin.is_below(listed)),
+            Self::Subdomains(listed) => origin.is_some_and(|origin| origin.is_subdomain_of(listed)),
         }
     }
 }
@@ -207,7 +209,7 @@ impl Display for OriginRule {
             Self::Null => f.write_str("null"),
             Self::File => f.write_str("file://"),
             Self::Exact(origin) => origin.write(f, ""),
-            Self::Below(origin) => origin.write(f, "*."),
+            Self::Subdomains(origin) => origin.write(f, "*."),
         }
     }
 }
@@ -226,7 +228,7 @@ impl FromStr for OriginRule {
             Some((scheme, domain)) => {
                 let parent = WebOrigin::from_str(&format!("{scheme}://{domain}"));
                 parent
-                    .map(Self::Below)
+                    .map(Self::Subdomains)
                     .map_err(|_| OriginError(text.to_owned()))
             }
             None => text.parse().map(Self::Exact),
@@ -256,7 +258,7 @@ impl FromStr for WebOrigin {
 
 impl WebOrigin {
     /// Whether a page of this origin came from the host that the request names.
-    fn is_host(&self, host: Option<&str>, tls: bool) -> bool {
+    fn matches_host(&self, host: Option<&str>, tls: bool) -> bool {
         let scheme = if tls { "https" } else { "http" };
         let named = host.and_then(|host| host_and_port(host, default_port(scheme)));
         self.scheme == scheme
@@ -269,7 +271,7 @@ impl WebOrigin {
         port.map_or(Ok(()), |port| write!(f, ":{port}"))
     }
 
-    fn is_below(&self, parent: &Self) -> bool {
+    fn is_subdomain_of(&self, parent: &Self) -> bool {
         let names = self
             .host
             .strip_suffix(&parent.host)

@@ -73,38 +73,38 @@ use hyper::{HeaderMap, Request, body::Incoming, header::AUTHORIZATION, http::req
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::{body_budget::Bodies, public_state::Access};
+use super::{body_budget::BodyBudget, public_state::AccessPolicy};
 use crate::{
     app::{
         accounts::Accounts,
-        keys::{Caller, KeyRefusal, Scope},
+        keys::{Caller, KeyError, Scope},
     },
     clock::now_ms,
     config::{Channel, Config},
     http::health,
     node::Node,
     prometheus,
-    reloadable::Live,
+    reloadable::Reloadable,
 };
-use authorize::{By, Origin};
-use detached::Finish;
-use emit_command::{ID_HEADER, accept_id};
-use error::ApiRefusal;
-use idempotency::Repeats;
+use authorize::{PeerInfo, Principal};
+use detached::DetachOnDrop;
+use emit_command::{IDEMPOTENCY_KEY_HEADER, validate_idempotency_key};
+use error::ApiError;
+use idempotency::IdempotencyCache;
 use query::Query;
-pub(super) use response::JsonAnswer;
+pub(super) use response::JsonResponse;
 use response::Response;
-use routes::{Call, Params, Route};
-use status::Counts;
+use routes::{Operation, PathParams, Route};
+use status::ApiMetrics;
 
 /// What the API works on.
 pub(crate) struct Api {
     pub(super) node: Arc<Node>,
     pub(super) accounts: Accounts,
     /// Whom the public listener lets in.
-    access: Live<Access>,
+    access: Reloadable<AccessPolicy>,
     /// The channels, whose rooms typed emits go to.
-    channels: Live<BTreeMap<String, Channel>>,
+    channels: Reloadable<BTreeMap<String, Channel>>,
     /// The data folder, for backups.
     data_dir: PathBuf,
     /// Bytes in a body, or in a line of a stream.
@@ -112,17 +112,17 @@ pub(crate) struct Api {
     /// Bytes in the head of a request.
     header_limit: usize,
     /// Room for all of them.
-    bodies: Bodies,
+    body_budget: BodyBudget,
     /// Emits that carried an idempotency key.
-    repeats: Repeats,
+    idempotency: IdempotencyCache,
     /// What was asked and how it went.
-    counts: Counts,
+    metrics: ApiMetrics,
     /// What executors say of themselves.
-    executors: traders::Executors,
+    traders: traders::TraderRegistry,
     /// The path of Socket.IO on the public listener.
-    path: String,
+    socket_io_path: String,
     /// What a certificate from a CA is for, if there is to be one.
-    domain: Option<String>,
+    acme_domain: Option<String>,
     /// The way to whoever reads the settings anew.
     reload: Option<mpsc::Sender<reload::ReloadRequest>>,
 }
@@ -132,8 +132,8 @@ impl Api {
     pub(crate) fn new(
         node: Arc<Node>,
         accounts: Accounts,
-        channels: Live<BTreeMap<String, Channel>>,
-        access: Live<Access>,
+        channels: Reloadable<BTreeMap<String, Channel>>,
+        access: Reloadable<AccessPolicy>,
         config: &Config,
     ) -> Self {
         Self {
@@ -144,137 +144,139 @@ impl Api {
             data_dir: config.node.data_dir.clone(),
             body_limit: config.limits.api_body,
             header_limit: config.limits.header,
-            bodies: Bodies::new(config.limits.api_body),
-            repeats: Repeats::default(),
-            counts: Counts::default(),
-            executors: traders::Executors::default(),
-            path: config.listen.path.clone(),
-            domain: config.acme.domains.first().cloned(),
+            body_budget: BodyBudget::new(config.limits.api_body),
+            idempotency: IdempotencyCache::default(),
+            metrics: ApiMetrics::default(),
+            traders: traders::TraderRegistry::default(),
+            socket_io_path: config.listen.path.clone(),
+            acme_domain: config.acme.domains.first().cloned(),
             reload: None,
         }
     }
 }
 
 /// Answers a request on the private listener.
-async fn answer(
+async fn serve_request(
     api: Arc<Api>,
     request: Request<Incoming>,
-    from: Origin,
+    peer: PeerInfo,
     shutdown: CancellationToken,
 ) -> Response {
     let (head, mut body) = request.into_parts();
-    if let Some(file) = admin_page::answer(&head) {
+    if let Some(file) = admin_page::serve_asset(&head) {
         return file;
     }
     let has_no_key = !head.headers.contains_key(AUTHORIZATION);
-    let answered = match admit(&api, &head, from).await {
-        Ok(asked) => handle(api.clone(), asked, head, body, shutdown).await,
-        Err(refusal) => {
+    let result = match admit(&api, &head, peer).await {
+        Ok(admitted) => handle(api.clone(), admitted, head, body, shutdown).await,
+        Err(error) => {
             body::discard(&head.headers, &mut body).await;
-            Err(refusal)
+            Err(error)
         }
     };
-    let mut response = answered.unwrap_or_else(|refusal| refusal.response());
+    let mut response = result.unwrap_or_else(|error| error.http_response());
     if has_no_key && response.status() == hyper::StatusCode::UNAUTHORIZED {
-        link::tell_of_key(&api, from, response.headers_mut());
+        link::add_key_file_header(&api, peer, response.headers_mut());
     }
-    api.counts.request(response.status());
+    api.metrics.record_response(response.status());
     response
 }
 
 /// What is asked for, and by whom.
 struct ApiRequest {
     route: &'static Route,
-    params: Params,
+    params: PathParams,
     query: Query,
-    by: By,
-    from: Origin,
+    principal: Principal,
+    peer: PeerInfo,
 }
 
 /// What a request asks for, if its key or its session allows it.
-async fn admit(api: &Api, head: &Parts, from: Origin) -> Result<ApiRequest, ApiRefusal> {
+async fn admit(api: &Api, head: &Parts, peer: PeerInfo) -> Result<ApiRequest, ApiError> {
     let headers = head
         .headers
         .iter()
         .map(|(name, value)| name.as_str().len() + value.len() + 4);
     let target = head.uri.path_and_query().map_or(0, |it| it.as_str().len());
     if target + headers.sum::<usize>() > api.header_limit {
-        return Err(ApiRefusal::header_too_large(api.header_limit));
+        return Err(ApiError::header_too_large(api.header_limit));
     }
     let (route, params) = routes::find(head.method.as_str(), head.uri.path())?;
-    if route.call.is_login() {
-        authorize::own_origin(head)?;
+    if route.operation.is_login() {
+        authorize::require_same_origin(head)?;
     }
-    let by = authorize::enter(api, route, head, from).await?;
+    let principal = authorize::authorize_request(api, route, head, peer).await?;
     Ok(ApiRequest {
         route,
         params,
         query: route.query(head.uri.query())?,
-        by,
-        from,
+        principal,
+        peer,
     })
 }
 
 async fn handle(
     api: Arc<Api>,
-    asked: ApiRequest,
+    admitted: ApiRequest,
     head: Parts,
     body: Incoming,
     shutdown: CancellationToken,
-) -> Result<Response, ApiRefusal> {
+) -> Result<Response, ApiError> {
     let ApiRequest {
         route,
         params,
         query,
-        by,
-        from,
-    } = asked;
-    if route.call == Call::Link {
-        return link::answer(api, head, shutdown);
+        principal,
+        peer,
+    } = admitted;
+    if route.operation == Operation::Link {
+        return link::accept_link(api, head, shutdown);
     }
-    let id = head.headers.get(ID_HEADER);
+    let id = head.headers.get(IDEMPOTENCY_KEY_HEADER);
     let id = id.map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
-    if route.call == Call::EmitStream {
-        let id = id.map(|id| accept_id(ID_HEADER, id)).transpose()?;
-        let body = body::open(&head.headers, body).await?;
-        let (out, lines) = mpsc::channel(stream::PIECES);
+    if route.operation == Operation::EmitStream {
+        let id = id
+            .map(|id| validate_idempotency_key(IDEMPOTENCY_KEY_HEADER, id))
+            .transpose()?;
+        let body = body::open_stream(&head.headers, body).await?;
+        let (out, lines) = mpsc::channel(stream::MAX_BUFFERED_CHUNKS);
         tokio::spawn(stream::run(api, head.headers, id, body, out, shutdown));
-        return Ok(response::stream(lines));
+        return Ok(response::ndjson_stream(lines));
     }
-    let limit = match route.call.is_login() {
-        true => login::MAX_BODY.min(api.body_limit),
+    let limit = match route.operation.is_login() {
+        true => login::MAX_BODY_BYTES.min(api.body_limit),
         false => api.body_limit,
     };
-    let (body, taken) = body::read(&api.bodies, &head.headers, body, limit).await?;
-    if route.call.is_login() {
-        return login::answer(&api, route.call, &head, from, &body).await;
+    let (body, permit) = body::read(&api.body_budget, &head.headers, body, limit).await?;
+    if route.operation.is_login() {
+        return login::reply(&api, route.operation, &head, peer, &body).await;
     }
-    if route.call == Call::Backup {
-        return backup::answer(&api).await;
+    if route.operation == Operation::Backup {
+        return backup::respond(&api).await;
     }
     let work = async move {
-        let on = params.first().cloned();
-        let done = perform(&api, route.call, params, &query, id, body).await;
-        drop(taken);
-        authorize::note(&by, from, route, on.as_deref(), &done);
-        done
+        let target = params.first().cloned();
+        let result = dispatch(&api, route.operation, params, &query, id, body).await;
+        drop(permit);
+        authorize::log_admin_action(&principal, peer, route, target.as_deref(), &result);
+        result
     };
     // One that panics is a request that failed, not a connection.
-    let work = Finish::new(AssertUnwindSafe(work).catch_unwind());
-    work.await.unwrap_or_else(|_| Err(ApiRefusal::internal()))
+    let work = DetachOnDrop::new(AssertUnwindSafe(work).catch_unwind());
+    work.await.unwrap_or_else(|_| Err(ApiError::internal()))
 }
 
 /// Whether the key of a request has a scope.
-async fn authorize(api: &Api, scope: Scope, headers: &HeaderMap) -> Result<(), ApiRefusal> {
-    Ok(caller(api, headers).await?.require(scope)?)
+async fn authorize(api: &Api, scope: Scope, headers: &HeaderMap) -> Result<(), ApiError> {
+    Ok(authenticate(api, headers).await?.require(scope)?)
 }
 
 /// Whose key a request carries.
-async fn caller(api: &Api, headers: &HeaderMap) -> Result<Caller, KeyRefusal> {
+async fn authenticate(api: &Api, headers: &HeaderMap) -> Result<Caller, KeyError> {
     let header = headers
         .get(AUTHORIZATION)
         .and_then(|header| header.to_str().ok());
-    let token = header.and_then(bearer).ok_or(KeyRefusal::Unauthorized)?;
+    let token = header.and_then(bearer).ok_or(KeyError::Unauthorized)?;
     api.accounts.keys().verify(token, now_ms()).await
 }
 
@@ -285,81 +287,90 @@ fn bearer(header: &str) -> Option<&str> {
 }
 
 /// Does what is asked for at a route.
-async fn perform(
+async fn dispatch(
     api: &Arc<Api>,
-    call: Call,
-    params: Params,
+    operation: Operation,
+    params: PathParams,
     query: &Query,
     id: Option<String>,
     body: Bytes,
-) -> Result<Response, ApiRefusal> {
+) -> Result<Response, ApiError> {
     let param = |index: usize| params.get(index).map(String::as_str).unwrap_or_default();
-    let answer = match call {
-        Call::Health | Call::HealthReady | Call::HealthLive => {
-            let probe = match call {
-                Call::HealthLive => health::Probe::Liveness,
+    let response = match operation {
+        Operation::Health | Operation::HealthReady | Operation::HealthLive => {
+            let probe = match operation {
+                Operation::HealthLive => health::Probe::Liveness,
                 _ => health::Probe::Readiness,
             };
-            return Ok(health::answer(&api.node, probe).map(http_body_util::Either::Left));
+            return Ok(health::respond(&api.node, probe).map(http_body_util::Either::Left));
         }
-        Call::Metrics => {
-            return Ok(status::metrics(api).await.response_as(prometheus::TYPE));
+        Operation::Metrics => {
+            return Ok(status::get_metrics(api)
+                .await
+                .http_response_as(prometheus::CONTENT_TYPE));
         }
-        Call::HealthDetailed => status::detailed(api).await,
-        Call::Description => Ok(JsonAnswer::ok(&openapi::document())),
-        Call::Overview => overview::show(api).await,
-        Call::Executors => traders::show(api),
-        Call::Report => traders::report(api, param(0), &body),
-        Call::Flatten => traders::flatten(api, param(0), &body),
-        Call::Cluster => cluster::show(api).await,
-        Call::Slots => slots::show(api).await,
-        Call::Forget => slots::forget(api, param(0)).await,
-        Call::EmitStream | Call::Backup | Call::Link => {
+        Operation::HealthDetailed => status::get_detailed(api).await,
+        Operation::Description => Ok(JsonResponse::ok(&openapi::document())),
+        Operation::Overview => overview::get(api).await,
+        Operation::Executors => traders::list(api),
+        Operation::Report => traders::report(api, param(0), &body),
+        Operation::Flatten => traders::post_flatten(api, param(0), &body),
+        Operation::Cluster => cluster::get(api).await,
+        Operation::Slots => slots::get(api).await,
+        Operation::Forget => slots::forget_node(api, param(0)).await,
+        Operation::EmitStream | Operation::Backup | Operation::Link => {
             unreachable!("their answers come in pieces")
         }
-        Call::AdminLogin | Call::AdminLogout | Call::AdminSession | Call::RenewAdminSession => {
+        Operation::AdminLogin
+        | Operation::AdminLogout
+        | Operation::AdminSession
+        | Operation::RenewAdminSession => {
             unreachable!("they need the request's head")
         }
-        Call::Emit
-        | Call::EmitBatch
-        | Call::Portfolio
-        | Call::TradeExecuted
-        | Call::TradeFailed
-        | Call::Notice
-        | Call::Quote
-        | Call::UserQuote => emit_at(api, call, &params, id, &body).await,
-        Call::CreateSession => sessions::create(api, &body).await,
-        Call::Session => sessions::show(api, param(0)).await,
-        Call::DeleteSession => sessions::delete(api, param(0)).await,
-        Call::DeleteSessions => sessions::delete_all(api, param(0)).await,
-        Call::Rooms => inspect::rooms(api, query).await,
-        Call::Room => inspect::room(api, param(0), query).await,
-        Call::Presence => inspect::presence(api, param(0), query).await,
-        Call::History => history::show(api, param(0), query).await,
-        Call::Join => socket_actions::join(api, param(0), &body).await,
-        Call::Leave => socket_actions::leave(api, param(0), &body).await,
-        Call::Sockets => inspect::sockets(api, query).await,
-        Call::Socket => inspect::socket(api, param(0)).await,
-        Call::DisconnectSocket => socket_actions::disconnect_socket(api, param(0), &body).await,
-        Call::User => inspect::user(api, param(0), query).await,
-        Call::DisconnectUser => socket_actions::disconnect_user(api, param(0), &body).await,
+        Operation::Emit
+        | Operation::EmitBatch
+        | Operation::Portfolio
+        | Operation::TradeExecuted
+        | Operation::TradeFailed
+        | Operation::Notice
+        | Operation::Quote
+        | Operation::UserQuote => dispatch_emit(api, operation, &params, id, &body).await,
+        Operation::CreateSession => sessions::create(api, &body).await,
+        Operation::Session => sessions::get(api, param(0)).await,
+        Operation::DeleteSession => sessions::delete(api, param(0)).await,
+        Operation::DeleteSessions => sessions::delete_all(api, param(0)).await,
+        Operation::Rooms => inspect::rooms(api, query).await,
+        Operation::Room => inspect::room(api, param(0), query).await,
+        Operation::Presence => inspect::presence(api, param(0), query).await,
+        Operation::History => history::get(api, param(0), query).await,
+        Operation::Join => socket_actions::join(api, param(0), &body).await,
+        Operation::Leave => socket_actions::leave(api, param(0), &body).await,
+        Operation::Sockets => inspect::sockets(api, query).await,
+        Operation::Socket => inspect::socket(api, param(0)).await,
+        Operation::DisconnectSocket => {
+            socket_actions::disconnect_socket(api, param(0), &body).await
+        }
+        Operation::User => inspect::user(api, param(0), query).await,
+        Operation::DisconnectUser => socket_actions::disconnect_user(api, param(0), &body).await,
     };
-    answer.map(JsonAnswer::response)
+    response.map(JsonResponse::http_response)
 }
 
 /// Emits what is the whole body of a request.
-async fn emit_at(
+async fn dispatch_emit(
     api: &Arc<Api>,
-    call: Call,
-    params: &Params,
+    operation: Operation,
+    params: &PathParams,
     id: Option<String>,
     body: &[u8],
-) -> emit::Outcome {
-    let id = id.map(|id| accept_id(ID_HEADER, id)).transpose()?;
-    match call {
-        Call::Emit => emit::one(api, id, body).await,
-        Call::EmitBatch => emit::batch(api, id.as_deref(), body).await,
-        _ => trading_routes::answer(api, call, params, id, body).await,
+) -> emit::ApiResult {
+    let id = id
+        .map(|id| validate_idempotency_key(IDEMPOTENCY_KEY_HEADER, id))
+        .transpose()?;
+    match operation {
+        Operation::Emit => emit::emit_one(api, id, body).await,
+        Operation::EmitBatch => emit::emit_batch(api, id.as_deref(), body).await,
+        _ => trading_routes::handle(api, operation, params, id, body).await,
     }
 }
 
@@ -368,7 +379,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_come_after_the_scheme() {
+    fn parses_bearer_token() {
         for (header, token) in [
             ("Bearer tk_a_b", Some("tk_a_b")),
             ("bearer  tk", Some("tk")),

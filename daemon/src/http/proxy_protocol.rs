@@ -13,37 +13,37 @@ use tokio::{
 };
 
 use super::serve::Peer;
-use header::{Fault, LINE, Named};
+use header::{HeaderError, ProxyHeader, V1_MAX_LEN};
 
 /// How long a proxy may take for it.
-const PATIENCE: Duration = Duration::from_secs(5);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a connection of a proxy cannot be served.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Unnamed {
+pub(super) enum ProxyReadError {
     /// It ended before its first byte, or had none in time: a look whether the port is open.
     #[error("it said nothing")]
-    Silent,
+    NoData,
     /// It ended within the header, or that had no end in time.
     #[error("its header did not end")]
-    Cut,
+    Truncated,
     /// What it said is not allowed.
     #[error(transparent)]
-    Fault(#[from] Fault),
+    Invalid(#[from] HeaderError),
 }
 
 /// Takes the header off a stream of `proxy`, and no byte more. Gives who speaks from there on.
-pub(super) async fn peer(
+pub(super) async fn read_peer(
     stream: &mut (impl AsyncRead + Unpin),
     proxy: SocketAddr,
-) -> Result<Peer, Unnamed> {
-    let mut head = Vec::with_capacity(LINE);
-    let taken = timeout(PATIENCE, take(stream, &mut head)).await;
-    let Named { client, secure } = match taken {
-        Ok(Err(Unnamed::Fault(fault))) => return Err(fault.into()),
-        Ok(Err(_)) | Err(_) if head.is_empty() => return Err(Unnamed::Silent),
-        Ok(Err(_)) | Err(_) => return Err(Unnamed::Cut),
-        Ok(Ok(named)) => named,
+) -> Result<Peer, ProxyReadError> {
+    let mut head = Vec::with_capacity(V1_MAX_LEN);
+    let result = timeout(HEADER_TIMEOUT, read_header(stream, &mut head)).await;
+    let ProxyHeader { client, secure } = match result {
+        Ok(Err(ProxyReadError::Invalid(error))) => return Err(error.into()),
+        Ok(Err(_)) | Err(_) if head.is_empty() => return Err(ProxyReadError::NoData),
+        Ok(Err(_)) | Err(_) => return Err(ProxyReadError::Truncated),
+        Ok(Ok(parsed)) => parsed,
     };
     Ok(Peer {
         address: client.unwrap_or(proxy),
@@ -54,21 +54,24 @@ pub(super) async fn peer(
 }
 
 /// Whether a connection that begins so begins with a header.
-pub(super) fn is_header(bytes: &[u8]) -> bool {
-    const ENOUGH: usize = 6;
-    bytes.len() >= ENOUGH && header::may_begin(bytes)
+pub(super) fn starts_with_header(bytes: &[u8]) -> bool {
+    const MIN_PREFIX_LEN: usize = 6;
+    bytes.len() >= MIN_PREFIX_LEN && header::is_valid_prefix(bytes)
 }
 
 /// Reads a header into `head`, of which each byte is known to belong to it before it is read.
-async fn take(stream: &mut (impl AsyncRead + Unpin), head: &mut Vec<u8>) -> Result<Named, Unnamed> {
+async fn read_header(
+    stream: &mut (impl AsyncRead + Unpin),
+    head: &mut Vec<u8>,
+) -> Result<ProxyHeader, ProxyReadError> {
     loop {
-        let missing = header::missing(head)?;
+        let missing = header::bytes_needed(head)?;
         if missing == 0 {
             return Ok(header::parse(head)?);
         }
         let mut next = (&mut *stream).take(missing as u64);
         if matches!(next.read_buf(head).await, Ok(0) | Err(_)) {
-            return Err(Unnamed::Cut);
+            return Err(ProxyReadError::Truncated);
         }
     }
 }

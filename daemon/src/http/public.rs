@@ -14,10 +14,10 @@ use tokio::sync::oneshot;
 use super::{
     client_ip, engine,
     health::Probe,
-    origin::Page,
-    public_state::{Entrance, Front},
+    origin::RejectedOrigin,
+    public_state::{PublicContext, PublicState},
     serve::Peer,
-    upgrade::Purpose,
+    upgrade::UpgradeTarget,
 };
 use crate::{
     handler::BoxFuture,
@@ -26,11 +26,11 @@ use crate::{
 };
 
 /// Bytes in the body of a request to one of the application's own routes.
-const MAX_BODY: usize = 64 << 10;
+const MAX_BODY_BYTES: usize = 64 << 10;
 
 /// Where a request came from, as far as trusted proxies tell.
 #[derive(Clone, Copy, Debug)]
-pub struct From {
+pub struct ClientInfo {
     /// The client's address.
     pub ip: IpAddr,
     /// Whether the client used TLS.
@@ -49,46 +49,46 @@ pub struct PublicRequest {
     /// Its body.
     pub body: Bytes,
     /// Where it came from.
-    pub from: From,
+    pub client: ClientInfo,
 }
 
 /// What the application serves on the public listener beside Socket.IO and health. Runs on the
 /// control plane.
-pub trait Routes: Send + Sync + 'static {
+pub trait AppRoutes: Send + Sync + 'static {
     /// Whether there is anything at a path.
-    fn has(&self, path: &str) -> bool;
+    fn has_path(&self, path: &str) -> bool;
 
     /// Answers a request to such a path.
-    fn answer(&self, node: Arc<Node>, request: PublicRequest) -> BoxFuture<Response<Full<Bytes>>>;
+    fn reply(&self, node: Arc<Node>, request: PublicRequest) -> BoxFuture<Response<Full<Bytes>>>;
 }
 
 /// Answers a request on the public listener.
-pub(crate) async fn answer(
-    at: &Entrance,
+pub(crate) async fn reply(
+    ctx: &PublicContext,
     peer: Peer,
     request: Request<Incoming>,
 ) -> Response<Full<Bytes>> {
-    let (front, headers) = (&at.front, request.headers());
-    let engine = match route(front, request.uri().path()) {
-        Route::Health(probe) => return super::health::answer(&front.node, probe),
+    let (state, headers) = (&ctx.state, request.headers());
+    let engine = match route(state, request.uri().path()) {
+        Route::Health(probe) => return super::health::respond(&state.node, probe),
         Route::Starting => {
             let message = "this node has not joined its cluster yet";
-            return error(StatusCode::SERVICE_UNAVAILABLE, "unavailable", message);
+            return error_response(StatusCode::SERVICE_UNAVAILABLE, "unavailable", message);
         }
-        Route::Nothing => {
-            tell_of_path(front, peer, &request);
+        Route::NotFound => {
+            log_wrong_path(state, peer, &request);
             return not_found();
         }
         Route::Engine { raw } => Some(raw),
         Route::Application => None,
     };
-    let from = from(front, peer, headers);
-    let verdict = front.access.now().origins.check(headers, from.secure);
+    let client = resolve_client(state, peer, headers);
+    let verdict = state.access.load().origins.check(headers, client.secure);
     if !verdict.is_allowed() {
-        tell_of_page(&from, headers);
+        log_rejected_origin(&client, headers);
         return match engine {
-            Some(_) => engine::forbidden(&request),
-            None => error(
+            Some(_) => engine::forbidden_response(&request),
+            None => error_response(
                 StatusCode::FORBIDDEN,
                 "forbidden",
                 "this origin is not allowed",
@@ -96,39 +96,39 @@ pub(crate) async fn answer(
         };
     }
     if request.method() == Method::OPTIONS {
-        let mut answer = Response::new(Full::default());
-        *answer.status_mut() = StatusCode::NO_CONTENT;
-        verdict.preflight(headers, answer.headers_mut());
-        return answer;
+        let mut reply = Response::new(Full::default());
+        *reply.status_mut() = StatusCode::NO_CONTENT;
+        verdict.add_preflight_headers(headers, reply.headers_mut());
+        return reply;
     }
-    let mut answer = match engine {
-        Some(raw) => engine::answer(at, &from, raw, request).await,
-        None => application(at, from, request).await,
+    let mut reply = match engine {
+        Some(raw) => engine::handle_request(ctx, &client, raw, request).await,
+        None => serve_app_route(ctx, client, request).await,
     };
-    verdict.cors(answer.headers_mut());
-    answer
+    verdict.add_cors_headers(reply.headers_mut());
+    reply
 }
 
 /// Decides over a request for a WebSocket of which only the head is known: the answer, and what the
 /// WebSocket is for unless that is a refusal. Nothing if it is for another than Socket.IO's path.
 pub(crate) async fn upgrade(
-    at: &Entrance,
+    ctx: &PublicContext,
     peer: Peer,
     request: &Request<()>,
-) -> Option<(Response<Full<Bytes>>, Option<Purpose>)> {
-    let (front, headers) = (&at.front, request.headers());
-    let Route::Engine { raw } = route(front, request.uri().path()) else {
+) -> Option<(Response<Full<Bytes>>, Option<UpgradeTarget>)> {
+    let (state, headers) = (&ctx.state, request.headers());
+    let Route::Engine { raw } = route(state, request.uri().path()) else {
         return None;
     };
-    let from = from(front, peer, headers);
-    let verdict = front.access.now().origins.check(headers, from.secure);
+    let client = resolve_client(state, peer, headers);
+    let verdict = state.access.load().origins.check(headers, client.secure);
     if !verdict.is_allowed() {
-        tell_of_page(&from, headers);
-        return Some((engine::forbidden(request), None));
+        log_rejected_origin(&client, headers);
+        return Some((engine::forbidden_response(request), None));
     }
-    let (mut answer, purpose) = engine::upgrade(at, &from, raw, request).await;
-    verdict.cors(answer.headers_mut());
-    Some((answer, purpose))
+    let (mut response, purpose) = engine::upgrade(ctx, &client, raw, request).await;
+    verdict.add_cors_headers(response.headers_mut());
+    Some((response, purpose))
 }
 
 /// Whose a path is.
@@ -142,85 +142,89 @@ enum Route {
     },
     /// One of the application's own.
     Application,
-    Nothing,
+    NotFound,
 }
 
-fn route(front: &Front, path: &str) -> Route {
-    let settings = &front.settings;
+fn route(state: &PublicState, path: &str) -> Route {
+    let settings = &state.settings;
     let raw = settings.raw_path.as_deref();
-    let raw = raw.is_some_and(|raw| is_below(path, raw));
+    let raw = raw.is_some_and(|raw| matches_endpoint(path, raw));
     if path == "/health" || path == "/health/ready" {
         Route::Health(Probe::Readiness)
     } else if path == "/health/live" {
         Route::Health(Probe::Liveness)
-    } else if front.node.phase() == Phase::Starting {
+    } else if state.node.phase() == Phase::Starting {
         Route::Starting
-    } else if raw || is_below(path, &settings.path) {
+    } else if raw || matches_endpoint(path, &settings.path) {
         Route::Engine { raw }
-    } else if front.routes.has(path) {
+    } else if state.routes.has_path(path) {
         Route::Application
-    } else if front.node.local.backends.are_at(path) {
+    } else if state.node.local.linked_servers.serves_path(path) {
         Route::Engine { raw: false }
     } else {
-        Route::Nothing
+        Route::NotFound
     }
 }
 
-fn from(front: &Front, peer: Peer, headers: &HeaderMap) -> From {
+fn resolve_client(state: &PublicState, peer: Peer, headers: &HeaderMap) -> ClientInfo {
     let ip = peer.address.ip().to_canonical();
-    let direct = From {
+    let direct = ClientInfo {
         ip,
         secure: peer.secure,
     };
     if !peer.may_forward {
         return direct;
     }
-    let access = front.access.now();
-    let trust = &access.trust;
-    let named = trust.client_ip(ip, headers);
-    if named.is_err() {
-        rejection_log::refused(Cause::Headers, || {
-            format!("{ip} sent {}", client_ip::sent(headers))
+    let access = state.access.load();
+    let trust = &access.trusted_proxies;
+    let client_ip_result = trust.client_ip(ip, headers);
+    if client_ip_result.is_err() {
+        rejection_log::log_rejection(Cause::ConflictingClientIp, || {
+            format!("{ip} sent {}", client_ip::header_names(headers))
         });
     }
-    From {
-        ip: named.unwrap_or(ip),
+    ClientInfo {
+        ip: client_ip_result.unwrap_or(ip),
         secure: trust.client_tls(ip, headers).unwrap_or(peer.secure),
     }
 }
 
 /// Tells the log of a client of Socket.IO that looks for it elsewhere.
-fn tell_of_path<B>(front: &Front, peer: Peer, request: &Request<B>) {
+fn log_wrong_path<B>(state: &PublicState, peer: Peer, request: &Request<B>) {
     let uri = request.uri();
     if uri.query().is_some_and(|query| query.contains("EIO=")) {
-        rejection_log::refused(Cause::Path, || {
-            let from = from(front, peer, request.headers());
-            format!("{} from {}", rejection_log::shown(uri.path()), from.ip)
+        rejection_log::log_rejection(Cause::Path, || {
+            let client = resolve_client(state, peer, request.headers());
+            format!(
+                "{} from {}",
+                rejection_log::redact_path(uri.path()),
+                client.ip
+            )
         });
     }
 }
 
 /// Tells the log of a page that may not connect: its browser tells it nothing.
-fn tell_of_page(from: &From, headers: &HeaderMap) {
-    let page = Page::of(headers, from.secure);
-    let cause = match page.differs_by_scheme {
+fn log_rejected_origin(client: &ClientInfo, headers: &HeaderMap) {
+    let origin = RejectedOrigin::from_headers(headers, client.secure);
+    let cause = match origin.differs_by_scheme {
         true => Cause::Scheme,
         false => Cause::Origin,
     };
-    rejection_log::refused(cause, || format!("{page}, from {}", from.ip));
+    rejection_log::log_rejection(cause, || format!("{origin}, from {}", client.ip));
 }
 
 /// Lets the control plane answer.
-async fn application(
-    at: &Entrance,
-    from: From,
+async fn serve_app_route(
+    ctx: &PublicContext,
+    client: ClientInfo,
     request: Request<Incoming>,
 ) -> Response<Full<Bytes>> {
-    let node = at.front.node.clone();
+    let node = ctx.state.node.clone();
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
     let headers = request.headers().clone();
-    let Ok(body) = engine::body(request, MAX_BODY).await else {
-        return error(
+    let Ok(body) = engine::body(request, MAX_BODY_BYTES).await else {
+        return error_response(
             StatusCode::PAYLOAD_TOO_LARGE,
             "too_large",
             "the body has over 64 KiB",
@@ -231,59 +235,64 @@ async fn application(
         path,
         headers,
         body,
-        from,
+        client,
     };
-    let (reply, answer) = oneshot::channel();
-    let routes = at.front.routes.clone();
+    let (reply_tx, reply_rx) = oneshot::channel();
+    let routes = ctx.state.routes.clone();
     let work = {
         let node = node.clone();
         async move {
-            let _ = reply.send(routes.answer(node, request).await);
+            let _ = reply_tx.send(routes.reply(node, request).await);
         }
     };
-    let overloaded = || error(StatusCode::SERVICE_UNAVAILABLE, "unavailable", "overloaded");
+    let overloaded =
+        || error_response(StatusCode::SERVICE_UNAVAILABLE, "unavailable", "overloaded");
     if node.jobs.try_send(Box::pin(work)).is_err() {
         return overloaded();
     }
-    answer.await.unwrap_or_else(|_| overloaded())
+    reply_rx.await.unwrap_or_else(|_| overloaded())
 }
 
 /// Whether a path is an endpoint's: with or without its last slash.
-fn is_below(path: &str, endpoint: &str) -> bool {
+fn matches_endpoint(path: &str, endpoint: &str) -> bool {
     path == endpoint || path == endpoint.trim_end_matches('/')
 }
 
 /// A JSON answer that nobody may keep.
-pub(crate) fn json(status: StatusCode, body: impl Into<Bytes>) -> Response<Full<Bytes>> {
-    let mut answer = Response::new(Full::new(body.into()));
-    *answer.status_mut() = status;
-    let headers = answer.headers_mut();
+pub(crate) fn json_response(status: StatusCode, body: impl Into<Bytes>) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::new(body.into()));
+    *response.status_mut() = status;
+    let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    answer
+    response
 }
 
 /// An error as the HTTP API reports it.
-pub(crate) fn error(status: StatusCode, code: &str, message: &str) -> Response<Full<Bytes>> {
+pub(crate) fn error_response(
+    status: StatusCode,
+    code: &str,
+    message: &str,
+) -> Response<Full<Bytes>> {
     let body = serde_json::json!({ "error": { "code": code, "message": message } });
-    json(status, body.to_string())
+    json_response(status, body.to_string())
 }
 
 /// The path is there for these methods only.
-pub(super) fn not_allowed(allow: &'static str, message: &str) -> Response<Full<Bytes>> {
-    let mut answer = error(
+pub(super) fn method_not_allowed(allow: &'static str, message: &str) -> Response<Full<Bytes>> {
+    let mut response = error_response(
         StatusCode::METHOD_NOT_ALLOWED,
         "method_not_allowed",
         message,
     );
-    let headers = answer.headers_mut();
+    let headers = response.headers_mut();
     headers.insert(ALLOW, HeaderValue::from_static(allow));
-    answer
+    response
 }
 
 /// Nothing is there.
 pub(crate) fn not_found() -> Response<Full<Bytes>> {
-    error(
+    error_response(
         StatusCode::NOT_FOUND,
         "not_found",
         "there is nothing at this path",

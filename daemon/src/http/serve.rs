@@ -19,24 +19,24 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 
 use super::{
-    first_request::{self, Ahead, First},
-    proxy_protocol::{self, Unnamed},
+    first_request::{self, FirstRead, PrefixedStream},
+    proxy_protocol::{self, ProxyReadError},
     public,
-    public_state::Entrance,
-    upgrade::{self, Purpose},
+    public_state::PublicContext,
+    upgrade::{self, UpgradeTarget},
 };
 use crate::{
     acme,
-    rejection_log::{Cause, refused},
+    rejection_log::{Cause, log_rejection},
     shard::{
-        command::{OpenStream, Way},
+        command::{Ingress, OpenStreamGuard},
         thread::Shard,
     },
-    transport::websocket::{Detached, Stream},
+    transport::websocket::{DetachedWebSocket, Stream},
 };
 
 /// How long a peer may take for the TLS handshake.
-const TLS_TIMEOUT: Duration = Duration::from_secs(10);
+const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a peer may take for the head of its first request, from when bytes can come.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -57,34 +57,34 @@ pub(crate) struct Peer {
 }
 
 /// Counts a request while it is being answered, so that a drain can wait for the answer.
-struct Answering<'a>(&'a Shard);
+struct RequestGuard<'a>(&'a Shard);
 
-impl<'a> Answering<'a> {
+impl<'a> RequestGuard<'a> {
     fn new(shard: &'a Shard) -> Self {
         shard.requests.set(shard.requests.get() + 1);
         Self(shard)
     }
 }
 
-impl Drop for Answering<'_> {
+impl Drop for RequestGuard<'_> {
     fn drop(&mut self) {
         self.0.requests.set(self.0.requests.get() - 1);
     }
 }
 
 /// Serves one accepted connection until it ends or is a WebSocket. `stream` is non-blocking.
-pub(crate) async fn connection(
-    at: Entrance,
+pub(crate) async fn serve_connection(
+    ctx: PublicContext,
     stream: std::net::TcpStream,
     address: SocketAddr,
-    way: Way,
+    ingress: Ingress,
 ) {
     // It counts for as long as HTTP or a tunnel holds it; a WebSocket counts as a connection.
-    let _counted = OpenStream::counted(at.shard.state.borrow().load.clone());
+    let _counted = OpenStreamGuard::already_counted(ctx.shard.state.borrow().metrics.clone());
     let Ok(mut stream) = TcpStream::from_std(stream) else {
         return;
     };
-    let is_quic = way == Way::Quic;
+    let is_quic = ingress == Ingress::Quic;
     let mut peer = Peer {
         address,
         secure: is_quic,
@@ -92,122 +92,126 @@ pub(crate) async fn connection(
         may_forward: !is_quic,
     };
     if is_quic {
-        return plain(&at, stream, peer).await;
+        return serve_plaintext(&ctx, stream, peer).await;
     }
     let is_proxied = {
-        let access = at.front.access.now();
-        access.proxy_protocol && access.trust.has(address.ip())
+        let access = ctx.state.access.load();
+        access.proxy_protocol && access.trusted_proxies.contains(address.ip())
     };
     if is_proxied {
-        peer = match proxy_protocol::peer(&mut stream, address).await {
-            Ok(named) => named,
-            Err(Unnamed::Silent) => return,
-            Err(why) => {
-                let example = || format!("{}: {why}", address.ip());
-                return refused(Cause::NoProxyHeader, example);
+        peer = match proxy_protocol::read_peer(&mut stream, address).await {
+            Ok(client) => client,
+            Err(ProxyReadError::NoData) => return,
+            Err(error) => {
+                let example = || format!("{}: {error}", address.ip());
+                return log_rejection(Cause::MissingProxyHeader, example);
             }
         };
     }
     // What hyper keeps is large, and most connections need none of it.
-    match &at.front.node.certificate.shown {
-        None => plain(&at, stream, peer).await,
-        Some(tls) => Box::pin(encrypted(&at, &tls.keep().acceptor, stream, peer)).await,
+    match &ctx.state.node.certificate.current {
+        None => serve_plaintext(&ctx, stream, peer).await,
+        Some(tls) => Box::pin(serve_tls(&ctx, &tls.load_full().acceptor, stream, peer)).await,
     }
 }
 
 /// Tells the log of a proxy that names its clients by the PROXY protocol and is not asked to.
-fn look_for_proxy(first: &[u8], peer: Peer) {
-    if proxy_protocol::is_header(first) {
-        refused(Cause::ProxyHeader, || peer.address.ip().to_string());
+fn warn_if_proxy_header(first: &[u8], peer: Peer) {
+    if proxy_protocol::starts_with_header(first) {
+        log_rejection(Cause::UnexpectedProxyHeader, || {
+            peer.address.ip().to_string()
+        });
     }
 }
 
-async fn plain(at: &Entrance, mut stream: TcpStream, peer: Peer) {
-    let head_by = Instant::now() + HEADER_TIMEOUT;
-    let limit = at.front.settings.header;
-    let first = at
+async fn serve_plaintext(ctx: &PublicContext, mut stream: TcpStream, peer: Peer) {
+    let header_deadline = Instant::now() + HEADER_TIMEOUT;
+    let limit = ctx.state.settings.max_header_bytes;
+    let first = ctx
         .shard
-        .read_once(&mut stream, |bytes| First::of(bytes, limit));
-    let Ok(Some(First { bytes, websocket })) = timeout_at(head_by, first).await else {
+        .read_once(&mut stream, |bytes| FirstRead::parse(bytes, limit));
+    let Ok(Some(FirstRead { bytes, websocket })) = timeout_at(header_deadline, first).await else {
         return;
     };
-    look_for_proxy(&bytes, peer);
-    let mut refusal = None;
+    warn_if_proxy_header(&bytes, peer);
+    let mut rejection = None;
     if let Some((request, length)) = websocket
-        && let Some((answer, purpose)) = public::upgrade(at, peer, &request).await
+        && let Some((response, purpose)) = public::upgrade(ctx, peer, &request).await
     {
         if let Some(purpose) = purpose {
-            let answer = first_request::encode(&answer);
-            let answer = match purpose {
-                Purpose::Open { .. } => Some(answer),
+            let response = first_request::encode_response_head(&response);
+            let response = match purpose {
+                UpgradeTarget::Open { .. } => Some(response),
                 // The first bytes on a fresh stream; if it does not take them, it is broken.
-                Purpose::Upgrade { .. } | Purpose::Tunnel(_) => match stream.try_write(&answer) {
-                    Ok(written) if written == answer.len() => None,
-                    _ => return,
-                },
+                UpgradeTarget::Upgrade { .. } | UpgradeTarget::Tunnel(_) => {
+                    match stream.try_write(&response) {
+                        Ok(written) if written == response.len() => None,
+                        _ => return,
+                    }
+                }
             };
             let purpose = match purpose {
-                Purpose::Tunnel(tunnel) => {
+                UpgradeTarget::Tunnel(tunnel) => {
                     let bytes = bytes.slice(length..);
-                    let join = tunnel.join(Ahead { bytes, stream });
-                    return Box::pin(at.shard.carry(join)).await;
+                    let join = tunnel.splice(PrefixedStream { bytes, stream });
+                    return Box::pin(ctx.shard.run_tunnel(join)).await;
                 }
                 other => other,
             };
-            let detached = Detached {
-                stream: Stream::Here(stream),
+            let detached = DetachedWebSocket {
+                stream: Stream::Registered(stream),
                 tls: None,
                 read_ahead: bytes[length..].to_vec(),
             };
-            return upgrade::assign(&at.shard, purpose, answer, detached).await;
+            return upgrade::attach_websocket(&ctx.shard, purpose, response, detached).await;
         }
-        refusal = Some(answer);
+        rejection = Some(response);
     }
-    let io = TokioIo::new(Ahead { bytes, stream });
-    Box::pin(serve(at, io, peer, head_by, refusal)).await;
+    let io = TokioIo::new(PrefixedStream { bytes, stream });
+    Box::pin(serve_with_hyper(ctx, io, peer, header_deadline, rejection)).await;
 }
 
-async fn encrypted(at: &Entrance, acceptor: &TlsAcceptor, stream: TcpStream, peer: Peer) {
+async fn serve_tls(ctx: &PublicContext, acceptor: &TlsAcceptor, stream: TcpStream, peer: Peer) {
     let handshake = async {
         let mut first = [0; 16];
         let len = stream.peek(&mut first).await?;
-        look_for_proxy(&first[..len], peer);
+        warn_if_proxy_header(&first[..len], peer);
         acceptor.accept(stream).await
     };
-    if let Ok(Ok(stream)) = timeout(TLS_TIMEOUT, handshake).await {
+    if let Ok(Ok(stream)) = timeout(TLS_HANDSHAKE_TIMEOUT, handshake).await {
         // A CA has seen in the handshake what it came for.
-        if stream.get_ref().1.alpn_protocol() == Some(acme::PROTOCOL) {
+        if stream.get_ref().1.alpn_protocol() == Some(acme::ACME_TLS_ALPN) {
             return;
         }
         let peer = Peer {
             secure: true,
             ..peer
         };
-        let head_by = Instant::now() + HEADER_TIMEOUT;
-        serve(at, TokioIo::new(stream), peer, head_by, None).await;
+        let header_deadline = Instant::now() + HEADER_TIMEOUT;
+        serve_with_hyper(ctx, TokioIo::new(stream), peer, header_deadline, None).await;
     }
 }
 
 /// Lets hyper serve, if the head of a request has come by `head_by`. `first` is the answer to the
 /// first request, where that is decided already.
-async fn serve<I>(
-    at: &Entrance,
+async fn serve_with_hyper<I>(
+    ctx: &PublicContext,
     io: I,
     peer: Peer,
-    head_by: Instant,
-    first: Option<Response<Full<Bytes>>>,
+    header_deadline: Instant,
+    first_response: Option<Response<Full<Bytes>>>,
 ) where
     I: Read + Write + Unpin + Send + 'static,
 {
-    let (first, asked) = (Cell::new(first), Cell::new(false));
+    let (first_response, got_request) = (Cell::new(first_response), Cell::new(false));
     let service = service_fn(|request| {
-        asked.set(true);
-        let (at, first) = (at.clone(), first.take());
+        got_request.set(true);
+        let (ctx, first_response) = (ctx.clone(), first_response.take());
         async move {
-            let _answering = Answering::new(&at.shard);
-            Ok::<_, Infallible>(match first {
-                Some(answer) => answer,
-                None => public::answer(&at, peer, request).await,
+            let _request_guard = RequestGuard::new(&ctx.shard);
+            Ok::<_, Infallible>(match first_response {
+                Some(response) => response,
+                None => public::reply(&ctx, peer, request).await,
             })
         }
     });
@@ -215,14 +219,14 @@ async fn serve<I>(
         http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(IDLE_TIMEOUT)
-            .max_buf_size(at.front.settings.header.max(8192))
+            .max_buf_size(ctx.state.settings.max_header_bytes.max(8192))
             .half_close(false)
             .serve_connection(io, service)
             .with_upgrades()
     );
     // Hyper's own limit begins when hyper does, which is after the first bytes. A connection that
     // breaks concerns nobody but its client, which sees it.
-    if timeout_at(head_by, &mut serving).await.is_err() && asked.get() {
+    if timeout_at(header_deadline, &mut serving).await.is_err() && got_request.get() {
         let _ = serving.await;
     }
 }

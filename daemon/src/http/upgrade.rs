@@ -18,18 +18,18 @@ use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
-use super::first_request::Ahead;
+use super::first_request::PrefixedStream;
 use crate::{
     handler::Handshake,
-    ids::Place,
+    ids::ConnectionLocation,
     protocol::reason::Transport,
     relay::Tunnel,
     shard::{
-        command::{Command, OpenStream},
-        connection::Terms,
+        command::{Command, OpenStreamGuard},
+        connection::RateLimitClass,
         thread::Shard,
     },
-    transport::websocket::{Detached, Stream},
+    transport::websocket::{DetachedWebSocket, Stream},
 };
 
 /// Whether a request asks for a WebSocket.
@@ -49,26 +49,26 @@ pub(crate) fn accept(headers: &HeaderMap) -> Option<Response<Full<Bytes>>> {
     if version != "13" {
         return None;
     }
-    let mut answer = Response::builder()
+    let mut response = Response::builder()
         .status(StatusCode::SWITCHING_PROTOCOLS)
         .header(CONNECTION, "Upgrade")
         .header(UPGRADE, "websocket")
         .header(SEC_WEBSOCKET_ACCEPT, derive_accept_key(key.as_bytes()));
     // A browser that offered some and is given none ends the connection.
     if let Some(protocol) = tokens(headers, SEC_WEBSOCKET_PROTOCOL.as_str()).next() {
-        answer = answer.header(SEC_WEBSOCKET_PROTOCOL, protocol);
+        response = response.header(SEC_WEBSOCKET_PROTOCOL, protocol);
     }
-    answer.body(Full::default()).ok()
+    response.body(Full::default()).ok()
 }
 
 /// What the WebSocket is for.
-pub(crate) enum Purpose {
+pub(crate) enum UpgradeTarget {
     /// A new connection.
     Open {
         raw: bool,
         handshake: Arc<Handshake>,
         /// On what terms its address may open it.
-        terms: Terms,
+        rate_limit_class: RateLimitClass,
     },
     /// The new transport of a connection that polls.
     Upgrade { sid: String },
@@ -77,57 +77,63 @@ pub(crate) enum Purpose {
 }
 
 /// Takes the stream over from hyper once it has written the answer.
-pub(crate) fn take_over(shard: Rc<Shard>, request: Request<Incoming>, purpose: Purpose) {
+pub(crate) fn spawn_upgrade(shard: Rc<Shard>, request: Request<Incoming>, target: UpgradeTarget) {
     tokio::task::spawn_local(async move {
         let Ok(upgraded) = hyper::upgrade::on(request).await else {
             return;
         };
-        if let Purpose::Tunnel(tunnel) = purpose {
-            let _counted = OpenStream::new(shard.state.borrow().load.clone());
-            let join = tunnel.join(TokioIo::new(upgraded));
-            return shard.carry(join).await;
+        if let UpgradeTarget::Tunnel(tunnel) = target {
+            let _counted = OpenStreamGuard::new(shard.state.borrow().metrics.clone());
+            let join = tunnel.splice(TokioIo::new(upgraded));
+            return shard.run_tunnel(join).await;
         }
         if let Some(detached) = detach(upgraded) {
-            assign(&shard, purpose, None, detached).await;
+            attach_websocket(&shard, target, None, detached).await;
         }
     });
 }
 
 /// Gives a WebSocket to its connection. `answer` is the head that the client of a new one still has
 /// to get.
-pub(crate) async fn assign(
+pub(crate) async fn attach_websocket(
     shard: &Rc<Shard>,
-    purpose: Purpose,
-    answer: Option<Bytes>,
-    detached: Detached,
+    target: UpgradeTarget,
+    response: Option<Bytes>,
+    detached: DetachedWebSocket,
 ) {
-    match purpose {
-        Purpose::Open {
+    match target {
+        UpgradeTarget::Open {
             raw,
             handshake,
-            terms,
+            rate_limit_class,
         } => {
             let opened = {
                 let mut state = shard.state.borrow_mut();
-                let key = state.open(Transport::WebSocket, raw, handshake, terms, answer);
+                let key = state.open(
+                    Transport::WebSocket,
+                    raw,
+                    handshake,
+                    rate_limit_class,
+                    response,
+                );
                 state.attach(key, detached).map(|id| (key, id))
             };
             if let Some((key, id)) = opened {
-                shard.read(key, id);
+                shard.spawn_reader(key, id);
             }
         }
-        Purpose::Upgrade { sid } => upgrade(shard, &sid, detached).await,
+        UpgradeTarget::Upgrade { sid } => move_to_owner_shard(shard, &sid, detached).await,
         // It is not for a connection of this node.
-        Purpose::Tunnel(_) => {}
+        UpgradeTarget::Tunnel(_) => {}
     }
 }
 
 /// Carries a WebSocket to the shard of its connection.
-async fn upgrade(shard: &Rc<Shard>, sid: &str, detached: Detached) {
-    match shard.plane.place(sid) {
-        Ok(Place::Here(owner)) if owner == shard.index => shard.adopt(sid, detached),
-        Ok(Place::Here(owner)) => {
-            let Ok(detached) = detached.loosen() else {
+async fn move_to_owner_shard(shard: &Rc<Shard>, sid: &str, detached: DetachedWebSocket) {
+    match shard.plane.location(sid) {
+        Ok(ConnectionLocation::Local(owner)) if owner == shard.index => shard.adopt(sid, detached),
+        Ok(ConnectionLocation::Local(owner)) => {
+            let Ok(detached) = detached.deregister() else {
                 return;
             };
             let adopt = Command::Adopt {
@@ -136,18 +142,18 @@ async fn upgrade(shard: &Rc<Shard>, sid: &str, detached: Detached) {
             };
             let _ = shard.plane.shards[owner].mailbox.send(adopt).await;
         }
-        Ok(Place::There(_)) | Err(_) => {}
+        Ok(ConnectionLocation::Remote(_)) | Err(_) => {}
     }
 }
 
 /// Gets the stream back from hyper.
-fn detach(upgraded: Upgraded) -> Option<Detached> {
-    match upgraded.downcast::<TokioIo<Ahead>>() {
+fn detach(upgraded: Upgraded) -> Option<DetachedWebSocket> {
+    match upgraded.downcast::<TokioIo<PrefixedStream>>() {
         Ok(parts) => {
-            let Ahead { bytes, stream } = parts.io.into_inner();
+            let PrefixedStream { bytes, stream } = parts.io.into_inner();
             let read_ahead = [&parts.read_buf[..], &bytes].concat();
-            Some(Detached {
-                stream: Stream::Here(stream),
+            Some(DetachedWebSocket {
+                stream: Stream::Registered(stream),
                 tls: None,
                 read_ahead,
             })
@@ -155,8 +161,8 @@ fn detach(upgraded: Upgraded) -> Option<Detached> {
         Err(upgraded) => {
             let parts = upgraded.downcast::<TokioIo<TlsStream<TcpStream>>>().ok()?;
             let (stream, tls) = parts.io.into_inner().into_inner();
-            Some(Detached {
-                stream: Stream::Here(stream),
+            Some(DetachedWebSocket {
+                stream: Stream::Registered(stream),
                 tls: Some(Box::new(tls)),
                 read_ahead: parts.read_buf.into(),
             })

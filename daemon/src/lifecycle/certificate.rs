@@ -6,87 +6,90 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
 use crate::{
-    config::Tls,
+    config::TlsPaths,
     node::Node,
-    tls::{self, Marks, Shown, TlsError},
+    tls::{self, FileStamps, ServerCert, TlsError},
 };
 
 /// How often the files are looked at.
-pub(super) const LOOK_EVERY: Duration = Duration::from_secs(5);
+pub(super) const CERT_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long files that cannot be used may be half written before the log says so.
-const HALF_WRITTEN: Duration = Duration::from_secs(12);
+const PARTIAL_WRITE_GRACE: Duration = Duration::from_secs(12);
 
 /// How long a disk may take.
-const DEADLINE: Duration = Duration::from_secs(4);
+const READ_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// What is known of the files.
 #[derive(Default)]
-pub(super) struct Files {
+pub(super) struct CertificateWatcher {
     /// Those that cannot be used: as they are, since when, and whether that was said.
-    failed: Option<(Marks, Instant, bool)>,
+    last_failure: Option<(FileStamps, Instant, bool)>,
     /// They are being read.
-    reading: Option<JoinHandle<Option<Read>>>,
+    pending_read: Option<JoinHandle<Option<ReadResult>>>,
 }
 
 /// Files that are not those shown, and what is in them.
-type Read = (Marks, Result<Option<Shown>, TlsError>);
+type ReadResult = (FileStamps, Result<Option<ServerCert>, TlsError>);
 
-impl Files {
+impl CertificateWatcher {
     /// Shows what the files hold if they have changed. What cannot be used is tried again with each
     /// look, and the old certificate stays.
-    pub(super) async fn look(&mut self, tls: Option<&Tls>, node: &Node) {
-        let (Some(tls), Some(shown)) = (tls.cloned(), &node.certificate.shown) else {
+    pub(super) async fn poll(&mut self, tls: Option<&TlsPaths>, node: &Node) {
+        let (Some(tls), Some(served)) = (tls.cloned(), &node.certificate.current) else {
             return;
         };
-        let before = shown.now().files;
-        let read = self.reading.get_or_insert_with(|| {
+        let before = served.load().file_stamps;
+        let read = self.pending_read.get_or_insert_with(|| {
             tokio::task::spawn_blocking(move || {
-                let found = Marks::of(&tls);
+                let found = FileStamps::read(&tls);
                 (found != before).then(|| (found, tls::acceptor(Some(&tls))))
             })
         });
         // Where a disk hangs one thread waits for it, however often it is looked at.
-        let Ok(read) = tokio::time::timeout(DEADLINE, read).await else {
+        let Ok(read) = tokio::time::timeout(READ_TIMEOUT, read).await else {
             return;
         };
-        self.reading = None;
+        self.pending_read = None;
         let Ok(changed) = read else { return };
         let Some((found, read)) = changed else {
-            self.failed = None;
-            node.certificate.figures.mended();
+            self.last_failure = None;
+            node.certificate.metrics.clear_unusable();
             return;
         };
         match read {
             Ok(Some(renewed)) => {
-                self.failed = None;
-                show(node, renewed);
+                self.last_failure = None;
+                install_certificate(node, renewed);
             }
             Ok(None) => {}
-            Err(error) => self.cannot(found, &error, node),
+            Err(error) => self.record_failure(found, &error, node),
         }
     }
 
-    fn cannot(&mut self, found: Marks, error: &TlsError, node: &Node) {
-        let (since, mut said) = match self.failed {
-            Some((marks, since, said)) if marks == found => (since, said),
+    fn record_failure(&mut self, found: FileStamps, error: &TlsError, node: &Node) {
+        let (since, mut is_logged) = match self.last_failure {
+            Some((marks, since, is_logged)) if marks == found => (since, is_logged),
             _ => (Instant::now(), false),
         };
-        if !said && since.elapsed() >= HALF_WRITTEN {
-            said = true;
-            node.certificate.figures.failed();
+        if !is_logged && since.elapsed() >= PARTIAL_WRITE_GRACE {
+            is_logged = true;
+            node.certificate.metrics.record_failure();
             tracing::error!(%error, "the renewed certificate cannot be used; the old one is shown");
         }
-        self.failed = Some((found, since, said));
+        self.last_failure = Some((found, since, is_logged));
     }
 }
 
-fn show(node: &Node, renewed: Shown) {
-    let (starts, expires) = renewed.lifetime.map(|it| (it.from, it.until)).unzip();
+fn install_certificate(node: &Node, renewed: ServerCert) {
+    let (starts, expires) = renewed
+        .validity
+        .map(|it| (it.not_before, it.not_after))
+        .unzip();
     tracing::info!(
         starts,
         expires,
         "the certificate's files have changed; the new one is shown"
     );
-    node.certificate.show(renewed);
+    node.certificate.install(renewed);
 }

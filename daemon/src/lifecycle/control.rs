@@ -5,35 +5,37 @@ use std::{io, thread};
 use tokio::runtime::{Builder, Handle};
 
 /// The name of its threads.
-const NAME: &str = "control";
+const THREAD_NAME: &str = "control";
 
 /// Starts it, for as long as the process lives: what still blocks at the end shall not hold up the exit. Its
 /// tasks go on whatever the caller's thread does.
 pub(super) fn start() -> io::Result<Handle> {
     let cores = thread::available_parallelism().map_or(1, usize::from);
-    start_with(threads(cores))
+    start_with(thread_count(cores))
 }
 
 /// Shards are for the rest of the cores. More than are needed cost more than they bring: at each event one wakes
 /// another to see whether there is work for two.
-fn threads(cores: usize) -> usize {
-    const MOST: usize = 4;
-    (cores / 2).clamp(1, MOST)
+fn thread_count(cores: usize) -> usize {
+    const MAX_THREADS: usize = 4;
+    (cores / 2).clamp(1, MAX_THREADS)
 }
 
 fn start_with(threads: usize) -> io::Result<Handle> {
     if threads > 1 {
         let mut builder = Builder::new_multi_thread();
-        let builder = builder.worker_threads(threads).thread_name(NAME);
+        let builder = builder.worker_threads(threads).thread_name(THREAD_NAME);
         let runtime = builder.enable_all().build()?;
         return Ok(Box::leak(Box::new(runtime)).handle().clone());
     }
     // One thread shares its work with nobody, and is spared what that takes each time it wakes.
     let mut builder = Builder::new_current_thread();
-    let runtime = builder.thread_name(NAME).enable_all().build()?;
+    let runtime = builder.thread_name(THREAD_NAME).enable_all().build()?;
     let handle = runtime.handle().clone();
     let run = move || runtime.block_on(std::future::pending::<()>());
-    thread::Builder::new().name(NAME.to_owned()).spawn(run)?;
+    thread::Builder::new()
+        .name(THREAD_NAME.to_owned())
+        .spawn(run)?;
     Ok(handle)
 }
 
@@ -44,18 +46,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tasks_and_timers_go_on_while_the_caller_blocks() {
+    fn tasks_and_timers_run_while_caller_blocks() {
         for threads in [1, 2] {
-            let (tell, told) = mpsc::channel();
+            let (tx, rx) = mpsc::channel();
             let name = start_with(threads).unwrap().block_on(async {
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 tokio::spawn(async move {
                     tokio::time::sleep(Duration::from_millis(1)).await;
-                    tell.send(thread::current().name().map(str::to_owned))
+                    tx.send(thread::current().name().map(str::to_owned))
                 });
-                told.recv_timeout(Duration::from_secs(10))
+                rx.recv_timeout(Duration::from_secs(10))
             });
-            assert_eq!(name, Ok(Some(NAME.to_owned())));
+            assert_eq!(name, Ok(Some(THREAD_NAME.to_owned())));
         }
     }
 }

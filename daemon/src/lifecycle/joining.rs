@@ -5,7 +5,7 @@ use std::{io, pin::pin, time::Duration};
 use sd_notify::NotifyState;
 use tokio::{net::TcpListener, time::timeout};
 
-use super::{notify, watchdog};
+use super::{notify_systemd, watchdog};
 use crate::gateway::Gateway;
 
 /// Time for which clients wait in the listeners' backlog. A normal join is over by then.
@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// would kill it after `TimeoutStartSec`, and an operator's `systemctl start` on the first node
 /// would wait for the second one, which is started only afterwards.
 pub(super) async fn wait(gateway: &Gateway, public: &mut Vec<TcpListener>) -> io::Result<bool> {
-    let mut joined = pin!(gateway.joined());
+    let mut joined = pin!(gateway.wait_until_joined());
     if timeout(BACKLOG_TIMEOUT, &mut joined).await.is_ok() {
         return Ok(false);
     }
@@ -35,13 +35,13 @@ pub(super) async fn wait(gateway: &Gateway, public: &mut Vec<TcpListener>) -> io
             continue;
         };
         let status = format!("waiting for the cluster: {cause}");
-        notify(&[NotifyState::Ready, NotifyState::Status(&status)]);
+        notify_systemd(&[NotifyState::Ready, NotifyState::Status(&status)]);
         if reported.replace(cause).is_none() {
             gateway.spawn(watchdog::run(gateway.node().clone()));
         }
     }
     if reported.is_some() {
-        notify(&[NotifyState::Status("")]);
+        notify_systemd(&[NotifyState::Status("")]);
     }
     Ok(reported.is_some())
 }

@@ -4,7 +4,7 @@
 use tracing_subscriber::filter::{LevelFilter, Targets};
 
 /// The crates below, with their modules.
-const BELOW: [(&str, &str); 2] = [
+const MODULES_BY_CRATE: [(&str, &str); 2] = [
     (
         "tidings_base",
         "clock cookies dial histogram id live locks object passwords pem protocol random recurring \
@@ -19,7 +19,7 @@ const BELOW: [(&str, &str); 2] = [
 
 /// What a setting lets through. Spans, which other logs can name in brackets, are not told apart.
 pub(super) fn filter(level: &str) -> Targets {
-    let level = for_log(level);
+    let level = rewrite_targets(level);
     let directives = level.split(',').map(str::trim);
     directives.fold(Targets::new(), |targets, directive| {
         let (target, level) = directive.rsplit_once('=').unwrap_or(("", directive));
@@ -32,23 +32,23 @@ pub(super) fn filter(level: &str) -> Targets {
 }
 
 /// The directives of a setting, as the log knows them.
-fn for_log(level: &str) -> String {
-    let known = level.split(',').map(|directive| {
+fn rewrite_targets(level: &str) -> String {
+    let rewritten = level.split(',').map(|directive| {
         // Its recoverable rooms are in a crate of their own.
         if let Some(level) = directive.trim().strip_prefix("tidings_cluster=") {
             return format!("{directive},tidings_history={level}");
         }
         let path = directive.trim().strip_prefix("tidings::");
         let module = path.and_then(|path| path.split([':', '=', '[']).next());
-        let below = BELOW
+        let owner = MODULES_BY_CRATE
             .iter()
             .find(|(_, modules)| modules.split(' ').any(|it| module == Some(it)));
-        match (below, path) {
+        match (owner, path) {
             (Some((name, _)), Some(path)) => format!("{name}::{path}"),
             _ => directive.to_owned(),
         }
     });
-    known.collect::<Vec<_>>().join(",")
+    rewritten.collect::<Vec<_>>().join(",")
 }
 
 #[cfg(test)]
@@ -61,7 +61,7 @@ mod tests {
     use crate::test_table::cases;
 
     #[test]
-    fn modules_are_known_wherever_they_are() {
+    fn targets_are_rewritten_to_their_crates() {
         for (setting, expected) in cases(
             "
             info,tidings::shard=debug => info,tidings_plane::shard=debug
@@ -71,12 +71,12 @@ mod tests {
             tidings_cluster=info => tidings_cluster=info,tidings_history=info
             ",
         ) {
-            assert_eq!(for_log(setting), expected);
+            assert_eq!(rewrite_targets(setting), expected);
         }
     }
 
     #[test]
-    fn each_module_tells_what_it_is_to_tell() {
+    fn filter_applies_per_module_levels() {
         let filter = filter("warn, tidings::shard=debug,quinn[drive]=off");
         for (target, level, expected) in [
             ("tidings::http", Level::WARN, true),
@@ -94,15 +94,11 @@ mod tests {
     }
 
     #[test]
-    fn every_module_below_is_there() {
-        for (name, modules) in BELOW {
-            let folder = name.trim_start_matches("tidings_");
-            let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
-                .join(folder)
-                .join("src");
-            let files = fs::read_dir(folder)
-                .unwrap()
-                .map(|file| file.unwrap().path());
+    fn module_lists_match_source_files() {
+        for (name, modules) in MODULES_BY_CRATE {
+            let dir = name.trim_start_matches("tidings_");
+            let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join(dir).join("src");
+            let files = fs::read_dir(dir).unwrap().map(|file| file.unwrap().path());
             let files = files.filter(|path| path.is_file());
             let mut found: Vec<String> = files
                 .map(|path| path.file_stem().unwrap().to_str().unwrap().to_owned())

@@ -6,24 +6,24 @@ use std::{
 };
 
 use serde_json::Value;
-use tidings_line::{LONGEST, one_line, short_line};
+use tidings_line::{MAX_LINE_BYTES, escape, escape_truncated};
 
-use crate::protocol::frame::cut;
+use crate::protocol::frame::truncate_utf8;
 
 /// Where one event is written.
-pub(super) struct Line {
+pub(super) struct LineWriter {
     /// Whether it is JSON.
     pub(super) is_json: bool,
 }
 
-impl Write for Line {
+impl Write for LineWriter {
     /// An event comes as a whole.
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(event);
         let text = text.strip_suffix('\n').unwrap_or(&text);
         let line = match self.is_json {
-            true => json(text),
-            false => short_line(text, LONGEST),
+            true => json_line(text),
+            false => escape_truncated(text, MAX_LINE_BYTES),
         };
         io::stderr().write_all(format!("{line}\n").as_bytes())?;
         Ok(event.len())
@@ -35,22 +35,24 @@ impl Write for Line {
 }
 
 /// A line of JSON stays such: if it is too long, the texts in it are cut.
-fn json(text: &str) -> Cow<'_, str> {
-    if text.len() > LONGEST
+fn json_line(text: &str) -> Cow<'_, str> {
+    if text.len() > MAX_LINE_BYTES
         && let Ok(mut event) = serde_json::from_str(text)
     {
-        shorten(&mut event);
-        return Cow::Owned(one_line(&event.to_string()).into_owned());
+        truncate_strings(&mut event);
+        return Cow::Owned(escape(&event.to_string()).into_owned());
     }
-    one_line(text)
+    escape(text)
 }
 
-fn shorten(value: &mut Value) {
+fn truncate_strings(value: &mut Value) {
     /// Bytes of a text; events have few.
-    const TEXT: usize = 1000;
+    const MAX_STRING_BYTES: usize = 1000;
     match value {
-        Value::String(text) if text.len() > TEXT => *text = format!("{}…", cut(text, TEXT)),
-        Value::Object(members) => members.values_mut().for_each(shorten),
+        Value::String(text) if text.len() > MAX_STRING_BYTES => {
+            *text = format!("{}…", truncate_utf8(text, MAX_STRING_BYTES))
+        }
+        Value::Object(members) => members.values_mut().for_each(truncate_strings),
         _ => {}
     }
 }
@@ -62,17 +64,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_stays_json_however_long_it_is() {
+    fn truncated_json_remains_valid() {
         let forged = "a\u{2028}b\n";
         let event = json!({"fields": {"message": "m", "name": forged}, "level": "INFO"});
         let text = event.to_string();
-        let line = json(&text);
+        let line = json_line(&text);
         assert!(!line.contains('\u{2028}'));
         assert_eq!(serde_json::from_str::<Value>(&line).unwrap(), event);
-        let long = json!({"fields": {"message": "m", "name": "\n".repeat(LONGEST)}});
+        let long = json!({"fields": {"message": "m", "name": "\n".repeat(MAX_LINE_BYTES)}});
         let text = long.to_string();
-        let line = json(&text);
-        assert!(line.len() < LONGEST && line.lines().count() == 1);
+        let line = json_line(&text);
+        assert!(line.len() < MAX_LINE_BYTES && line.lines().count() == 1);
         let event: Value = serde_json::from_str(&line).unwrap();
         assert_eq!(event["fields"]["message"], "m");
         assert!(event["fields"]["name"].as_str().unwrap().ends_with("\n…"));

@@ -7,31 +7,31 @@ use sd_notify::NotifyState;
 use tokio::{signal::unix::Signal, sync::mpsc, time::MissedTickBehavior};
 
 use super::{
-    certificate::{Files, LOOK_EVERY},
-    notify,
+    certificate::{CERT_POLL_INTERVAL, CertificateWatcher},
+    notify_systemd,
 };
 use crate::{
     app::{
         accounts::{AccountError, Accounts},
         cookie::Keyring,
     },
-    config::{self, Change, Channel, Config, ConfigError, Secret},
+    config::{self, Channel, Config, ConfigError, ReloadPlan, Secret},
     gateway,
     http::{
-        private::reload::{ReloadRequest, Reloaded},
-        public_state::Access,
+        private::reload::{ReloadReport, ReloadRequest},
+        public_state::AccessPolicy,
     },
     limits::Limits,
     node::Node,
-    reloadable::Live,
+    reloadable::Reloadable,
     tls::{self, TlsError},
 };
 
 /// How long reading the files and asking the store may take.
-const DEADLINE: Duration = Duration::from_secs(20);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Reloads that wait for the one under way; more are refused.
-pub(super) const WAITING: usize = 8;
+pub(super) const MAX_QUEUED_RELOADS: usize = 8;
 
 /// Why a reload was refused. The node goes on as it was.
 #[derive(Debug, thiserror::Error)]
@@ -50,14 +50,14 @@ enum ReloadError {
         "channels.{channel}.rooms: the room {room:?} has members already and is no {class} room; \
          add the channel by a restart"
     )]
-    InUse {
+    RoomInUse {
         channel: String,
         room: String,
         class: &'static str,
     },
     /// A disk or the store does not answer.
-    #[error("reading the settings took longer than {DEADLINE:?}")]
-    Late,
+    #[error("reading the settings took longer than {RELOAD_TIMEOUT:?}")]
+    Timeout,
 }
 
 /// All that a reload changes.
@@ -69,16 +69,16 @@ pub(super) struct Reloader {
     pub(super) node: Arc<Node>,
     pub(super) limits: Limits,
     pub(super) accounts: Accounts,
-    pub(super) channels: Live<BTreeMap<String, Channel>>,
-    pub(super) access: Live<Access>,
+    pub(super) channels: Reloadable<BTreeMap<String, Channel>>,
+    pub(super) access: Reloadable<AccessPolicy>,
     /// The files whose certificate is shown.
-    pub(super) files: Files,
+    pub(super) certificate_watcher: CertificateWatcher,
 }
 
 /// What a reload will put in place: nothing of it can fail any more.
-struct Prepared {
-    change: Change,
-    tls: Option<tls::Shown>,
+struct PreparedReload {
+    plan: ReloadPlan,
+    tls: Option<tls::ServerCert>,
     keyring: Keyring,
 }
 
@@ -87,10 +87,10 @@ impl Reloader {
     pub(super) async fn run(
         mut self,
         mut hangup: Signal,
-        mut asked: mpsc::Receiver<ReloadRequest>,
+        mut requests: mpsc::Receiver<ReloadRequest>,
     ) {
-        let mut look = tokio::time::interval(LOOK_EVERY);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut cert_poll = tokio::time::interval(CERT_POLL_INTERVAL);
+        cert_poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             // All are cancel-safe.
             let reply = tokio::select! {
@@ -98,16 +98,16 @@ impl Reloader {
                     Some(()) => None,
                     None => return,
                 },
-                _ = look.tick() => {
-                    self.files.look(self.config.tls.as_ref(), &self.node).await;
+                _ = cert_poll.tick() => {
+                    self.certificate_watcher.poll(self.config.tls.as_ref(), &self.node).await;
                     continue;
                 }
-                asked = asked.recv() => match asked {
+                requests = requests.recv() => match requests {
                     Some(reply) => Some(reply),
                     None => return,
                 },
             };
-            let outcome = self.reload_and_tell().await;
+            let outcome = self.reload_and_report().await;
             if let Some(reply) = reply {
                 let _ = reply.send(outcome);
             }
@@ -115,65 +115,64 @@ impl Reloader {
     }
 
     /// Reloads, and tells systemd and the log.
-    async fn reload_and_tell(&mut self) -> Result<Reloaded, String> {
+    async fn reload_and_report(&mut self) -> Result<ReloadReport, String> {
         // With Type=notify-reload systemd pairs signal and answer by this time.
         let began = NotifyState::monotonic_usec_now();
         match began {
-            Ok(began) => notify(&[NotifyState::Reloading, began]),
-            Err(_) => notify(&[NotifyState::Reloading]),
+            Ok(began) => notify_systemd(&[NotifyState::Reloading, began]),
+            Err(_) => notify_systemd(&[NotifyState::Reloading]),
         }
         let outcome = self.reload().await;
         match &outcome {
-            Ok(Reloaded { applied, restart }) => {
+            Ok(ReloadReport { applied, restart }) => {
                 tracing::info!(?applied, "reloaded");
                 if !restart.is_empty() {
                     tracing::warn!(?restart, "these settings have changed and need a restart");
                 }
-                notify(&[NotifyState::Ready, NotifyState::Status("reloaded")]);
+                notify_systemd(&[NotifyState::Ready, NotifyState::Status("reloaded")]);
             }
             Err(error) => {
                 tracing::error!(%error, "not reloaded; nothing has changed");
                 let status = "a reload was refused; see the log";
-                notify(&[NotifyState::Ready, NotifyState::Status(status)]);
+                notify_systemd(&[NotifyState::Ready, NotifyState::Status(status)]);
             }
         }
         outcome.map_err(|error| error.to_string())
     }
 
-    async fn reload(&mut self) -> Result<Reloaded, ReloadError> {
-        let prepared = tokio::time::timeout(DEADLINE, self.prepare());
-        let prepared = prepared.await.map_err(|_| ReloadError::Late)??;
+    async fn reload(&mut self) -> Result<ReloadReport, ReloadError> {
+        let prepared = tokio::time::timeout(RELOAD_TIMEOUT, self.prepare());
+        let prepared = prepared.await.map_err(|_| ReloadError::Timeout)??;
         Ok(self.commit(prepared))
     }
 
-    async fn prepare(&self) -> Result<Prepared, ReloadError> {
+    async fn prepare(&self) -> Result<PreparedReload, ReloadError> {
         let (file, running) = (self.file.clone(), self.config.clone());
         // Files may be on a disk that hangs.
         let read = tokio::task::spawn_blocking(move || {
-            let wanted = Config::load(file.as_deref(), config::environment())?;
-            let change = Change::between(&running, &wanted)?;
+            let requested = Config::load(file.as_deref(), config::environment())?;
+            let change = ReloadPlan::between(&running, &requested)?;
             let tls = tls::acceptor(change.config.tls.as_ref())?;
             Ok::<_, ReloadError>((change, tls))
         });
         // It ends early only with the runtime, which nobody waits for then.
-        let (change, tls) = read.await.map_err(|_| ReloadError::Late)??;
-        self.refuse_rooms_in_use(&change).await?;
-        let keyring = self.accounts.ring_of(&change.config.auth.secrets).await?;
-        Ok(Prepared {
-            change,
-            tls,
-            keyring,
-        })
+        let (plan, tls) = read.await.map_err(|_| ReloadError::Timeout)??;
+        self.check_rooms_unused(&plan).await?;
+        let keyring = self
+            .accounts
+            .build_keyring(&plan.config.auth.secrets)
+            .await?;
+        Ok(PreparedReload { plan, tls, keyring })
     }
 
-    async fn refuse_rooms_in_use(&self, change: &Change) -> Result<(), ReloadError> {
-        for (name, channel) in change.new_rooms(&self.config) {
+    async fn check_rooms_unused(&self, change: &ReloadPlan) -> Result<(), ReloadError> {
+        for (name, channel) in change.new_channels_requiring_empty_rooms(&self.config) {
             let rooms = self.node.hub.rooms(&channel.namespace).await;
-            let is_of = |room: &&std::sync::Arc<str>| {
+            let matches_channel = |room: &&std::sync::Arc<str>| {
                 channel.rooms.iter().any(|template| template.matches(room))
             };
-            if let Some(room) = rooms.keys().find(is_of) {
-                return Err(ReloadError::InUse {
+            if let Some(room) = rooms.keys().find(matches_channel) {
+                return Err(ReloadError::RoomInUse {
                     channel: name.to_owned(),
                     room: room.to_string(),
                     class: channel.class.name(),
@@ -183,34 +182,33 @@ impl Reloader {
         Ok(())
     }
 
-    fn commit(&mut self, prepared: Prepared) -> Reloaded {
-        let Prepared {
-            change,
-            tls,
-            keyring,
-        } = prepared;
-        let Change {
+    fn commit(&mut self, prepared: PreparedReload) -> ReloadReport {
+        let PreparedReload { plan, tls, keyring } = prepared;
+        let ReloadPlan {
             config,
             applied,
-            restart,
-        } = change;
+            needs_restart,
+        } = plan;
         if let Some(tls) = tls {
-            self.node.certificate.show(tls);
-            self.files = Files::default();
+            self.node.certificate.install(tls);
+            self.certificate_watcher = CertificateWatcher::default();
         }
         if let Some(acme) = &self.node.acme {
-            acme.ask_now();
+            acme.retry_now();
         }
         self.accounts.keyring().replace(keyring);
         let api_key = config.auth.api_key.as_ref().map(Secret::expose);
         self.accounts.keys().replace_configured(api_key);
-        self.access.replace(gateway::access(&config));
-        self.limits.replace_rules(gateway::rules(&config));
+        self.access.replace(gateway::access_policy(&config));
+        self.limits.replace_rules(gateway::limit_rules(&config));
         self.channels.replace(config.channels.clone());
         for warning in config.warnings() {
             tracing::warn!("{warning}");
         }
         self.config = config;
-        Reloaded { applied, restart }
+        ReloadReport {
+            applied,
+            restart: needs_restart,
+        }
     }
 }

@@ -8,43 +8,43 @@ use crate::node::Node;
 
 /// A node does not end by itself before it has lived for so long: storage that fails again at each
 /// start costs some starts in a minute, and not a core.
-const LEAST_LIFE: Duration = Duration::from_secs(12);
+const MIN_UPTIME_BEFORE_EXIT: Duration = Duration::from_secs(12);
 
 /// Why a node ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Cause {
+pub(super) enum ShutdownCause {
     /// It was told to.
-    Told,
+    Signal,
     /// Only a restart helps its storage.
-    Storage,
+    StorageFailure,
 }
 
 /// Waits until there is one.
-pub(super) async fn cause(stop: &mut StopSignals, node: &Node) -> Cause {
+pub(super) async fn wait_for_shutdown(stop: &mut StopSignals, node: &Node) -> ShutdownCause {
     // Both are cancel-safe.
     tokio::select! {
-        () = stop.first() => Cause::Told,
-        () = storage_lost(node) => {
+        () = stop.recv() => ShutdownCause::Signal,
+        () = wait_for_storage_failure(node) => {
             tracing::error!("storage needs a restart: the node moves its clients away and ends");
-            Cause::Storage
+            ShutdownCause::StorageFailure
         }
     }
 }
 
 /// Waits until a node that drains is to leave at once. One that ends by itself may still be told to
 /// end, which changes nothing.
-pub(super) async fn told_again(stop: &mut StopSignals, cause: Cause) {
-    if cause == Cause::Storage {
-        stop.first().await;
+pub(super) async fn wait_for_forced_exit(stop: &mut StopSignals, cause: ShutdownCause) {
+    if cause == ShutdownCause::StorageFailure {
+        stop.recv().await;
     }
-    stop.first().await;
+    stop.recv().await;
 }
 
-async fn storage_lost(node: &Node) {
+async fn wait_for_storage_failure(node: &Node) {
     let store = node.recovery.store();
     loop {
-        store.lost().await;
-        let left = LEAST_LIFE.saturating_sub(node.uptime());
+        store.wait_until_restart_needed().await;
+        let left = MIN_UPTIME_BEFORE_EXIT.saturating_sub(node.uptime());
         if left.is_zero() {
             return;
         }

@@ -10,7 +10,7 @@ use crate::gateway::StartError;
 
 /// Listening sockets by their names, `FileDescriptorName=` in the unit.
 #[derive(Debug, Default)]
-pub(super) struct Handed {
+pub(super) struct ActivatedSockets {
     /// Instead of binding `listen.public`.
     pub(super) public: Vec<TcpListener>,
     /// Instead of binding `listen.private`.
@@ -19,32 +19,32 @@ pub(super) struct Handed {
     pub(super) quic: Option<UdpSocket>,
 }
 
-impl Handed {
+impl ActivatedSockets {
     /// Takes them. Only to be called while the process has one thread, as the environment says so
     /// no more afterwards: child processes have none of it.
     pub(super) fn take() -> Result<Self, StartError> {
         let names = std::env::var("LISTEN_FDNAMES").unwrap_or_default();
         let mut fds = ListenFd::from_env();
-        let mut handed = Self::default();
+        let mut activated = Self::default();
         let mut names = names.split(':');
         for index in 0..fds.len() {
             let name = names.next().unwrap_or_default();
-            let error = |why: String| StartError::Handed {
+            let error = |reason: String| StartError::ActivatedSocket {
                 name: name.to_owned(),
-                why,
+                reason,
             };
             if name == "quic" {
                 let socket = fds.take_udp_socket(index);
                 let socket = socket.map_err(|source| error(source.to_string()))?;
-                if std::mem::replace(&mut handed.quic, socket).is_some() {
+                if std::mem::replace(&mut activated.quic, socket).is_some() {
                     return Err(error("there may be one alone".to_owned()));
                 }
                 continue;
             }
             let sockets = match name {
-                "public" => &mut handed.public,
-                "private" => &mut handed.private,
-                _ => return Err(error(NAMES.to_owned())),
+                "public" => &mut activated.public,
+                "private" => &mut activated.private,
+                _ => return Err(error(UNKNOWN_NAME_MESSAGE.to_owned())),
             };
             let socket = fds.take_tcp_listener(index);
             let socket = socket.and_then(|socket| {
@@ -54,7 +54,7 @@ impl Handed {
             });
             sockets.push(socket.map_err(|source| error(source.to_string()))?);
         }
-        Ok(handed)
+        Ok(activated)
     }
 
     /// The names of those that there are.
@@ -70,4 +70,5 @@ impl Handed {
     }
 }
 
-const NAMES: &str = "it must be called public, private or quic (FileDescriptorName=)";
+const UNKNOWN_NAME_MESSAGE: &str =
+    "it must be called public, private or quic (FileDescriptorName=)";

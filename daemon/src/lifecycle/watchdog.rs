@@ -8,69 +8,69 @@ use futures_util::future::join_all;
 use sd_notify::NotifyState;
 use tokio::{sync::oneshot, time::timeout};
 
-use super::notify;
+use super::notify_systemd;
 use crate::{node::Node, shard::command::Command};
 
 /// How long an answer may take where systemd does not say how long it waits. A shard that works
 /// through an avalanche answers within a fraction of a second.
-const PATIENCE: Duration = Duration::from_secs(10);
+const DEFAULT_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The longest pause between two rounds: health is to notice in time.
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Asks until it is dropped.
 pub(super) async fn run(node: Arc<Node>) {
     // systemd waits for twice as long as an answer may take: one late round is no harm.
-    let fed = sd_notify::watchdog_enabled();
-    let patience = fed.map_or(PATIENCE, |every| every / 2);
-    let pause = (patience / 2).min(LONGEST_PAUSE);
-    let mut silent_before = Vec::new();
+    let systemd_timeout = sd_notify::watchdog_enabled();
+    let probe_timeout = systemd_timeout.map_or(DEFAULT_PROBE_TIMEOUT, |every| every / 2);
+    let interval = (probe_timeout / 2).min(MAX_PROBE_INTERVAL);
+    let mut previously_stuck = Vec::new();
     loop {
-        let silent = silent(&node, patience).await;
-        if silent.is_empty() && fed.is_some() {
-            notify(&[NotifyState::Watchdog]);
+        let stuck = find_unresponsive(&node, probe_timeout).await;
+        if stuck.is_empty() && systemd_timeout.is_some() {
+            notify_systemd(&[NotifyState::Watchdog]);
         }
-        if silent != silent_before {
-            match silent.is_empty() {
+        if stuck != previously_stuck {
+            match stuck.is_empty() {
                 true => tracing::info!("all parts answer again"),
-                false => tracing::error!(?silent, ?patience, "parts of the node do not answer"),
+                false => tracing::error!(?stuck, ?probe_timeout, "parts of the node do not answer"),
             }
         }
-        node.set_stuck(!silent.is_empty());
-        silent_before = silent;
-        tokio::time::sleep(pause).await;
+        node.set_stuck(!stuck.is_empty());
+        previously_stuck = stuck;
+        tokio::time::sleep(interval).await;
     }
 }
 
 /// Which parts do not answer in time.
-async fn silent(node: &Arc<Node>, patience: Duration) -> Vec<String> {
+async fn find_unresponsive(node: &Arc<Node>, probe_timeout: Duration) -> Vec<String> {
     let shards = (0..node.shards.len()).map(async |index| {
-        let answer = timeout(patience, shard_answers(node, index)).await;
-        (!answer.unwrap_or(false)).then(|| format!("shard-{index}"))
+        let reply = timeout(probe_timeout, probe_shard(node, index)).await;
+        (!reply.unwrap_or(false)).then(|| format!("shard-{index}"))
     });
     let control = async {
-        let answer = timeout(patience, control_answers(node)).await;
-        (!answer.unwrap_or(false)).then(|| "control".to_owned())
+        let reply = timeout(probe_timeout, probe_control_plane(node)).await;
+        (!reply.unwrap_or(false)).then(|| "control".to_owned())
     };
     let (shards, control) = tokio::join!(join_all(shards), control);
     shards.into_iter().chain([control]).flatten().collect()
 }
 
 /// Asked as all others ask: what waits in the mailbox comes first.
-async fn shard_answers(node: &Node, index: usize) -> bool {
-    let (answer, answered) = oneshot::channel();
-    let ask = Command::Run(Box::new(move |_| {
-        let _ = answer.send(());
+async fn probe_shard(node: &Node, index: usize) -> bool {
+    let (tx, rx) = oneshot::channel();
+    let probe = Command::Run(Box::new(move |_| {
+        let _ = tx.send(());
     }));
-    let sent = node.shards[index].mailbox.send(ask).await;
-    sent.is_ok() && answered.await.is_ok()
+    let sent = node.shards[index].mailbox.send(probe).await;
+    sent.is_ok() && rx.await.is_ok()
 }
 
 /// By the way that the shards' jobs take.
-async fn control_answers(node: &Node) -> bool {
-    let (answer, answered) = oneshot::channel();
+async fn probe_control_plane(node: &Node) -> bool {
+    let (tx, rx) = oneshot::channel();
     let job = async move {
-        let _ = answer.send(());
+        let _ = tx.send(());
     };
-    node.jobs.send(Box::pin(job)).await.is_ok() && answered.await.is_ok()
+    node.jobs.send(Box::pin(job)).await.is_ok() && rx.await.is_ok()
 }

@@ -11,129 +11,132 @@ use tokio::{
 };
 
 use super::{
-    Emitters,
-    commands::{self, Hello, Said},
-    emitter_message::{self, Wanted},
-    resp::{self, Bounds, Passed, Reply, Taken},
+    RedisServer,
+    commands::{self, Command, Hello},
+    emitter_message::{self, EmitterAction},
+    resp::{self, CommandLimits, ParsedCommand, Reply, SkippedCommand},
 };
 use crate::{
-    accept_limit::Place,
+    accept_limit::ConnectionPermit,
     app::keys::{Scope, Scopes},
     clock::now_ms,
     event::EmitRequest,
-    hub::{EmitError, Local, order::Order, publish::Begun},
+    hub::{EmitError, LocalNode, order::EmitOrder, publish::PendingEmit},
     random,
-    relay::linked_servers::Word,
+    relay::linked_servers::ServerMessage,
 };
 
 /// How long a client may take to show its password.
-const GREETING: Duration = Duration::from_secs(10);
+const AUTH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What may be said before that.
-const STRANGER: Bounds = Bounds {
-    words: 10,
-    word: 1 << 10,
-    is_patient: false,
+const UNAUTHENTICATED_LIMITS: CommandLimits = CommandLimits {
+    max_args: 10,
+    max_arg_bytes: 1 << 10,
+    skip_oversized: false,
 };
 
 /// Words in a command: none that is known here has more.
-const WORDS: usize = 16;
+const MAX_ARGS: usize = 16;
 
 /// Commands that are begun before the first is answered.
-const AT_ONCE: usize = 1000;
+const MAX_PIPELINED: usize = 1000;
 
 /// Commands that are dealt with in one go.
-const TURN: usize = 16;
+const COMMANDS_PER_YIELD: usize = 16;
 
 /// Long commands that are read at once, each of which has to be there within `TRANSFER`.
-pub(super) const LARGE_AT_ONCE: usize = 8;
-const TRANSFER: Duration = Duration::from_secs(30);
+pub(super) const MAX_CONCURRENT_LARGE_COMMANDS: usize = 8;
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Bytes read at once.
-const READ: usize = 16 << 10;
+const READ_CHUNK_BYTES: usize = 16 << 10;
 
 /// How long events are tried that the node cannot take now, from when they were read: emitters do
 /// not look at answers. The client for Python waits 5 s for one, and then publishes all of it
 /// again.
-const PATIENCE: Duration = Duration::from_secs(4);
+const EMIT_RETRY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// What is left of that at least for an event that had to wait for those before it.
-const LEAST: Duration = Duration::from_millis(500);
+const MIN_EMIT_RETRY_TIME: Duration = Duration::from_millis(500);
 
 /// From one try to the next.
-const AGAIN: Duration = Duration::from_millis(50);
+const EMIT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// One connection.
 pub(super) struct Client {
-    emitters: Arc<Emitters>,
+    server: Arc<RedisServer>,
     /// The password, once it was good.
-    key: Option<String>,
+    api_key: Option<String>,
     scopes: Scopes,
     resp3: bool,
     /// What it publishes has one order.
-    order: Order,
+    order: EmitOrder,
     /// Until when what was read last is tried.
-    until: Instant,
+    retry_deadline: Instant,
 }
 
 /// An answer, or what it waits for.
 enum Outcome {
     Ready(Reply),
-    Begun(Box<Tried>),
+    Pending(Box<RetryableEmit>),
     /// The last.
-    End(Reply),
+    Close(Reply),
 }
 
 impl Client {
-    pub(super) fn new(emitters: Arc<Emitters>) -> Self {
+    pub(super) fn new(server: Arc<RedisServer>) -> Self {
         Self {
-            emitters,
-            key: None,
+            server,
+            api_key: None,
             scopes: Scopes::NONE,
             resp3: false,
-            order: Order::default(),
-            until: Instant::now(),
+            order: EmitOrder::default(),
+            retry_deadline: Instant::now(),
         }
     }
 
     /// Serves it to its end. Before it has shown a password it gives way to others.
-    pub(super) async fn serve(mut self, mut stream: TcpStream, mut place: Place) {
-        let mut said = resp::Said::default();
-        let greeted = timeout(GREETING, async {
-            while self.key.is_none() {
-                if !self.exchange(&mut stream, &mut said, None).await {
+    pub(super) async fn serve(mut self, mut stream: TcpStream, mut permit: ConnectionPermit) {
+        let mut buffer = resp::CommandBuffer::default();
+        let authenticated = timeout(AUTH_TIMEOUT, async {
+            while self.api_key.is_none() {
+                if !self.read_and_reply(&mut stream, &mut buffer, None).await {
                     return false;
                 }
             }
             true
         });
-        let greeted = tokio::select! {
-            greeted = greeted => greeted == Ok(true),
-            () = place.must_go() => false,
+        let authenticated = tokio::select! {
+            authenticated = authenticated => authenticated == Ok(true),
+            () = permit.evicted() => false,
         };
-        if !greeted {
+        if !authenticated {
             return;
         }
-        let _place = place.for_good();
+        let _permit = permit.into_permanent();
         // What came with the password has waited: the greeting's end must not cut it short.
-        if !self.answer(&mut stream, &mut said).await {
+        if !self.reply(&mut stream, &mut buffer).await {
             return;
         }
-        let emitters = self.emitters.clone();
+        let server = self.server.clone();
         loop {
-            if !said.is_long() {
-                if !self.exchange(&mut stream, &mut said, None).await {
+            if !buffer.is_large() {
+                if !self.read_and_reply(&mut stream, &mut buffer, None).await {
                     return;
                 }
                 continue;
             }
             // It has begun to say something long.
-            let Ok(_room) = emitters.room.acquire().await else {
+            let Ok(_large_permit) = server.large_command_permits.acquire().await else {
                 return;
             };
-            let until = Instant::now() + TRANSFER;
-            while said.is_long() {
-                if !self.exchange(&mut stream, &mut said, Some(until)).await {
+            let retry_deadline = Instant::now() + TRANSFER_TIMEOUT;
+            while buffer.is_large() {
+                if !self
+                    .read_and_reply(&mut stream, &mut buffer, Some(retry_deadline))
+                    .await
+                {
                     return;
                 }
             }
@@ -142,142 +145,146 @@ impl Client {
 
     /// Reads something and answers what can be answered; false at the end. What is not there in time is given
     /// up, and the connection goes on.
-    async fn exchange(
+    async fn read_and_reply(
         &mut self,
         stream: &mut TcpStream,
-        said: &mut resp::Said,
-        until: Option<Instant>,
+        buffer: &mut resp::CommandBuffer,
+        retry_deadline: Option<Instant>,
     ) -> bool {
-        said.bytes.reserve(READ);
-        let read = stream.read_buf(&mut said.bytes);
-        let read = match until {
+        buffer.bytes.reserve(READ_CHUNK_BYTES);
+        let read = stream.read_buf(&mut buffer.bytes);
+        let read = match retry_deadline {
             None => Ok(read.await),
-            Some(until) => timeout_at(until, read).await,
+            Some(retry_deadline) => timeout_at(retry_deadline, read).await,
         };
         match read {
             Ok(Ok(1..)) => {}
             Ok(_) => return false,
-            Err(_) if said.pass_over() => {}
+            Err(_) if buffer.skip_stalled() => {}
             Err(_) => return false,
         }
-        self.answer(stream, said).await
+        self.reply(stream, buffer).await
     }
 
     /// Answers what was read; false at the end.
-    async fn answer(&mut self, stream: &mut TcpStream, said: &mut resp::Said) -> bool {
-        let (answers, is_last) = self.answers(said).await;
-        if said.bytes.is_empty() {
+    async fn reply(&mut self, stream: &mut TcpStream, buffer: &mut resp::CommandBuffer) -> bool {
+        let (replies, is_last) = self.pipeline(buffer).await;
+        if buffer.bytes.is_empty() {
             // Else it would keep the memory of the longest command.
-            said.bytes = BytesMut::new();
+            buffer.bytes = BytesMut::new();
         }
         let mut bytes = Vec::new();
-        for answer in answers {
-            answer.write(self.resp3, &mut bytes);
+        for reply in replies {
+            reply.write(self.resp3, &mut bytes);
         }
-        let written = timeout(TRANSFER, stream.write_all(&bytes)).await;
+        let written = timeout(TRANSFER_TIMEOUT, stream.write_all(&bytes)).await;
         matches!(written, Ok(Ok(()))) && !is_last
     }
 
     /// Does all that was asked for so far, or up to the first good password; returns the answers, and whether the
     /// connection ends with them.
-    async fn answers(&mut self, said: &mut resp::Said) -> (Vec<Reply>, bool) {
+    async fn pipeline(&mut self, buffer: &mut resp::CommandBuffer) -> (Vec<Reply>, bool) {
         let mut replies = Vec::new();
-        let was_stranger = self.key.is_none();
-        self.until = Instant::now() + PATIENCE;
+        let was_unauthenticated = self.api_key.is_none();
+        self.retry_deadline = Instant::now() + EMIT_RETRY_TIMEOUT;
         // It may have been revoked.
-        if let Some(key) = self.key.clone()
-            && let Err(why) = self.log_in(key).await
+        if let Some(api_key) = self.api_key.clone()
+            && let Err(reason) = self.authenticate(api_key).await
         {
-            return (vec![Reply::Error(why)], true);
+            return (vec![Reply::Error(reason)], true);
         }
         loop {
-            let mut answers = Vec::new();
-            let mut goes_on = true;
-            while answers.len() < AT_ONCE && goes_on {
-                match said.take(self.bounds()) {
-                    Ok(Some(Taken::Words(words))) if words.is_empty() => {}
-                    Ok(Some(Taken::Words(words))) => answers.push(self.command(&words).await),
-                    Ok(Some(Taken::Passed(it))) => answers.push(Outcome::Ready(self.passed(&it))),
-                    Ok(None) => goes_on = false,
-                    Err(wrong) => answers.push(Outcome::End(Reply::Error(format!("ERR {wrong}")))),
+            let mut pipeline = Vec::new();
+            let mut has_more = true;
+            while pipeline.len() < MAX_PIPELINED && has_more {
+                match buffer.next_command(self.limits()) {
+                    Ok(Some(ParsedCommand::Args(args))) if args.is_empty() => {}
+                    Ok(Some(ParsedCommand::Args(args))) => pipeline.push(self.execute(&args).await),
+                    Ok(Some(ParsedCommand::Skipped(skipped))) => {
+                        pipeline.push(Outcome::Ready(self.skipped_command(&skipped)))
+                    }
+                    Ok(None) => has_more = false,
+                    Err(error) => {
+                        pipeline.push(Outcome::Close(Reply::Error(format!("ERR {error}"))))
+                    }
                 }
-                if matches!(answers.last(), Some(Outcome::End(_))) {
+                if matches!(pipeline.last(), Some(Outcome::Close(_))) {
                     break;
                 }
-                if was_stranger && self.key.is_some() {
-                    goes_on = false;
+                if was_unauthenticated && self.api_key.is_some() {
+                    has_more = false;
                 }
-                if answers.len() % TURN == 0 {
+                if pipeline.len() % COMMANDS_PER_YIELD == 0 {
                     // Others have work, too.
                     tokio::task::yield_now().await;
                 }
             }
-            for answer in answers {
-                match answer {
+            for outcome in pipeline {
+                match outcome {
                     Outcome::Ready(reply) => replies.push(reply),
-                    Outcome::Begun(begun) => {
-                        let emitters = &self.emitters;
-                        let kept = kept(&emitters.local, *begun).await;
-                        replies.push(match kept {
+                    Outcome::Pending(pending) => {
+                        let server = &self.server;
+                        let committed = commit(&server.local, *pending).await;
+                        replies.push(match committed {
                             // Redis would count servers.
-                            Ok(()) => Reply::Number(1),
-                            Err(why) => emitters.complaints.add(&why),
+                            Ok(()) => Reply::Integer(1),
+                            Err(reason) => server.error_log.report(&reason),
                         });
                     }
-                    Outcome::End(reply) => {
+                    Outcome::Close(reply) => {
                         replies.push(reply);
                         return (replies, true);
                     }
                 }
             }
-            if !goes_on {
+            if !has_more {
                 return (replies, false);
             }
         }
     }
 
-    fn bounds(&self) -> Bounds {
-        match self.key {
-            None => STRANGER,
-            Some(_) => Bounds {
-                words: WORDS,
-                word: self.emitters.longest,
-                is_patient: true,
+    fn limits(&self) -> CommandLimits {
+        match self.api_key {
+            None => UNAUTHENTICATED_LIMITS,
+            Some(_) => CommandLimits {
+                max_args: MAX_ARGS,
+                max_arg_bytes: self.server.max_event_bytes,
+                skip_oversized: true,
             },
         }
     }
 
     /// Of a command that was too long. Programs that end with an error go on with their next event.
-    fn passed(&self, passed: &Passed) -> Reply {
-        let Emitters {
-            longest,
-            complaints,
+    fn skipped_command(&self, skipped_command: &SkippedCommand) -> Reply {
+        let RedisServer {
+            max_event_bytes,
+            error_log,
             ..
-        } = &*self.emitters;
-        let bytes = passed.bytes;
-        match (&*passed.name, passed.words) {
-            ("PUBLISH", 3) if passed.is_late => {
-                let why = format!("it was not there after {} s", TRANSFER.as_secs());
-                complaints.add(&why)
+        } = &*self.server;
+        let bytes = skipped_command.bytes;
+        match (&*skipped_command.name, skipped_command.arg_count) {
+            ("PUBLISH", 3) if skipped_command.timed_out => {
+                let reason = format!("it was not there after {} s", TRANSFER_TIMEOUT.as_secs());
+                error_log.report(&reason)
             }
-            ("PUBLISH", 3) => complaints.add(&format!(
-                "it has {bytes} bytes, and limits.api_body allows {longest}"
+            ("PUBLISH", 3) => error_log.report(&format!(
+                "it has {bytes} bytes, and limits.api_body allows {max_event_bytes}"
             )),
-            (name, words) => Reply::Error(commands::too_long(name, words, bytes)),
+            (name, args) => Reply::Error(commands::oversized_error(name, args, bytes)),
         }
     }
 
-    async fn command(&mut self, words: &[Bytes]) -> Outcome {
-        Outcome::Ready(match commands::read(words, self.key.is_some()) {
-            Said::Reply(reply) => reply,
-            Said::Quit => return Outcome::End(Reply::Simple("OK")),
-            Said::Hello(hello) => self.hello(hello),
-            Said::Auth { password, hello } => match (self.log_in(password).await, hello) {
-                (Err(why), _) => Reply::Error(why),
+    async fn execute(&mut self, args: &[Bytes]) -> Outcome {
+        Outcome::Ready(match commands::parse(args, self.api_key.is_some()) {
+            Command::Reply(reply) => reply,
+            Command::Quit => return Outcome::Close(Reply::Simple("OK")),
+            Command::Hello(hello) => self.hello(hello),
+            Command::Auth { password, hello } => match (self.authenticate(password).await, hello) {
+                (Err(reason), _) => Reply::Error(reason),
                 (Ok(()), None) => Reply::Simple("OK"),
                 (Ok(()), Some(hello)) => self.hello(hello),
             },
-            Said::Publish { channel, message } => {
+            Command::Publish { channel, message } => {
                 return self.publish(&channel, &message).await;
             }
         })
@@ -285,127 +292,131 @@ impl Client {
 
     fn hello(&mut self, Hello(resp3): Hello) -> Reply {
         self.resp3 = resp3.unwrap_or(self.resp3);
-        commands::about(self.resp3)
+        commands::hello_reply(self.resp3)
     }
 
-    async fn log_in(&mut self, password: String) -> Result<(), String> {
-        let caller = self.emitters.keys.verify(&password, now_ms()).await;
-        let caller = caller.map_err(|why| format!("WRONGPASS {why}"))?;
+    async fn authenticate(&mut self, password: String) -> Result<(), String> {
+        let caller = self.server.keys.verify(&password, now_ms()).await;
+        let caller = caller.map_err(|reason| format!("WRONGPASS {reason}"))?;
         caller
             .require(Scope::Emit)
-            .map_err(|why| format!("NOPERM {why}"))?;
-        (self.key, self.scopes) = (Some(password), caller.scopes);
+            .map_err(|reason| format!("NOPERM {reason}"))?;
+        (self.api_key, self.scopes) = (Some(password), caller.scopes);
         Ok(())
     }
 
     async fn publish(&mut self, channel: &str, message: &Bytes) -> Outcome {
-        let Emitters {
+        let RedisServer {
             local,
             relay,
-            complaints,
+            error_log,
             ..
-        } = &*self.emitters;
-        let unsent = |why: &str| Outcome::Ready(complaints.add(why));
-        let asked = match emitter_message::read(channel, message) {
-            Ok(asked) => asked,
+        } = &*self.server;
+        let report_failure = |reason: &str| Outcome::Ready(error_log.report(reason));
+        let action = match emitter_message::parse(channel, message) {
+            Ok(action) => action,
             // Whoever writes pickle is a program of Python's, which shows the error.
-            Err(why) if !channel.contains('#') => {
-                let why =
-                    format!("ERR what came on channel {channel:.80} is not understood: {why}");
-                return Outcome::Ready(Reply::Error(why));
+            Err(reason) if !channel.contains('#') => {
+                let reason =
+                    format!("ERR what came on channel {channel:.80} is not understood: {reason}");
+                return Outcome::Ready(Reply::Error(reason));
             }
-            Err(why) => return unsent(&why),
+            Err(reason) => return report_failure(&reason),
         };
-        match asked {
-            Wanted::Emit(request) => {
-                match emit(local, &mut self.order, self.until, request).await {
-                    Ok(begun) => Outcome::Begun(Box::new(begun)),
-                    Err(why) => unsent(&why),
+        match action {
+            EmitterAction::Emit(request) => {
+                match begin_emit(local, &mut self.order, self.retry_deadline, request).await {
+                    Ok(pending) => Outcome::Pending(Box::new(pending)),
+                    Err(reason) => report_failure(&reason),
                 }
             }
-            Wanted::Act(..) if !self.scopes.contains(Scope::Admin) => {
-                unsent("to act on sockets, the API key needs the scope `admin`, too")
+            EmitterAction::SocketAction(..) if !self.scopes.contains(Scope::Admin) => {
+                report_failure("to act on sockets, the API key needs the scope `admin`, too")
             }
-            Wanted::Act(target, act) => {
+            EmitterAction::SocketAction(target, act) => {
                 // Whoever is to leave gets the last words.
-                local.hub.settle(&mut self.order).await;
-                let found = relay.act(local, target, act).await;
-                if !found.silent.is_empty() {
-                    tracing::warn!(silent = ?found.silent, "nodes did not do what an emitter asked for");
+                local.hub.wait_for_delivery(&mut self.order).await;
+                let found = relay.socket_action(local, target, act).await;
+                if !found.unresponsive.is_empty() {
+                    tracing::warn!(silent = ?found.unresponsive, "nodes did not do what an emitter asked for");
                 }
-                Outcome::Ready(Reply::Number(
+                Outcome::Ready(Reply::Integer(
                     i64::try_from(found.value).unwrap_or(i64::MAX),
                 ))
             }
-            Wanted::ServerEvent(namespace, args) => {
-                relay.say_to_backends(local, &server_event(&namespace, &args));
-                Outcome::Ready(Reply::Number(1))
+            EmitterAction::ServerEvent(namespace, args) => {
+                relay.send_to_servers(local, &encode_server_side_emit(&namespace, &args));
+                Outcome::Ready(Reply::Integer(1))
             }
         }
     }
 }
 
 /// An event that was taken in, and is tried again until then if it cannot be kept.
-struct Tried {
-    begun: Begun,
+struct RetryableEmit {
+    pending: PendingEmit,
     request: EmitRequest,
-    until: Instant,
+    deadline: Instant,
 }
 
 /// Takes in an event, after all that came before it.
-async fn emit(
-    local: &Local,
-    order: &mut Order,
-    until: Instant,
+async fn begin_emit(
+    local: &LocalNode,
+    order: &mut EmitOrder,
+    deadline: Instant,
     mut request: EmitRequest,
-) -> Result<Tried, String> {
+) -> Result<RetryableEmit, String> {
     // Tried again, it is sent once.
     request.id = Some(format!("redis:{}", random::base62(16)));
-    let until = until.max(Instant::now() + LEAST);
+    let deadline = deadline.max(Instant::now() + MIN_EMIT_RETRY_TIME);
     loop {
-        match local.hub.begin_in(local, order, request.clone()).await {
-            Ok(begun) => {
-                return Ok(Tried {
-                    begun,
+        match local
+            .hub
+            .publish_ordered(local, order, request.clone())
+            .await
+        {
+            Ok(pending) => {
+                return Ok(RetryableEmit {
+                    pending,
                     request,
-                    until,
+                    deadline,
                 });
             }
-            Err(EmitError::Joining) if Instant::now() < until => sleep(AGAIN).await,
+            Err(EmitError::Joining) if Instant::now() < deadline => sleep(EMIT_RETRY_DELAY).await,
             Err(error) => return Err(error.to_string()),
         }
     }
 }
 
 /// Waits until an event is kept, if it has to be.
-async fn kept(local: &Local, tried: Tried) -> Result<(), String> {
-    let Tried {
-        begun,
+async fn commit(local: &LocalNode, retryable: RetryableEmit) -> Result<(), String> {
+    let RetryableEmit {
+        pending,
         request,
-        until,
-    } = tried;
-    let trying = async {
-        let mut kept = begun.kept().await;
-        while matches!(kept, Err(EmitError::History(_))) {
-            sleep(AGAIN).await;
-            kept = local.hub.emit(local, request.clone()).await;
+        deadline,
+    } = retryable;
+    let retry = async {
+        let mut commit = pending.committed().await;
+        while matches!(commit, Err(EmitError::History(_))) {
+            sleep(EMIT_RETRY_DELAY).await;
+            commit = local.hub.emit(local, request.clone()).await;
         }
-        kept.map(drop).map_err(|error| error.to_string())
+        commit.map(drop).map_err(|error| error.to_string())
     };
-    let tried = timeout_at(until, trying).await;
-    tried.unwrap_or_else(|_| Err("it could not be kept in time".to_owned()))
+    let retryable = timeout_at(deadline, retry).await;
+    retryable.unwrap_or_else(|_| Err("it could not be kept in time".to_owned()))
 }
 
 /// An event as linked servers say it to one another.
-fn server_event(namespace: &str, args: &[Box<RawValue>]) -> Word {
+fn encode_server_side_emit(namespace: &str, args: &[Box<RawValue>]) -> ServerMessage {
     /// What the adapter of Socket.IO calls it.
     const SERVER_SIDE_EMIT: u8 = 9;
-    const FROM: &str = "redis";
+    const SENDER_ID: &str = "redis";
     let message = json!({
-        "uid": FROM, "nsp": namespace, "type": SERVER_SIDE_EMIT, "data": { "packet": args },
+        "uid": SENDER_ID, "nsp": namespace, "type": SERVER_SIDE_EMIT, "data": { "packet": args },
     });
-    Word {
-        from: FROM.to_owned(),
+    ServerMessage {
+        from: SENDER_ID.to_owned(),
         to: None,
         body: rmp_serde::to_vec_named(&message).ok().map(Bytes::from),
     }

@@ -10,43 +10,47 @@ use serde::{
 };
 use serde_json::value::RawValue;
 
-use super::message_pack::{self, Data, Map, Members, Names, Word};
+use super::message_pack::{self, EventData, KnownFields, LenientMap, RoomNames, Scalar};
 use crate::{
     event::{EmitRequest, Event},
     protocol::socket::check_placeholders,
-    shard::target::{Act, Target},
+    shard::target::{SocketAction, Target},
 };
 
 /// What is to be done.
 #[derive(Debug)]
-pub(super) enum Wanted {
+pub(super) enum EmitterAction {
     /// An event for clients.
     Emit(EmitRequest),
     /// Something with their sockets.
-    Act(Target, Act),
+    SocketAction(Target, SocketAction),
     /// An event for the servers that are linked: its namespace, name and arguments.
     ServerEvent(String, Vec<Box<RawValue>>),
 }
 
 /// Understands a message on a channel, or says why not.
-pub(super) fn read(channel: &str, message: &Bytes) -> Result<Wanted, String> {
+pub(super) fn parse(channel: &str, message: &Bytes) -> Result<EmitterAction, String> {
     // PREFIX#NAMESPACE#, and perhaps ROOM#; requests are on PREFIX-request#NAMESPACE#.
     match channel.split_once('#') {
         Some((prefix, rest)) if prefix.ends_with("-request") => {
-            request(rest.trim_end_matches('#'), message)
+            adapter_request(rest.trim_end_matches('#'), message)
         }
         Some((_, rest)) => {
             let (namespace, room) = rest.split_once('#').unwrap_or((rest, ""));
             let room = room.strip_suffix('#').filter(|room| !room.is_empty());
-            emit(namespace, room, message)
+            parse_broadcast(namespace, room, message)
         }
-        None => python(message),
+        None => parse_python(message),
     }
 }
 
 /// `[uid, packet, {rooms, except, flags}]`.
-fn emit(namespace: &str, room: Option<&str>, message: &Bytes) -> Result<Wanted, String> {
-    let Message(packet, options) = message_pack::read(message, PhantomData)?;
+fn parse_broadcast(
+    namespace: &str,
+    room: Option<&str>,
+    message: &Bytes,
+) -> Result<EmitterAction, String> {
+    let Message(packet, options) = message_pack::decode(message, PhantomData)?;
     // The channel of some has no namespace.
     let named = packet.nsp.filter(|name| !name.is_empty());
     let namespace = named.as_deref().unwrap_or(namespace);
@@ -66,9 +70,9 @@ fn emit(namespace: &str, room: Option<&str>, message: &Bytes) -> Result<Wanted, 
         except.extend(earlier);
         rooms = vec![room.to_owned()];
     }
-    Ok(Wanted::Emit(EmitRequest {
+    Ok(EmitterAction::Emit(EmitRequest {
         volatile: options.flags.volatile,
-        ..to(namespace, rooms, except, event)
+        ..emit_request(namespace, rooms, except, event)
     }))
 }
 
@@ -79,7 +83,7 @@ struct Message(Packet, Options);
 #[derive(Default)]
 struct Packet {
     nsp: Option<String>,
-    data: Option<Data>,
+    data: Option<EventData>,
 }
 
 /// To whom it goes.
@@ -98,9 +102,9 @@ struct Flags {
 
 impl<'de> Deserialize<'de> for Message {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Parts;
+        struct MessageVisitor;
 
-        impl<'de> Visitor<'de> for Parts {
+        impl<'de> Visitor<'de> for MessageVisitor {
             type Value = Message;
 
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -110,20 +114,24 @@ impl<'de> Deserialize<'de> for Message {
             fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<Message, A::Error> {
                 let missing = || A::Error::invalid_length(0, &self);
                 parts.next_element::<IgnoredAny>()?.ok_or_else(missing)?;
-                let Map(packet) = parts.next_element()?.ok_or_else(missing)?;
-                let Map(options) = parts.next_element()?.ok_or_else(missing)?;
+                let LenientMap(packet) = parts.next_element()?.ok_or_else(missing)?;
+                let LenientMap(options) = parts.next_element()?.ok_or_else(missing)?;
                 Ok(Message(packet, options))
             }
         }
 
-        deserializer.deserialize_any(Parts)
+        deserializer.deserialize_any(MessageVisitor)
     }
 }
 
-impl Members for Packet {
-    fn take<'de, A: MapAccess<'de>>(&mut self, name: &str, map: &mut A) -> Result<bool, A::Error> {
+impl KnownFields for Packet {
+    fn read_field<'de, A: MapAccess<'de>>(
+        &mut self,
+        name: &str,
+        map: &mut A,
+    ) -> Result<bool, A::Error> {
         match name {
-            "nsp" => self.nsp = map.next_value::<Word>()?.text(),
+            "nsp" => self.nsp = map.next_value::<Scalar>()?.text(),
             "data" => self.data = Some(map.next_value()?),
             _ => return Ok(false),
         }
@@ -131,30 +139,43 @@ impl Members for Packet {
     }
 }
 
-impl Members for Options {
-    fn take<'de, A: MapAccess<'de>>(&mut self, name: &str, map: &mut A) -> Result<bool, A::Error> {
+impl KnownFields for Options {
+    fn read_field<'de, A: MapAccess<'de>>(
+        &mut self,
+        name: &str,
+        map: &mut A,
+    ) -> Result<bool, A::Error> {
         match name {
-            "rooms" => self.rooms = map.next_value::<Names>()?.0,
-            "except" => self.except = map.next_value::<Names>()?.0,
-            "flags" => self.flags = map.next_value::<Map<Flags>>()?.0,
+            "rooms" => self.rooms = map.next_value::<RoomNames>()?.0,
+            "except" => self.except = map.next_value::<RoomNames>()?.0,
+            "flags" => self.flags = map.next_value::<LenientMap<Flags>>()?.0,
             _ => return Ok(false),
         }
         Ok(true)
     }
 }
 
-impl Members for Flags {
-    fn take<'de, A: MapAccess<'de>>(&mut self, name: &str, map: &mut A) -> Result<bool, A::Error> {
+impl KnownFields for Flags {
+    fn read_field<'de, A: MapAccess<'de>>(
+        &mut self,
+        name: &str,
+        map: &mut A,
+    ) -> Result<bool, A::Error> {
         let is_known = name == "volatile";
         if is_known {
-            self.volatile = map.next_value::<Word>()? == Word::Bool(true);
+            self.volatile = map.next_value::<Scalar>()? == Scalar::Bool(true);
         }
         Ok(is_known)
     }
 }
 
 /// An event as the HTTP API would take it.
-fn to(namespace: &str, rooms: Vec<String>, except: Vec<String>, event: Event) -> EmitRequest {
+fn emit_request(
+    namespace: &str,
+    rooms: Vec<String>,
+    except: Vec<String>,
+    event: Event,
+) -> EmitRequest {
     let namespace = match namespace {
         "" => "/",
         name => name,
@@ -171,13 +192,13 @@ fn to(namespace: &str, rooms: Vec<String>, except: Vec<String>, event: Event) ->
 }
 
 /// What servers ask of one another.
-fn request(namespace: &str, message: &[u8]) -> Result<Wanted, String> {
+fn adapter_request(namespace: &str, message: &[u8]) -> Result<EmitterAction, String> {
     #[derive(Default, Deserialize)]
     struct Options {
         #[serde(default)]
-        rooms: Texts,
+        rooms: RoomList,
         #[serde(default)]
-        except: Texts,
+        except: RoomList,
     }
     #[derive(Deserialize)]
     struct Request {
@@ -186,32 +207,36 @@ fn request(namespace: &str, message: &[u8]) -> Result<Wanted, String> {
         #[serde(default)]
         opts: Options,
         #[serde(default)]
-        rooms: Texts,
+        rooms: RoomList,
         #[serde(default)]
         close: bool,
         #[serde(default)]
         data: Vec<Box<RawValue>>,
     }
-    let request: Request = serde_json::from_slice(message).map_err(|error| error.to_string())?;
-    check_depth(&request.data)?;
-    let (whom, rooms) = (request.opts.rooms.list(), request.rooms.list());
+    let adapter_request: Request =
+        serde_json::from_slice(message).map_err(|error| error.to_string())?;
+    check_depth(&adapter_request.data)?;
+    let (target_rooms, rooms) = (
+        adapter_request.opts.rooms.into_vec(),
+        adapter_request.rooms.into_vec(),
+    );
     let target = Target {
         namespace: Some(namespace.to_owned()),
-        everybody: whom.is_empty(),
-        rooms: whom,
+        everybody: target_rooms.is_empty(),
+        rooms: target_rooms,
         users: Vec::new(),
-        except: request.opts.except.list(),
+        except: adapter_request.opts.except.into_vec(),
     };
-    Ok(match request.kind {
-        2 => Wanted::Act(target, Act::Join(rooms)),
-        3 => Wanted::Act(target, Act::Leave(rooms)),
-        4 => Wanted::Act(
+    Ok(match adapter_request.kind {
+        2 => EmitterAction::SocketAction(target, SocketAction::Join(rooms)),
+        3 => EmitterAction::SocketAction(target, SocketAction::Leave(rooms)),
+        4 => EmitterAction::SocketAction(
             target,
-            Act::Disconnect {
-                close: request.close,
+            SocketAction::Disconnect {
+                close: adapter_request.close,
             },
         ),
-        6 => Wanted::ServerEvent(namespace.to_owned(), request.data),
+        6 => EmitterAction::ServerEvent(namespace.to_owned(), adapter_request.data),
         other => return Err(format!("requests of type {other} are for servers only")),
     })
 }
@@ -219,22 +244,22 @@ fn request(namespace: &str, message: &[u8]) -> Result<Wanted, String> {
 /// One name, some, or none. Some are numbers.
 #[derive(Default, Deserialize)]
 #[serde(untagged)]
-enum Texts {
-    One(Name),
-    Some(Vec<Name>),
+enum RoomList {
+    One(RoomName),
+    Some(Vec<RoomName>),
     #[default]
     None,
 }
 
 #[derive(Deserialize)]
 #[serde(untagged)]
-enum Name {
+enum RoomName {
     Text(String),
     Number(i64),
 }
 
-impl Texts {
-    fn list(self) -> Vec<String> {
+impl RoomList {
+    fn into_vec(self) -> Vec<String> {
         let names = match self {
             Self::One(name) => vec![name],
             Self::Some(names) => names,
@@ -243,15 +268,15 @@ impl Texts {
         let names = names.into_iter();
         names
             .map(|name| match name {
-                Name::Text(text) => text,
-                Name::Number(number) => number.to_string(),
+                RoomName::Text(text) => text,
+                RoomName::Number(number) => number.to_string(),
             })
             .collect()
     }
 }
 
 /// What python-socketio publishes: JSON, and pickle before 5.14.
-fn python(message: &[u8]) -> Result<Wanted, String> {
+fn parse_python(message: &[u8]) -> Result<EmitterAction, String> {
     #[derive(Deserialize)]
     struct Message {
         method: String,
@@ -264,9 +289,9 @@ fn python(message: &[u8]) -> Result<Wanted, String> {
         #[serde(default)]
         namespace: Option<String>,
         #[serde(default)]
-        room: Texts,
+        room: RoomList,
         #[serde(default)]
-        skip_sid: Texts,
+        skip_sid: RoomList,
         #[serde(default)]
         sid: Option<String>,
     }
@@ -280,16 +305,16 @@ fn python(message: &[u8]) -> Result<Wanted, String> {
         .map_err(|error| format!("no emitter of Socket.IO is known that writes this: {error}"))?;
     check_depth(&message.data)?;
     let namespace = message.namespace.unwrap_or_else(|| "/".to_owned());
-    let of_client = |sid: Option<String>| Target {
+    let socket_target = |sid: Option<String>| Target {
         namespace: Some(namespace.clone()),
         rooms: sid.into_iter().collect(),
         ..Target::default()
     };
-    let rooms = message.room.list();
+    let rooms = message.room.into_vec();
     Ok(match &*message.method {
         "emit" => {
             let (args, attachments) = match message.binary {
-                true => attached(message.data)?,
+                true => split_attachments(message.data)?,
                 false => (message.data, Vec::new()),
             };
             let event = Event {
@@ -297,19 +322,31 @@ fn python(message: &[u8]) -> Result<Wanted, String> {
                 args,
                 attachments,
             };
-            Wanted::Emit(to(&namespace, rooms, message.skip_sid.list(), event))
+            EmitterAction::Emit(emit_request(
+                &namespace,
+                rooms,
+                message.skip_sid.into_vec(),
+                event,
+            ))
         }
-        "enter_room" => Wanted::Act(of_client(message.sid), Act::Join(rooms)),
-        "leave_room" => Wanted::Act(of_client(message.sid), Act::Leave(rooms)),
+        "enter_room" => {
+            EmitterAction::SocketAction(socket_target(message.sid), SocketAction::Join(rooms))
+        }
+        "leave_room" => {
+            EmitterAction::SocketAction(socket_target(message.sid), SocketAction::Leave(rooms))
+        }
         "close_room" => {
             let members = Target {
                 namespace: Some(namespace),
                 rooms: rooms.clone(),
                 ..Target::default()
             };
-            Wanted::Act(members, Act::Leave(rooms))
+            EmitterAction::SocketAction(members, SocketAction::Leave(rooms))
         }
-        "disconnect" => Wanted::Act(of_client(message.sid), Act::Disconnect { close: false }),
+        "disconnect" => EmitterAction::SocketAction(
+            socket_target(message.sid),
+            SocketAction::Disconnect { close: false },
+        ),
         other => return Err(format!("the method {other:?} is for servers only")),
     })
 }
@@ -322,7 +359,7 @@ fn check_depth(args: &[Box<RawValue>]) -> Result<(), String> {
 }
 
 /// The arguments with placeholders, and what these stand for, in base64.
-fn attached(data: Vec<Box<RawValue>>) -> Result<(Vec<Box<RawValue>>, Vec<Bytes>), String> {
+fn split_attachments(data: Vec<Box<RawValue>>) -> Result<(Vec<Box<RawValue>>, Vec<Bytes>), String> {
     let mut data = data.into_iter();
     let args = data.next().ok_or("the event has no data")?;
     let args = serde_json::from_str(args.get()).map_err(|error| error.to_string())?;
@@ -338,39 +375,39 @@ fn attached(data: Vec<Box<RawValue>>) -> Result<(Vec<Box<RawValue>>, Vec<Bytes>)
 mod tests {
     use proptest::prelude::{any, proptest};
     use serde_json::{Value as Json, json};
-    use tidings_bounds::{json, msgpack, within};
+    use tidings_bounds::{assert_memory_bound, json, msgpack};
 
     use super::*;
 
-    fn emitted(channel: &str, message: &Json) -> EmitRequest {
+    fn parse_emit(channel: &str, message: &Json) -> EmitRequest {
         let message = rmp_serde::to_vec_named(message).unwrap();
-        match read(channel, &message.into()) {
-            Ok(Wanted::Emit(request)) => request,
+        match parse(channel, &message.into()) {
+            Ok(EmitterAction::Emit(request)) => request,
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn a_message_for_each_room_reaches_each_client_once() {
+    fn per_room_messages_exclude_earlier_rooms() {
         let message = json!(["emitter", {"type": 2, "nsp": "/a", "data": ["e", 1]},
             {"rooms": ["r", "s", "t"], "flags": {"volatile": true}}]);
-        let request = emitted("socket.io#/a#s#", &message);
+        let request = parse_emit("socket.io#/a#s#", &message);
         assert_eq!((&*request.namespace, request.volatile), ("/a", true));
         assert_eq!(
             (&request.rooms, &request.except),
             (&vec!["s".into()], &vec!["r".into()])
         );
-        let request = emitted("socket.io#/a#", &message);
+        let request = parse_emit("socket.io#/a#", &message);
         assert_eq!((request.rooms.len(), request.except.len()), (3, 0));
     }
 
     #[test]
-    fn emitters_that_leave_out_or_write_otherwise_are_understood() {
+    fn accepts_emitter_format_variations() {
         let message = json!(["x", {"nsp": "/b", "data": ["e"]}, {"rooms": "", "flags": []}]);
-        let request = emitted("socket.io#", &message);
+        let request = parse_emit("socket.io#", &message);
         assert_eq!((&*request.namespace, request.rooms.len()), ("/b", 0));
         let message = json!(["x", {"data": ["e"]}, {"rooms": ["a#b"]}]);
-        let request = emitted("app#/#a#b#", &message);
+        let request = parse_emit("app#/#a#b#", &message);
         assert_eq!(
             (&*request.namespace, &request.rooms[..]),
             ("/", &["a#b".to_owned()][..])
@@ -378,22 +415,23 @@ mod tests {
     }
 
     #[test]
-    fn what_is_for_one_room_never_goes_to_all() {
+    fn invalid_room_never_becomes_broadcast() {
         let message = |rooms: Json| json!(["x", {"data": ["e"]}, {"rooms": rooms}]);
-        let numbers = emitted("socket.io#/#", &message(json!([42, "a"])));
+        let numbers = parse_emit("socket.io#/#", &message(json!([42, "a"])));
         assert_eq!(numbers.rooms, ["42", "a"]);
         for rooms in [json!([null]), json!([{}]), json!({"0": "a"}), json!([[1]])] {
             let message = rmp_serde::to_vec_named(&message(rooms)).unwrap();
-            assert!(read("socket.io#/#", &message.into()).is_err());
+            assert!(parse("socket.io#/#", &message.into()).is_err());
         }
     }
 
     #[test]
-    fn python_is_understood_since_it_writes_json() {
+    fn accepts_python_json_and_rejects_pickle() {
         let message = json!({"method": "emit", "event": "e", "binary": true, "room": "r",
             "data": [[{"_placeholder": true, "num": 0}, 2], "AQI="], "namespace": "/",
             "skip_sid": ["s"], "callback": null, "host_id": "h"});
-        let Ok(Wanted::Emit(request)) = read("socketio", &message.to_string().into()) else {
+        let Ok(EmitterAction::Emit(request)) = parse("socketio", &message.to_string().into())
+        else {
             panic!("{message}");
         };
         assert_eq!(request.event.args.len(), 2);
@@ -402,43 +440,43 @@ mod tests {
             (request.rooms, request.except),
             (vec!["r".into()], vec!["s".into()])
         );
-        let old = read("socketio", &Bytes::from_static(b"\x80\x04}."));
+        let old = parse("socketio", &Bytes::from_static(b"\x80\x04}."));
         assert!(old.unwrap_err().contains("5.14"));
     }
 
     proptest! {
         /// Whoever publishes: MessagePack of Node's emitters, JSON of servers and of Python's.
         #[test]
-        fn whatever_comes_takes_little_memory(
+        fn memory_is_bounded_for_any_input(
             parts in [msgpack(), msgpack(), msgpack()],
             json in json(&["type", "opts", "rooms", "except", "data", "method", "event", "room", "binary"]),
             is_event: bool,
         ) {
-            let [who, data, rooms] = parts;
+            let [sender, data, rooms] = parts;
             let packet = [&b"\x82\xa3nsp\xa1/\xa4data"[..], &data].concat();
             let options = [&b"\x82\xa5rooms"[..], &rooms, b"\xa5flags\x90"].concat();
             let parts = match is_event {
-                true => [&b"\x93"[..], &who, &packet, &options].concat(),
-                false => [&b"\x93"[..], &packet, &options, &who].concat(),
+                true => [&b"\x93"[..], &sender, &packet, &options].concat(),
+                false => [&b"\x93"[..], &packet, &options, &sender].concat(),
             };
             for (channel, message) in [("s#/#", parts), ("s-request#/#", json.clone().into()), ("s", json.into())] {
                 let message = Bytes::from(message);
-                within(100, &message, || read(channel, &message).is_ok());
+                assert_memory_bound(100, &message, || parse(channel, &message).is_ok());
             }
         }
 
         #[test]
-        fn nothing_makes_it_panic(channel in "(socket.io(-request)?)?#?/?#?r?#?",
+        fn arbitrary_bytes_never_panic(channel in "(socket.io(-request)?)?#?/?#?r?#?",
             message in proptest::collection::vec(any::<u8>(), 0..100))
         {
-            let _ = read(&channel, &message.into());
+            let _ = parse(&channel, &message.into());
         }
 
         #[test]
-        fn no_json_makes_it_panic(channel in "a(-request#/#)?",
+        fn arbitrary_json_never_panics(channel in "a(-request#/#)?",
             message in r#"\{"(method|type)":("emit"|"close_room"|[0-9]),"(data|rooms)":(\[\]|\[1\]|7)\}"#)
         {
-            let _ = read(&channel, &message.into());
+            let _ = parse(&channel, &message.into());
         }
     }
 }

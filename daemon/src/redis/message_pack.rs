@@ -12,88 +12,88 @@ use serde::{
 };
 use serde_json::{json, value::RawValue};
 
-use crate::app::accounts::{LAST_TIME_MS, rfc3339};
-pub(super) use scalars::{Map, Members, Names, Word};
+use crate::app::accounts::{MAX_TIMESTAMP_MS, rfc3339};
+pub(super) use scalars::{KnownFields, LenientMap, RoomNames, Scalar};
 
 /// As deep as JSON may be here.
-const DEEPEST: usize = 128;
+const MAX_DEPTH: usize = 128;
 
 /// Arguments of an event, and attachments: each takes far more memory than its one byte.
-const MOST: usize = 10_000;
+const MAX_ARGS: usize = 10_000;
 
 /// Reads a message.
-pub(super) fn read<'de, S: DeserializeSeed<'de>>(
+pub(super) fn decode<'de, S: DeserializeSeed<'de>>(
     message: &'de [u8],
     seed: S,
 ) -> Result<S::Value, String> {
     let mut reader = rmp_serde::Deserializer::from_read_ref(message);
-    reader.set_max_depth(DEEPEST);
+    reader.set_max_depth(MAX_DEPTH);
     let value = seed.deserialize(&mut reader);
     value.map_err(|error| error.to_string())
 }
 
 /// An event as it is sent: its name, then its arguments as JSON, in which bytes are attachments.
 #[derive(Debug, Default)]
-pub(super) struct Data {
+pub(super) struct EventData {
     pub(super) name: Option<String>,
     pub(super) args: Vec<Box<RawValue>>,
     pub(super) attachments: Vec<Bytes>,
 }
 
-impl<'de> Deserialize<'de> for Data {
+impl<'de> Deserialize<'de> for EventData {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct List;
+        struct EventVisitor;
 
-        impl<'de> Visitor<'de> for List {
-            type Value = Data;
+        impl<'de> Visitor<'de> for EventVisitor {
+            type Value = EventData;
 
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                 f.write_str("a list of an event's name and its arguments")
             }
 
-            fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Data, A::Error> {
-                let mut data = Data {
-                    name: items.next_element::<Word>()?.and_then(Word::text),
-                    ..Data::default()
+            fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<EventData, A::Error> {
+                let mut data = EventData {
+                    name: items.next_element::<Scalar>()?.and_then(Scalar::text),
+                    ..EventData::default()
                 };
                 loop {
                     let mut text = Vec::new();
-                    let json = Json {
+                    let json = JsonWriter {
                         text: &mut text,
                         attachments: &mut data.attachments,
                     };
-                    let Some(is_there) = items.next_element_seed(json)? else {
+                    let Some(is_defined) = items.next_element_seed(json)? else {
                         return Ok(data);
                     };
-                    if data.args.len() == MOST {
-                        let why = format!("it has more than {MOST} arguments");
-                        return Err(A::Error::custom(why));
+                    if data.args.len() == MAX_ARGS {
+                        let message = format!("it has more than {MAX_ARGS} arguments");
+                        return Err(A::Error::custom(message));
                     }
-                    data.args.push(match is_there {
-                        true => raw(text),
+                    data.args.push(match is_defined {
+                        true => into_raw_value(text),
                         false => RawValue::NULL.to_owned(),
                     });
                 }
             }
         }
 
-        deserializer.deserialize_any(List)
+        deserializer.deserialize_any(EventVisitor)
     }
 }
 
-fn raw(text: Vec<u8>) -> Box<RawValue> {
+fn into_raw_value(text: Vec<u8>) -> Box<RawValue> {
     let text = String::from_utf8(text).expect("it is put together from texts");
     RawValue::from_string(text).expect("it is put together from JSON")
 }
 
 /// Writes a value as JSON behind what there is; says whether there is one: `undefined` is none.
-struct Json<'a> {
+struct JsonWriter<'a> {
     text: &'a mut Vec<u8>,
     attachments: &'a mut Vec<Bytes>,
 }
 
-impl Json<'_> {
-    fn put(self, text: &str) -> bool {
+impl JsonWriter<'_> {
+    fn append(self, text: &str) -> bool {
         self.text.extend_from_slice(text.as_bytes());
         true
     }
@@ -103,15 +103,15 @@ impl Json<'_> {
     }
 
     /// The same place again, for a value inside of this one.
-    fn inner(&mut self) -> Json<'_> {
-        Json {
+    fn reborrow(&mut self) -> JsonWriter<'_> {
+        JsonWriter {
             text: self.text,
             attachments: self.attachments,
         }
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Json<'_> {
+impl<'de> DeserializeSeed<'de> for JsonWriter<'_> {
     type Value = bool;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<bool, D::Error> {
@@ -119,7 +119,7 @@ impl<'de> DeserializeSeed<'de> for Json<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Json<'_> {
+impl<'de> Visitor<'de> for JsonWriter<'_> {
     type Value = bool;
 
     fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -127,24 +127,24 @@ impl<'de> Visitor<'de> for Json<'_> {
     }
 
     fn visit_unit<E>(self) -> Result<bool, E> {
-        Ok(self.put("null"))
+        Ok(self.append("null"))
     }
 
     fn visit_bool<E>(self, value: bool) -> Result<bool, E> {
-        Ok(self.put(if value { "true" } else { "false" }))
+        Ok(self.append(if value { "true" } else { "false" }))
     }
 
     fn visit_i64<E>(self, value: i64) -> Result<bool, E> {
-        Ok(self.put(&value.to_string()))
+        Ok(self.append(&value.to_string()))
     }
 
     fn visit_u64<E>(self, value: u64) -> Result<bool, E> {
-        Ok(self.put(&value.to_string()))
+        Ok(self.append(&value.to_string()))
     }
 
     /// There is no JSON for what is no number.
     fn visit_f64<E>(self, value: f64) -> Result<bool, E> {
-        Ok(self.put(&json!(value).to_string()))
+        Ok(self.append(&json!(value).to_string()))
     }
 
     fn visit_str<E>(self, value: &str) -> Result<bool, E> {
@@ -154,11 +154,13 @@ impl<'de> Visitor<'de> for Json<'_> {
 
     fn visit_bytes<E: Error>(self, value: &[u8]) -> Result<bool, E> {
         let number = self.attachments.len();
-        if number == MOST {
-            return Err(E::custom(format!("it has more than {MOST} attachments")));
+        if number == MAX_ARGS {
+            return Err(E::custom(format!(
+                "it has more than {MAX_ARGS} attachments"
+            )));
         }
         self.attachments.push(Bytes::copy_from_slice(value));
-        Ok(self.put(&json!({ "_placeholder": true, "num": number }).to_string()))
+        Ok(self.append(&json!({ "_placeholder": true, "num": number }).to_string()))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<bool, A::Error> {
@@ -169,12 +171,12 @@ impl<'de> Visitor<'de> for Json<'_> {
             if end > first {
                 self.text.push(b',');
             }
-            match items.next_element_seed(self.inner())? {
+            match items.next_element_seed(self.reborrow())? {
                 Some(true) => {}
                 Some(false) => self.text.extend_from_slice(b"null"),
                 None => {
                     self.text.truncate(end);
-                    return Ok(self.put("]"));
+                    return Ok(self.append("]"));
                 }
             }
         }
@@ -183,18 +185,18 @@ impl<'de> Visitor<'de> for Json<'_> {
     fn visit_map<A: MapAccess<'de>>(mut self, mut pairs: A) -> Result<bool, A::Error> {
         self.text.push(b'{');
         let first = self.text.len();
-        while let Some(key) = pairs.next_key::<Word>()? {
+        while let Some(key) = pairs.next_key::<Scalar>()? {
             let end = self.text.len();
             if end > first {
                 self.text.push(b',');
             }
-            Self::quote(self.text, &key.key::<A::Error>()?);
+            Self::quote(self.text, &key.into_key::<A::Error>()?);
             self.text.push(b':');
-            if !pairs.next_value_seed(self.inner())? {
+            if !pairs.next_value_seed(self.reborrow())? {
                 self.text.truncate(end);
             }
         }
-        Ok(self.put("}"))
+        Ok(self.append("}"))
     }
 
     fn visit_newtype_struct<D: Deserializer<'de>>(self, it: D) -> Result<bool, D::Error> {
@@ -215,7 +217,7 @@ enum Extension {
 }
 
 impl Extension {
-    fn of(kind: i8, data: &[u8]) -> Self {
+    fn decode(kind: i8, data: &[u8]) -> Self {
         let millis = match (kind, data.len()) {
             (0, 8) => data.try_into().map(i64::from_be_bytes).ok(),
             (-1, 4) => data
@@ -230,7 +232,7 @@ impl Extension {
             _ => None,
         };
         let millis = millis.and_then(|millis| u64::try_from(millis).ok());
-        let millis = millis.filter(|millis| *millis <= LAST_TIME_MS);
+        let millis = millis.filter(|millis| *millis <= MAX_TIMESTAMP_MS);
         millis.map_or(Self::Unknown, |millis| Self::Time(rfc3339(millis)))
     }
 }
@@ -239,7 +241,7 @@ impl<'de> Deserialize<'de> for Extension {
     /// Its kind, then its bytes.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (kind, data) = <(i8, &[u8])>::deserialize(deserializer)?;
-        Ok(Self::of(kind, data))
+        Ok(Self::decode(kind, data))
     }
 }
 
@@ -248,27 +250,27 @@ mod tests {
     use std::marker::PhantomData;
 
     use proptest::prelude::proptest;
-    use tidings_bounds::{msgpack, within};
+    use tidings_bounds::{assert_memory_bound, msgpack};
 
     use super::*;
 
-    fn all<'de, T: Deserialize<'de>>(message: &'de [u8]) -> Result<T, String> {
-        read(message, PhantomData)
+    fn decode_as<'de, T: Deserialize<'de>>(message: &'de [u8]) -> Result<T, String> {
+        decode(message, PhantomData)
     }
 
     /// A value as JSON, and its attachments.
     fn json(message: &[u8]) -> Result<(String, Vec<Bytes>), String> {
         let (mut text, mut attachments) = (Vec::new(), Vec::new());
-        let into = Json {
+        let into = JsonWriter {
             text: &mut text,
             attachments: &mut attachments,
         };
-        read(message, into)?;
+        decode(message, into)?;
         Ok((String::from_utf8(text).unwrap(), attachments))
     }
 
     #[test]
-    fn values_become_what_a_client_would_get_without_redis() {
+    fn converts_msgpack_values_to_json() {
         let message =
             b"\x9a\xc0\xc3\xff\xcd\x01\x00\xcb\x3f\xf8\0\0\0\0\0\0\xa1\xc4\xc4\x02\x01\x02\
             \x82\xa1a\x01\xa1b\xd4\0\0\xd7\0\0\0\x01\x99\x1b\xbf\xd4\0\xcb\x7f\xf8\0\0\0\0\0\0";
@@ -280,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_a_word() {
+    fn map_keys_must_be_scalars() {
         let keys = b"\x85\x01\x01\xc0\x01\xc3\x01\xa1\"\x01\xcb\x3f\xf8\0\0\0\0\0\0\x01";
         let expected = r#"{"1":1,"null":1,"true":1,"\"":1,"1.5":1}"#;
         assert_eq!(json(keys).unwrap().0, expected);
@@ -288,16 +290,16 @@ mod tests {
             (&b"\x81\x80\x01"[..], "a map"),
             (b"\x81\x91\x01\x01", "a list"),
         ] {
-            let why = json(other).unwrap_err();
+            let message = json(other).unwrap_err();
             assert!(
-                why.ends_with(&format!("the key of a map is {what}")),
-                "{why}"
+                message.ends_with(&format!("the key of a map is {what}")),
+                "{message}"
             );
         }
     }
 
     #[test]
-    fn what_is_undefined_is_left_out() {
+    fn undefined_is_omitted_or_null() {
         // { a: undefined, b: 1, c: undefined }, then [undefined].
         let map = b"\x83\xa1a\xd4\0\0\xa1b\x01\xa1c\xd4\0\0";
         assert_eq!(json(map).unwrap().0, r#"{"b":1}"#);
@@ -305,20 +307,20 @@ mod tests {
     }
 
     #[test]
-    fn a_time_that_no_text_has_is_nothing() {
+    fn out_of_range_timestamp_is_unknown() {
         for data in [[0xff; 8], [0x7f; 8]] {
-            assert_eq!(Extension::of(0, &data), Extension::Unknown);
-            Extension::of(-1, &data);
+            assert_eq!(Extension::decode(0, &data), Extension::Unknown);
+            Extension::decode(-1, &data);
         }
     }
 
     #[test]
-    fn depth_and_number_are_bounded() {
+    fn depth_and_argument_count_are_bounded() {
         assert!(json(&[0x91; 100_000]).is_err());
         for (item, what) in [(&b"\x01"[..], "arguments"), (b"\xc4\0", "attachments")] {
             // [name, …], or [name, [ … ]].
-            let (head, many) = (b"\xa1e", item.repeat(MOST + 1));
-            let (mut message, count) = (vec![0xdd], MOST as u32 + 1);
+            let (head, many) = (b"\xa1e", item.repeat(MAX_ARGS + 1));
+            let (mut message, count) = (vec![0xdd], MAX_ARGS as u32 + 1);
             if what == "arguments" {
                 message.extend((count + 1).to_be_bytes());
                 message.extend(head);
@@ -327,19 +329,19 @@ mod tests {
                 message.extend(count.to_be_bytes());
             }
             message.extend(many);
-            let why = all::<Data>(&message).unwrap_err();
-            assert!(why.contains(what), "{why}");
+            let message = decode_as::<EventData>(&message).unwrap_err();
+            assert!(message.contains(what), "{message}");
         }
     }
 
     proptest! {
         #[test]
-        fn whatever_comes_takes_little_memory(message in msgpack()) {
+        fn memory_is_bounded_for_any_input(message in msgpack()) {
             // Attachments without a byte take the most: two bytes of MessagePack, 30 of JSON.
-            within(100, &message, || drop(json(&message)));
-            within(100, &message, || drop(all::<Data>(&message)));
-            within(100, &message, || drop(all::<Names>(&message)));
-            within(100, &message, || drop(all::<Word>(&message)));
+            assert_memory_bound(100, &message, || drop(json(&message)));
+            assert_memory_bound(100, &message, || drop(decode_as::<EventData>(&message)));
+            assert_memory_bound(100, &message, || drop(decode_as::<RoomNames>(&message)));
+            assert_memory_bound(100, &message, || drop(decode_as::<Scalar>(&message)));
         }
     }
 }

@@ -6,203 +6,213 @@ use std::ops::Range;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-pub(super) use skip::Passed;
-use skip::Passing;
+pub(super) use skip::SkippedCommand;
+use skip::Skipper;
 
 /// The longest line that is no value.
-const LONGEST_LINE: usize = 64 << 10;
+const MAX_LINE_BYTES: usize = 64 << 10;
 
 /// What a command may have besides its longest word.
-const BESIDE: usize = 64 << 10;
+const MAX_COMMAND_OVERHEAD: usize = 64 << 10;
 
 /// Bytes that a connection may keep without asking.
-const KEPT: usize = 64 << 10;
+const LARGE_COMMAND_BYTES: usize = 64 << 10;
 
 /// What is said of a command whose client is not waited for.
-const TOO_MUCH: &str = "too many words in a command, or too long a word";
+const OVERSIZED_ERROR: &str = "too many words in a command, or too long a word";
 
 /// What one command may have.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Bounds {
+pub(super) struct CommandLimits {
     /// Words, its name among them.
-    pub(super) words: usize,
+    pub(super) max_args: usize,
     /// Bytes in a word.
-    pub(super) word: usize,
+    pub(super) max_arg_bytes: usize,
     /// Whether one with more is passed over. Else nothing is read after it.
-    pub(super) is_patient: bool,
+    pub(super) skip_oversized: bool,
 }
 
 /// What came is no command; nothing that follows can be understood either.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("Protocol error: {0}")]
-pub(super) struct Wrong(&'static str);
+pub(super) struct ProtocolError(&'static str);
 
 /// A command.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Taken {
+pub(super) enum ParsedCommand {
     /// Its words; an empty line has none.
-    Words(Vec<Bytes>),
+    Args(Vec<Bytes>),
     /// It was too long, and is gone.
-    Passed(Passed),
+    Skipped(SkippedCommand),
 }
 
 /// What a client has said, until it is dealt with.
 #[derive(Debug, Default)]
-pub(super) struct Said {
+pub(super) struct CommandBuffer {
     /// What comes next is written to its end.
     pub(super) bytes: BytesMut,
     /// A command that is too long, on its way past.
-    passing: Option<Passing>,
+    skipper: Option<Skipper>,
 }
 
-impl Said {
+impl CommandBuffer {
     /// Takes the first command out of it; `None` if it is not whole yet.
-    pub(super) fn take(&mut self, bounds: Bounds) -> Result<Option<Taken>, Wrong> {
-        if self.passing.is_none() {
-            match read(&self.bytes, bounds)? {
-                Read::Part => return Ok(None),
-                Read::Line(end) => return Ok(Some(Taken::Words(inline(&mut self.bytes, end)))),
-                Read::Whole(words, end) => {
+    pub(super) fn next_command(
+        &mut self,
+        limits: CommandLimits,
+    ) -> Result<Option<ParsedCommand>, ProtocolError> {
+        if self.skipper.is_none() {
+            match scan(&self.bytes, limits)? {
+                Scan::Incomplete => return Ok(None),
+                Scan::Inline(end) => {
+                    return Ok(Some(ParsedCommand::Args(parse_inline(
+                        &mut self.bytes,
+                        end,
+                    ))));
+                }
+                Scan::Complete(args, end) => {
                     let command = self.bytes.split_to(end).freeze();
-                    if end > KEPT {
+                    if end > LARGE_COMMAND_BYTES {
                         // It would keep the memory of the longest command.
                         self.bytes = BytesMut::from(&self.bytes[..]);
                     }
-                    let words = words.into_iter().map(|range| command.slice(range));
-                    return Ok(Some(Taken::Words(words.collect())));
+                    let args = args.into_iter().map(|range| command.slice(range));
+                    return Ok(Some(ParsedCommand::Args(args.collect())));
                 }
-                Read::TooMuch(_) if !bounds.is_patient => {
-                    return Err(Wrong(TOO_MUCH));
+                Scan::Oversized(_) if !limits.skip_oversized => {
+                    return Err(ProtocolError(OVERSIZED_ERROR));
                 }
-                Read::TooMuch(passing) => {
-                    self.bytes.advance(passing.begin);
-                    self.passing = Some(passing);
+                Scan::Oversized(skipper) => {
+                    self.bytes.advance(skipper.start);
+                    self.skipper = Some(skipper);
                 }
             }
         }
-        let mut passing = self.passing.take().expect("one was there or was put there");
-        let is_past = passing.go_on(&mut self.bytes)?;
+        let mut skipper = self.skipper.take().expect("one was there or was put there");
+        let is_done = skipper.advance(&mut self.bytes)?;
         if self.bytes.is_empty() {
             self.bytes = BytesMut::new();
         }
-        if is_past {
-            return Ok(Some(Taken::Passed(passing.passed)));
+        if is_done {
+            return Ok(Some(ParsedCommand::Skipped(skipper.skipped)));
         }
-        self.passing = Some(passing);
+        self.skipper = Some(skipper);
         Ok(None)
     }
 
     /// Gives up a command that is long and does not come to its end; false if there is none.
-    pub(super) fn pass_over(&mut self) -> bool {
-        let short = Bounds {
-            words: KEPT,
-            word: KEPT / 64,
-            is_patient: true,
+    pub(super) fn skip_stalled(&mut self) -> bool {
+        let short = CommandLimits {
+            max_args: LARGE_COMMAND_BYTES,
+            max_arg_bytes: LARGE_COMMAND_BYTES / 64,
+            skip_oversized: true,
         };
-        if let Ok(Read::TooMuch(mut passing)) = read(&self.bytes, short) {
-            passing.passed.is_late = true;
-            self.bytes.advance(passing.begin);
-            self.passing = Some(passing);
+        if let Ok(Scan::Oversized(mut skipper)) = scan(&self.bytes, short) {
+            skipper.skipped.timed_out = true;
+            self.bytes.advance(skipper.start);
+            self.skipper = Some(skipper);
         }
-        self.passing.is_some()
+        self.skipper.is_some()
     }
 
     /// Whether it is more than a client may have here without asking.
-    pub(super) fn is_long(&self) -> bool {
-        self.bytes.len() > KEPT
+    pub(super) fn is_large(&self) -> bool {
+        self.bytes.len() > LARGE_COMMAND_BYTES
     }
 }
 
 /// What the first bytes are.
-enum Read {
+enum Scan {
     /// Something that is not whole yet.
-    Part,
+    Incomplete,
     /// A line, as people type it, with its end.
-    Line(usize),
+    Inline(usize),
     /// A command: where its words are, and its end.
-    Whole(Vec<Range<usize>>, usize),
+    Complete(Vec<Range<usize>>, usize),
     /// One that is longer than it may be.
-    TooMuch(Passing),
+    Oversized(Skipper),
 }
 
-fn read(bytes: &[u8], bounds: Bounds) -> Result<Read, Wrong> {
+fn scan(bytes: &[u8], limits: CommandLimits) -> Result<Scan, ProtocolError> {
     let Some((first, mut at)) = line(bytes, 0)? else {
-        return Ok(Read::Part);
+        return Ok(Scan::Incomplete);
     };
     let Some(count) = first.strip_prefix(b"*") else {
-        return Ok(Read::Line(at));
+        return Ok(Scan::Inline(at));
     };
     /// Redis allows as many.
-    const MOST: usize = 1 << 20;
-    let count = number(count).ok_or(Wrong("invalid multibulk length"))?;
+    const MAX_MULTIBULK_LEN: usize = 1 << 20;
+    let count = number(count).ok_or(ProtocolError("invalid multibulk length"))?;
     // Redis takes a list of -1 words for one of none.
     let count = usize::try_from(count).unwrap_or_default();
-    if count > MOST {
-        return Err(Wrong("invalid multibulk length"));
+    if count > MAX_MULTIBULK_LEN {
+        return Err(ProtocolError("invalid multibulk length"));
     }
-    if count > bounds.words && !bounds.is_patient {
-        return Ok(Read::TooMuch(Passing::from(at, None, count, count)));
+    if count > limits.max_args && !limits.skip_oversized {
+        return Ok(Scan::Oversized(Skipper::new(at, None, count, count)));
     }
-    let mut words: Vec<Range<usize>> = Vec::new();
-    while words.len() < count {
-        let too_much = || {
-            let name = words.first().map(|name| &bytes[name.clone()]);
-            Read::TooMuch(Passing::from(at, name, count, count - words.len()))
+    let mut args: Vec<Range<usize>> = Vec::new();
+    while args.len() < count {
+        let oversized = || {
+            let name = args.first().map(|name| &bytes[name.clone()]);
+            Scan::Oversized(Skipper::new(at, name, count, count - args.len()))
         };
-        if words.len() == bounds.words {
-            return Ok(too_much());
+        if args.len() == limits.max_args {
+            return Ok(oversized());
         }
         let Some((head, begin)) = line(bytes, at)? else {
-            return Ok(Read::Part);
+            return Ok(Scan::Incomplete);
         };
-        let len = length(head)?;
-        if len > bounds.word || begin + len > bounds.word + BESIDE {
-            return Ok(too_much());
+        let len = bulk_len(head)?;
+        if len > limits.max_arg_bytes || begin + len > limits.max_arg_bytes + MAX_COMMAND_OVERHEAD {
+            return Ok(oversized());
         }
         if bytes.len() < begin + len + 2 {
-            return Ok(Read::Part);
+            return Ok(Scan::Incomplete);
         }
         if &bytes[begin + len..begin + len + 2] != b"\r\n" {
-            return Err(Wrong("a word is longer than it says"));
+            return Err(ProtocolError("a word is longer than it says"));
         }
-        words.push(begin..begin + len);
+        args.push(begin..begin + len);
         at = begin + len + 2;
     }
-    Ok(Read::Whole(words, at))
+    Ok(Scan::Complete(args, at))
 }
 
 /// The length that the head of a word says.
-fn length(head: &[u8]) -> Result<usize, Wrong> {
+fn bulk_len(head: &[u8]) -> Result<usize, ProtocolError> {
     /// Redis takes no longer word either.
-    const LONGEST: usize = 512 << 20;
-    let len = head.strip_prefix(b"$").ok_or(Wrong("expected '$'"))?;
+    const MAX_BULK_LEN: usize = 512 << 20;
+    let len = head
+        .strip_prefix(b"$")
+        .ok_or(ProtocolError("expected '$'"))?;
     let len = number(len).and_then(|len| usize::try_from(len).ok());
-    len.filter(|len| *len <= LONGEST)
-        .ok_or(Wrong("invalid bulk length"))
+    len.filter(|len| *len <= MAX_BULK_LEN)
+        .ok_or(ProtocolError("invalid bulk length"))
 }
 
 /// A command as people type it.
-fn inline(read: &mut BytesMut, end: usize) -> Vec<Bytes> {
-    let line = read.split_to(end).freeze();
-    let words = line.split(u8::is_ascii_whitespace);
-    let words = words.filter(|word| !word.is_empty());
+fn parse_inline(buffer: &mut BytesMut, end: usize) -> Vec<Bytes> {
+    let line = buffer.split_to(end).freeze();
+    let args = line.split(u8::is_ascii_whitespace);
+    let args = args.filter(|arg| !arg.is_empty());
     // Of a line of short ones many times as much would be taken while the list grows.
-    let mut list = Vec::with_capacity(words.clone().count());
-    list.extend(words.map(|word| line.slice_ref(word)));
+    let mut list = Vec::with_capacity(args.clone().count());
+    list.extend(args.map(|arg| line.slice_ref(arg)));
     list
 }
 
 /// The line that begins at a place, without its end, and where the next begins.
-fn line(read: &[u8], begin: usize) -> Result<Option<(&[u8], usize)>, Wrong> {
-    let rest = &read[begin..];
-    let seen = &rest[..rest.len().min(LONGEST_LINE)];
-    match seen.iter().position(|byte| *byte == b'\n') {
+fn line(buffer: &[u8], begin: usize) -> Result<Option<(&[u8], usize)>, ProtocolError> {
+    let rest = &buffer[begin..];
+    let window = &rest[..rest.len().min(MAX_LINE_BYTES)];
+    match window.iter().position(|byte| *byte == b'\n') {
         Some(end) => {
             let line = &rest[..end];
             let line = line.strip_suffix(b"\r").unwrap_or(line);
             Ok(Some((line, begin + end + 1)))
         }
-        None if seen.len() == LONGEST_LINE => Err(Wrong("too long a line")),
+        None if window.len() == MAX_LINE_BYTES => Err(ProtocolError("too long a line")),
         None => Ok(None),
     }
 }
@@ -218,9 +228,9 @@ pub(super) enum Reply {
     Simple(&'static str),
     /// A code, then why.
     Error(String),
-    Number(i64),
-    Text(String),
-    List(Vec<Reply>),
+    Integer(i64),
+    Bulk(String),
+    Array(Vec<Reply>),
     Map(Vec<(&'static str, Reply)>),
 }
 
@@ -231,15 +241,15 @@ impl Reply {
             into.extend(format!("{head}{text}\r\n").bytes());
         };
         match self {
-            Self::Simple(word) => line('+', word),
-            Self::Error(why) => line('-', &why.replace(['\r', '\n'], " ")),
-            Self::Number(number) => line(':', &number.to_string()),
-            Self::Text(text) => {
+            Self::Simple(arg) => line('+', arg),
+            Self::Error(message) => line('-', &message.replace(['\r', '\n'], " ")),
+            Self::Integer(number) => line(':', &number.to_string()),
+            Self::Bulk(text) => {
                 line('$', &text.len().to_string());
                 into.extend(text.bytes());
                 into.extend(b"\r\n");
             }
-            Self::List(items) => {
+            Self::Array(items) => {
                 line('*', &items.len().to_string());
                 items.iter().for_each(|item| item.write(resp3, into));
             }
@@ -249,7 +259,7 @@ impl Reply {
                     false => line('*', &(pairs.len() * 2).to_string()),
                 }
                 for (name, value) in pairs {
-                    Self::Text((*name).to_owned()).write(resp3, into);
+                    Self::Bulk((*name).to_owned()).write(resp3, into);
                     value.write(resp3, into);
                 }
             }
@@ -263,40 +273,40 @@ mod tests {
         collection::vec,
         prelude::{Strategy, any, prop_assert, prop_assert_eq, proptest},
     };
-    use tidings_bounds::{spoilt, within};
+    use tidings_bounds::{assert_memory_bound, mutated};
 
     use super::*;
 
-    const BOUNDS: Bounds = Bounds {
-        words: 8,
-        word: 64,
-        is_patient: false,
+    const STRICT_LIMITS: CommandLimits = CommandLimits {
+        max_args: 8,
+        max_arg_bytes: 64,
+        skip_oversized: false,
     };
-    const PATIENT: Bounds = Bounds {
-        is_patient: true,
-        ..BOUNDS
+    const SKIPPING_LIMITS: CommandLimits = CommandLimits {
+        skip_oversized: true,
+        ..STRICT_LIMITS
     };
 
-    fn said(bytes: &[u8]) -> Said {
-        Said {
+    fn buffer_with(bytes: &[u8]) -> CommandBuffer {
+        CommandBuffer {
             bytes: bytes.into(),
-            passing: None,
+            skipper: None,
         }
     }
 
     /// The words of the next command.
-    fn words(said: &mut Said) -> Option<Vec<Bytes>> {
-        match said.take(BOUNDS).unwrap()? {
-            Taken::Words(words) => Some(words),
-            Taken::Passed(passed) => panic!("{passed:?}"),
+    fn args(buffer: &mut CommandBuffer) -> Option<Vec<Bytes>> {
+        match buffer.next_command(STRICT_LIMITS).unwrap()? {
+            ParsedCommand::Args(args) => Some(args),
+            ParsedCommand::Skipped(skipped) => panic!("{skipped:?}"),
         }
     }
 
-    fn command(words: &[Vec<u8>]) -> Vec<u8> {
-        let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-        for word in words {
-            bytes.extend(format!("${}\r\n", word.len()).bytes());
-            bytes.extend(word);
+    fn command(args: &[Vec<u8>]) -> Vec<u8> {
+        let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
+        for arg in args {
+            bytes.extend(format!("${}\r\n", arg.len()).bytes());
+            bytes.extend(arg);
             bytes.extend(b"\r\n");
         }
         bytes
@@ -305,129 +315,133 @@ mod tests {
     proptest! {
         /// However the bytes come in.
         #[test]
-        fn commands_come_back(
+        fn commands_round_trip_in_any_chunking(
             commands in proptest::collection::vec(
                 proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..64), 1..8), 0..5),
             size in 1usize..40,
         ) {
-            let bytes: Vec<u8> = commands.iter().flat_map(|words| command(words)).collect();
-            let (mut said, mut found) = (said(b""), Vec::new());
+            let bytes: Vec<u8> = commands.iter().flat_map(|args| command(args)).collect();
+            let (mut buffer, mut found) = (buffer_with(b""), Vec::new());
             for chunk in bytes.chunks(size) {
-                said.bytes.extend_from_slice(chunk);
-                while let Some(words) = words(&mut said) {
-                    found.push(words.iter().map(|word| word.to_vec()).collect::<Vec<_>>());
+                buffer.bytes.extend_from_slice(chunk);
+                while let Some(args) = args(&mut buffer) {
+                    found.push(args.iter().map(|arg| arg.to_vec()).collect::<Vec<_>>());
                 }
             }
             prop_assert_eq!(found, commands);
-            prop_assert!(said.bytes.is_empty());
+            prop_assert!(buffer.bytes.is_empty());
         }
 
         /// What is too long goes past, and all else comes through.
         #[test]
-        fn long_commands_are_between_others(
+        fn oversized_commands_are_skipped(
             commands in vec(vec(vec(any::<u8>(), 0..90), 1..12), 0..6),
             size in 1usize..200,
         ) {
-            let bytes: Vec<u8> = commands.iter().flat_map(|words| command(words)).collect();
-            let (mut said, mut found) = (said(b""), Vec::new());
+            let bytes: Vec<u8> = commands.iter().flat_map(|args| command(args)).collect();
+            let (mut buffer, mut found) = (buffer_with(b""), Vec::new());
             for chunk in bytes.chunks(size) {
-                said.bytes.extend_from_slice(chunk);
-                while let Some(taken) = said.take(PATIENT).unwrap() {
-                    found.push(taken);
+                buffer.bytes.extend_from_slice(chunk);
+                while let Some(parsed) = buffer.next_command(SKIPPING_LIMITS).unwrap() {
+                    found.push(parsed);
                 }
-                prop_assert!(said.bytes.len() <= 8 * (64 + 8) + size, "{}", said.bytes.len());
+                prop_assert!(buffer.bytes.len() <= 8 * (64 + 8) + size, "{}", buffer.bytes.len());
             }
             prop_assert_eq!(found.len(), commands.len());
-            for (found, words) in found.into_iter().zip(commands) {
+            for (found, args) in found.into_iter().zip(commands) {
                 match found {
-                    Taken::Words(found) => prop_assert_eq!(found, words),
-                    Taken::Passed(passed) => {
-                        prop_assert!(words.len() > 8 || words.iter().any(|word| word.len() > 64));
-                        let expected = (words.len(), command(&words).len());
-                        prop_assert_eq!((passed.words, passed.bytes), expected);
-                        let known = words[0].len() <= 64;
-                        prop_assert!(known || passed.name.is_empty());
+                    ParsedCommand::Args(found) => prop_assert_eq!(found, args),
+                    ParsedCommand::Skipped(skipped) => {
+                        prop_assert!(args.len() > 8 || args.iter().any(|arg| arg.len() > 64));
+                        let expected = (args.len(), command(&args).len());
+                        prop_assert_eq!((skipped.arg_count, skipped.bytes), expected);
+                        let known = args[0].len() <= 64;
+                        prop_assert!(known || skipped.name.is_empty());
                     }
                 }
             }
         }
 
         #[test]
-        fn whatever_comes_takes_little_memory(
-            bytes in spoilt(vec(vec(vec(any::<u8>(), 0..90), 0..12), 0..6)
+        fn memory_is_bounded_for_any_input(
+            bytes in mutated(vec(vec(vec(any::<u8>(), 0..90), 0..12), 0..6)
                 .prop_map(|commands| commands.iter().flat_map(|it| command(it)).collect())),
-            is_patient: bool,
+            skip_oversized: bool,
         ) {
-            let bounds = Bounds { is_patient, ..BOUNDS };
-            within(20, &bytes, || {
-                let mut said = said(&bytes);
-                while let Ok(Some(_)) = said.take(bounds) {}
-                said.pass_over();
+            let limits = CommandLimits { skip_oversized, ..STRICT_LIMITS };
+            assert_memory_bound(20, &bytes, || {
+                let mut buffer = buffer_with(&bytes);
+                while let Ok(Some(_)) = buffer.next_command(limits) {}
+                buffer.skip_stalled();
             });
         }
     }
 
     #[test]
-    fn a_line_of_short_words_takes_little_memory() {
-        let line = [&b"a ".repeat(LONGEST_LINE / 2 - 1)[..], b"\r\n"].concat();
-        let taken = within(20, &line, || said(&line).take(BOUNDS));
-        let Ok(Some(Taken::Words(words))) = taken else {
+    fn inline_command_memory_is_bounded() {
+        let line = [&b"a ".repeat(MAX_LINE_BYTES / 2 - 1)[..], b"\r\n"].concat();
+        let parsed =
+            assert_memory_bound(20, &line, || buffer_with(&line).next_command(STRICT_LIMITS));
+        let Ok(Some(ParsedCommand::Args(args))) = parsed else {
             panic!("it is a command");
         };
-        assert_eq!(words.len(), LONGEST_LINE / 2 - 1);
+        assert_eq!(args.len(), MAX_LINE_BYTES / 2 - 1);
     }
 
     #[test]
-    fn what_does_not_come_to_its_end_is_given_up() {
-        let begun = [
+    fn stalled_command_is_skipped() {
+        let partial = [
             &b"*3\r\n$7\r\nPUBLISH\r\n$1\r\nc\r\n$100000\r\n"[..],
             &[0; 70_000],
         ]
         .concat();
-        let mut said = said(&begun);
-        let long = Bounds {
-            word: 1 << 20,
-            ..PATIENT
+        let mut buffer = buffer_with(&partial);
+        let long = CommandLimits {
+            max_arg_bytes: 1 << 20,
+            ..SKIPPING_LIMITS
         };
-        assert_eq!(said.take(long), Ok(None));
-        assert!(said.is_long() && said.pass_over());
-        assert_eq!(said.take(long), Ok(None));
-        assert!(said.bytes.is_empty());
-        said.bytes.extend([0; 30_000]);
-        said.bytes.extend(b"\r\n*1\r\n$4\r\nPING\r\n");
-        let passed = Passed {
+        assert_eq!(buffer.next_command(long), Ok(None));
+        assert!(buffer.is_large() && buffer.skip_stalled());
+        assert_eq!(buffer.next_command(long), Ok(None));
+        assert!(buffer.bytes.is_empty());
+        buffer.bytes.extend([0; 30_000]);
+        buffer.bytes.extend(b"\r\n*1\r\n$4\r\nPING\r\n");
+        let skipped = SkippedCommand {
             name: "PUBLISH".into(),
-            words: 3,
-            bytes: begun.len() + 30_002,
-            is_late: true,
+            arg_count: 3,
+            bytes: partial.len() + 30_002,
+            timed_out: true,
         };
-        assert_eq!(said.take(long), Ok(Some(Taken::Passed(passed))));
-        assert_eq!(words(&mut said).unwrap(), ["PING"]);
-        assert!(!said.pass_over());
+        assert_eq!(
+            buffer.next_command(long),
+            Ok(Some(ParsedCommand::Skipped(skipped)))
+        );
+        assert_eq!(args(&mut buffer).unwrap(), ["PING"]);
+        assert!(!buffer.skip_stalled());
     }
 
     #[test]
-    fn what_no_client_sends_is_refused_before_it_is_whole() {
-        for (text, why) in [
-            ("*9\r\n", TOO_MUCH),
+    fn rejects_invalid_command_before_it_is_complete() {
+        for (text, message) in [
+            ("*9\r\n", OVERSIZED_ERROR),
             ("*x\r\n", "invalid multibulk length"),
             ("*1048577\r\n", "invalid multibulk length"),
             ("*1\r\n:1\r\n", "expected '$'"),
-            ("*1\r\n$65\r\n", TOO_MUCH),
+            ("*1\r\n$65\r\n", OVERSIZED_ERROR),
             ("*1\r\n$536870913\r\n", "invalid bulk length"),
             ("*1\r\n$-1\r\n", "invalid bulk length"),
             ("*1\r\n$1\r\nabc", "a word is longer than it says"),
-            (&"x".repeat(LONGEST_LINE), "too long a line"),
+            (&"x".repeat(MAX_LINE_BYTES), "too long a line"),
         ] {
-            let taken = said(text.as_bytes()).take(BOUNDS);
-            assert_eq!(taken, Err(Wrong(why)), "{text:.20}");
+            let parsed = buffer_with(text.as_bytes()).next_command(STRICT_LIMITS);
+            assert_eq!(parsed, Err(ProtocolError(message)), "{text:.20}");
         }
     }
 
     #[test]
-    fn a_line_is_a_command_as_well() {
-        let mut said = said(b"  ping  a\r\n\n*0\r\n*1\r\n$4\r\nPING\r\n");
-        let mut next = || words(&mut said);
+    fn parses_inline_commands() {
+        let mut buffer = buffer_with(b"  ping  a\r\n\n*0\r\n*1\r\n$4\r\nPING\r\n");
+        let mut next = || args(&mut buffer);
         assert_eq!(next().unwrap(), ["ping", "a"]);
         assert!(next().unwrap().is_empty() && next().unwrap().is_empty());
         assert_eq!(next().unwrap(), ["PING"]);
@@ -435,10 +449,10 @@ mod tests {
     }
 
     #[test]
-    fn replies_are_written_as_the_protocol_has_them() {
+    fn encodes_resp2_and_resp3_replies() {
         let reply = Reply::Map(vec![
-            ("proto", Reply::Number(3)),
-            ("modules", Reply::List(vec![Reply::Simple("OK")])),
+            ("proto", Reply::Integer(3)),
+            ("modules", Reply::Array(vec![Reply::Simple("OK")])),
             ("why", Reply::Error("ERR a\r\nb".into())),
         ]);
         for (resp3, head) in [(true, "%3"), (false, "*6")] {

@@ -8,14 +8,14 @@ use std::sync::{
 use crate::{clock::now_ms, config::Stream};
 
 /// How long health tells that changes were missed.
-const TOLD_MS: u64 = 60 * 60 * 1000;
+const GAP_REPORT_WINDOW_MS: u64 = 60 * 60 * 1000;
 
 /// One stream.
 #[derive(Debug, Default)]
-pub(crate) struct StreamFigures {
+pub(crate) struct StreamMetrics {
     pub(crate) name: String,
     /// Whether this node has it open.
-    pub(crate) reading: AtomicBool,
+    pub(crate) is_reading: AtomicBool,
     /// Changes that became events.
     pub(crate) emitted: AtomicU64,
     /// Changes that cannot become events.
@@ -23,9 +23,9 @@ pub(crate) struct StreamFigures {
     /// Emits that were refused and tried again.
     pub(crate) retried: AtomicU64,
     /// How often changes were missed.
-    pub(crate) lost: AtomicU64,
+    pub(crate) gaps: AtomicU64,
     /// When that was last, Unix milliseconds.
-    lost_ms: AtomicU64,
+    last_gap_ms: AtomicU64,
     /// The time of the place that this node has read up to, Unix seconds; 0 if it is not the reader.
     position_s: AtomicU64,
     /// Whether it was said that MongoDB has no change streams.
@@ -33,21 +33,21 @@ pub(crate) struct StreamFigures {
 }
 
 /// The figures of these streams.
-pub(crate) fn of(streams: &[Stream]) -> Vec<Arc<StreamFigures>> {
-    let figures = |stream: &Stream| {
-        Arc::new(StreamFigures {
+pub(crate) fn metrics_for_streams(streams: &[Stream]) -> Vec<Arc<StreamMetrics>> {
+    let metrics = |stream: &Stream| {
+        Arc::new(StreamMetrics {
             name: stream.name.clone(),
-            ..StreamFigures::default()
+            ..StreamMetrics::default()
         })
     };
-    streams.iter().map(figures).collect()
+    streams.iter().map(metrics).collect()
 }
 
-impl StreamFigures {
+impl StreamMetrics {
     /// Changes were missed.
-    pub(super) fn lose(&self) {
-        self.lost.fetch_add(1, Relaxed);
-        self.lost_ms.store(now_ms(), Relaxed);
+    pub(super) fn record_gap(&self) {
+        self.gaps.fetch_add(1, Relaxed);
+        self.last_gap_ms.store(now_ms(), Relaxed);
     }
 
     pub(super) fn set_position(&self, unix_seconds: Option<u32>) {
@@ -69,13 +69,13 @@ impl StreamFigures {
     }
 
     /// A change cannot become an event; true if that is to be said, which is ever more rarely.
-    pub(super) fn skip(&self) -> bool {
+    pub(super) fn record_skip(&self) -> bool {
         (self.skipped.fetch_add(1, Relaxed) + 1).is_power_of_two()
     }
 
     /// When changes were missed last, if that was not long ago.
-    pub(crate) fn lost_lately(&self) -> Option<u64> {
-        let at = self.lost_ms.load(Relaxed);
-        (at > 0 && now_ms().saturating_sub(at) < TOLD_MS).then_some(at)
+    pub(crate) fn recent_gap_ms(&self) -> Option<u64> {
+        let at = self.last_gap_ms.load(Relaxed);
+        (at > 0 && now_ms().saturating_sub(at) < GAP_REPORT_WINDOW_MS).then_some(at)
     }
 }

@@ -12,7 +12,8 @@ use futures_util::{StreamExt, stream::FuturesOrdered};
 use serde_json::value::RawValue;
 use sha2::{Digest, Sha256};
 use tidings_storage::mongo::{
-    Change, Changes, ChangesError, Mongo, READING_CHANGES, Row, Step, Token, Watch,
+    ChangeEvent, ChangeReader, ChangeStep, ChangeStreamError, ChangedDocument, Mongo,
+    READ_CHANGES_OPERATION, ResumePoint, WatchSpec,
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -21,38 +22,40 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{StreamFigures, reader::Input};
+use super::{StreamMetrics, reader::Input};
 use crate::{
     config::Stream,
-    event::{CHANGE, EmitRequest, Event},
+    event::{CHANGE_ID_PREFIX, EmitRequest, Event},
     handler::BoxFuture,
     hub::EmitError,
-    hub::Local,
+    hub::LocalNode,
 };
 
 /// Steps that were read and wait.
-const STEPS: usize = 64;
+const STEP_QUEUE_CAPACITY: usize = 64;
 
 /// Emits under way at once.
-const AT_ONCE: usize = 64;
+const MAX_IN_FLIGHT_EMITS: usize = 64;
 
 /// How long an emit that was refused waits at first, and at most.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+const EMIT_BACKOFF_RANGE: (Duration, Duration) =
+    (Duration::from_millis(100), Duration::from_secs(2));
 
 /// How often it is tried whether a MongoDB without change streams has them by now, and how often
 /// health is told meanwhile: it would forget.
-const STREAMS_AGAIN: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(5));
+const UNSUPPORTED_RETRY_INTERVALS: (Duration, Duration) =
+    (Duration::from_secs(30), Duration::from_secs(5));
 
 /// How long a node that stops waits for the emits in flight. The next reader repeats the others.
 const FINISH_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// What the reading of a stream stands on.
 pub(crate) struct StreamContext {
-    pub(super) local: Arc<Local>,
+    pub(super) local: Arc<LocalNode>,
     pub(super) mongo: Mongo,
     pub(super) stream: Stream,
-    pub(super) figures: Arc<StreamFigures>,
-    watch: Watch,
+    pub(super) metrics: Arc<StreamMetrics>,
+    watch: WatchSpec,
 }
 
 /// The task that reads and emits; it ends when this is dropped.
@@ -63,40 +66,40 @@ pub(super) struct Pump {
 
 /// How reading ends.
 #[derive(Clone, Copy)]
-enum End {
+enum PumpExit {
     Broken,
-    Gone,
+    HistoryLost,
     Finished,
 }
 
 /// What is under way, for the order of rooms.
-type Flight = FuturesOrdered<BoxFuture<(Token, i64)>>;
+type InFlight = FuturesOrdered<BoxFuture<(ResumePoint, i64)>>;
 
 /// The stream is open.
-struct Reading<'a>(&'a StreamFigures);
+struct ReadingGuard<'a>(&'a StreamMetrics);
 
-impl<'a> Reading<'a> {
-    fn new(figures: &'a StreamFigures) -> Self {
-        figures.reading.store(true, Relaxed);
-        Self(figures)
+impl<'a> ReadingGuard<'a> {
+    fn new(metrics: &'a StreamMetrics) -> Self {
+        metrics.is_reading.store(true, Relaxed);
+        Self(metrics)
     }
 }
 
-impl Drop for Reading<'_> {
+impl Drop for ReadingGuard<'_> {
     fn drop(&mut self) {
-        self.0.reading.store(false, Relaxed);
+        self.0.is_reading.store(false, Relaxed);
     }
 }
 
 impl StreamContext {
     pub(crate) fn new(
-        local: Arc<Local>,
+        local: Arc<LocalNode>,
         mongo: Mongo,
         stream: Stream,
-        figures: Arc<StreamFigures>,
+        metrics: Arc<StreamMetrics>,
     ) -> Self {
         let filter = stream.filter.iter().map(|it| it.expand(|_| String::new()));
-        let watch = Watch {
+        let watch = WatchSpec {
             collection: stream.collection.clone(),
             operations: stream.operations.clone(),
             filter: filter.collect(),
@@ -105,16 +108,20 @@ impl StreamContext {
             local,
             mongo,
             stream,
-            figures,
+            metrics,
             watch,
         }
     }
 
     /// The emit that a change becomes; why there is none.
-    fn request(&self, token: &Token, row: &Row) -> Result<EmitRequest, &'static str> {
+    fn build_request(
+        &self,
+        token: &ResumePoint,
+        row: &ChangedDocument,
+    ) -> Result<EmitRequest, &'static str> {
         let template = self.stream.room.as_ref().ok_or("the stream has no room")?;
-        let is_there = |field: &str| row.text(field).is_some();
-        if !template.variables().all(is_there) {
+        let is_present = |field: &str| row.text(field).is_some();
+        if !template.variables().all(is_present) {
             return Err("a field of the room's name is missing, or no text, number or id");
         }
         let room = template.expand(|field| row.text(field).unwrap_or_default());
@@ -132,27 +139,31 @@ impl StreamContext {
                 attachments: Vec::new(),
             },
             volatile: false,
-            id: Some(format!("{CHANGE}{}:{hash}", self.stream.name)),
+            id: Some(format!("{CHANGE_ID_PREFIX}{}:{hash}", self.stream.name)),
             local: false,
         })
     }
 
-    fn skip(&self, why: &str) {
-        if self.figures.skip() {
+    fn skip(&self, reason: &str) {
+        if self.metrics.record_skip() {
             let stream = &self.stream.name;
-            tracing::warn!(stream, why, "a change cannot become an event");
+            tracing::warn!(stream, reason, "a change cannot become an event");
         }
     }
 
     /// Emits until that is accepted, or can never be.
-    async fn emit(&self, request: EmitRequest, until: watch::Receiver<Instant>) {
-        let (mut pause, longest) = PAUSES;
+    async fn emit_with_retry(
+        &self,
+        request: EmitRequest,
+        lease_deadline: watch::Receiver<Instant>,
+    ) {
+        let (mut backoff, max_backoff) = EMIT_BACKOFF_RANGE;
         loop {
             // Another node may read the stream by now; this one is told soon.
-            if Instant::now() < *until.borrow() {
+            if Instant::now() < *lease_deadline.borrow() {
                 match self.local.hub.emit(&self.local, request.clone()).await {
                     Ok(_) => {
-                        self.figures.emitted.fetch_add(1, Relaxed);
+                        self.metrics.emitted.fetch_add(1, Relaxed);
                         return;
                     }
                     Err(
@@ -163,10 +174,10 @@ impl StreamContext {
                     ) => return self.skip(&error.to_string()),
                     Err(EmitError::History(_) | EmitError::Draining | EmitError::Joining) => {}
                 }
-                self.figures.retried.fetch_add(1, Relaxed);
+                self.metrics.retried.fetch_add(1, Relaxed);
             }
-            tokio::time::sleep(pause).await;
-            pause = longest.min(pause * 2);
+            tokio::time::sleep(backoff).await;
+            backoff = max_backoff.min(backoff * 2);
         }
     }
 }
@@ -175,26 +186,38 @@ impl Pump {
     /// Starts reading after `token`. `retries` counts the earlier attempts at the same token.
     pub(super) fn start(
         context: Arc<StreamContext>,
-        opening: u64,
-        (token, retries): (Option<Token>, u32),
-        until: watch::Receiver<Instant>,
-        answers: mpsc::Sender<Input<Token>>,
+        generation: u64,
+        (token, retries): (Option<ResumePoint>, u32),
+        lease_deadline: watch::Receiver<Instant>,
+        inputs: mpsc::Sender<Input<ResumePoint>>,
     ) -> Self {
         let finish = CancellationToken::new();
         let mut task = JoinSet::new();
         let finishing = finish.clone();
         task.spawn(async move {
             let read = async {
-                match context.mongo.changes(&context.watch, token, retries).await {
+                match context
+                    .mongo
+                    .open_change_stream(&context.watch, token, retries)
+                    .await
+                {
                     Ok(changes) => {
                         let mut pulling = JoinSet::new();
-                        let (sender, steps) = mpsc::channel(STEPS);
-                        pulling.spawn(pull(changes, sender));
-                        let _reading = Reading::new(&context.figures);
-                        pump(&context, steps, &finishing, until, opening, &answers).await
+                        let (sender, steps) = mpsc::channel(STEP_QUEUE_CAPACITY);
+                        pulling.spawn(read_changes(changes, sender));
+                        let _reading = ReadingGuard::new(&context.metrics);
+                        pump(
+                            &context,
+                            steps,
+                            &finishing,
+                            lease_deadline,
+                            generation,
+                            &inputs,
+                        )
+                        .await
                     }
-                    Err(ChangesError::Unsupported) => wait_for_streams(&context).await,
-                    Err(error) => end_of(&context, &error),
+                    Err(ChangeStreamError::Unsupported) => wait_for_streams(&context).await,
+                    Err(error) => exit_for_error(&context, &error),
                 }
             };
             let overdue = async {
@@ -203,13 +226,13 @@ impl Pump {
             };
             let end = tokio::select! {
                 end = read => end,
-                () = overdue => End::Finished,
+                () = overdue => PumpExit::Finished,
             };
-            let _ = answers
+            let _ = inputs
                 .send(match end {
-                    End::Broken => Input::Broken { opening },
-                    End::Gone => Input::Gone { opening },
-                    End::Finished => Input::Finished { opening },
+                    PumpExit::Broken => Input::Broken { generation },
+                    PumpExit::HistoryLost => Input::HistoryLost { generation },
+                    PumpExit::Finished => Input::Finished { generation },
                 })
                 .await;
         });
@@ -226,10 +249,13 @@ impl Pump {
 }
 
 /// Reads steps one after the other. A task of its own, as reading must not be broken off.
-async fn pull(mut changes: Changes, steps: mpsc::Sender<Result<Step, ChangesError>>) {
+async fn read_changes(
+    mut changes: ChangeReader,
+    steps: mpsc::Sender<Result<ChangeStep, ChangeStreamError>>,
+) {
     loop {
         let step = changes.next().await;
-        let is_last = matches!(step, Err(_) | Ok(Step::Ended(_)));
+        let is_last = matches!(step, Err(_) | Ok(ChangeStep::Invalidated(_)));
         if steps.send(step).await.is_err() || is_last {
             return;
         }
@@ -238,110 +264,120 @@ async fn pull(mut changes: Changes, steps: mpsc::Sender<Result<Step, ChangesErro
 
 async fn pump(
     context: &Arc<StreamContext>,
-    mut steps: mpsc::Receiver<Result<Step, ChangesError>>,
+    mut steps: mpsc::Receiver<Result<ChangeStep, ChangeStreamError>>,
     finish: &CancellationToken,
-    until: watch::Receiver<Instant>,
-    opening: u64,
-    answers: &mpsc::Sender<Input<Token>>,
-) -> End {
-    let mut flight = Flight::new();
+    lease_deadline: watch::Receiver<Instant>,
+    generation: u64,
+    inputs: &mpsc::Sender<Input<ResumePoint>>,
+) -> PumpExit {
+    let mut in_flight = InFlight::new();
     // The rooms of what is under way, in its order.
     let mut rooms: VecDeque<Option<String>> = VecDeque::new();
-    let mut waiting: Option<(Token, EmitRequest)> = None;
-    let mut passed: Option<Token> = None;
-    let mut end: Option<End> = None;
+    let mut waiting: Option<(ResumePoint, EmitRequest)> = None;
+    let mut passed: Option<ResumePoint> = None;
+    let mut end: Option<PumpExit> = None;
     loop {
         if let Some((token, request)) = waiting.take_if(|(_, request)| {
             let is_busy = |room: &Option<String>| room.as_ref() == request.rooms.first();
-            flight.len() < AT_ONCE && !rooms.iter().any(is_busy)
+            in_flight.len() < MAX_IN_FLIGHT_EMITS && !rooms.iter().any(is_busy)
         }) {
             rooms.push_back(request.rooms.first().cloned());
-            let (context, until) = (context.clone(), until.clone());
-            flight.push_back(Box::pin(async move {
-                context.emit(request, until).await;
+            let (context, lease_deadline) = (context.clone(), lease_deadline.clone());
+            in_flight.push_back(Box::pin(async move {
+                context.emit_with_retry(request, lease_deadline).await;
                 (token, 1)
             }));
         }
-        let takes_more = end.is_none() && waiting.is_none() && flight.len() < AT_ONCE;
+        let has_capacity =
+            end.is_none() && waiting.is_none() && in_flight.len() < MAX_IN_FLIGHT_EMITS;
         if let Some(end) = end
-            && flight.is_empty()
+            && in_flight.is_empty()
             && waiting.is_none()
         {
             return end;
         }
         // All are cancel-safe.
         tokio::select! {
-            step = steps.recv(), if takes_more => match step {
-                Some(Ok(Step::Change(change))) => match change_of(context, change) {
+            step = steps.recv(), if has_capacity => match step {
+                Some(Ok(ChangeStep::Change(change))) => match request_for_change(context, change) {
                     Ok(next) => waiting = Some(next),
-                    Err(token) => pass((token, 1), &mut flight, &mut rooms),
+                    Err(token) => push_completed((token, 1), &mut in_flight, &mut rooms),
                 },
-                Some(Ok(Step::Passed(token))) if passed.as_ref() != Some(&token) => {
+                Some(Ok(ChangeStep::Advanced(token))) if passed.as_ref() != Some(&token) => {
                     passed = Some(token.clone());
-                    pass((token, 0), &mut flight, &mut rooms);
+                    push_completed((token, 0), &mut in_flight, &mut rooms);
                 }
-                Some(Ok(Step::Passed(_) | Step::Nothing)) => {}
-                Some(Ok(Step::Ended(token))) => {
-                    pass((token, 0), &mut flight, &mut rooms);
-                    end = Some(End::Broken);
+                Some(Ok(ChangeStep::Advanced(_) | ChangeStep::Idle)) => {}
+                Some(Ok(ChangeStep::Invalidated(token))) => {
+                    push_completed((token, 0), &mut in_flight, &mut rooms);
+                    end = Some(PumpExit::Broken);
                 }
-                Some(Err(error)) => end = Some(end_of(context, &error)),
-                None => end = Some(End::Broken),
+                Some(Err(error)) => end = Some(exit_for_error(context, &error)),
+                None => end = Some(PumpExit::Broken),
             },
-            Some((token, count)) = flight.next(), if !flight.is_empty() => {
+            Some((token, count)) = in_flight.next(), if !in_flight.is_empty() => {
                 rooms.pop_front();
-                let accepted = Input::Accepted { opening, token, count };
-                let _ = answers.send(accepted).await;
+                let accepted = Input::Accepted { generation, token, count };
+                let _ = inputs.send(accepted).await;
             }
-            () = finish.cancelled(), if end.is_none() => end = Some(End::Finished),
+            () = finish.cancelled(), if end.is_none() => end = Some(PumpExit::Finished),
         }
     }
 }
 
 /// Says once that there are no change streams, and waits until it is time to try again.
-async fn wait_for_streams(context: &StreamContext) -> End {
-    let why = ChangesError::Unsupported.to_string();
-    if context.figures.unsupported() {
+async fn wait_for_streams(context: &StreamContext) -> PumpExit {
+    let reason = ChangeStreamError::Unsupported.to_string();
+    if context.metrics.unsupported() {
         let stream = &context.stream.name;
-        tracing::warn!(stream, why, "the stream cannot be read");
+        tracing::warn!(stream, reason, "the stream cannot be read");
     }
-    let begun = Instant::now();
-    while begun.elapsed() < STREAMS_AGAIN.0 {
-        context.mongo.trouble(READING_CHANGES, &why);
-        tokio::time::sleep(STREAMS_AGAIN.1).await;
+    let started_at = Instant::now();
+    while started_at.elapsed() < UNSUPPORTED_RETRY_INTERVALS.0 {
+        context
+            .mongo
+            .record_failure(READ_CHANGES_OPERATION, &reason);
+        tokio::time::sleep(UNSUPPORTED_RETRY_INTERVALS.1).await;
     }
-    End::Broken
+    PumpExit::Broken
 }
 
 /// Takes a place in order for what needs no emit.
-fn pass(done: (Token, i64), flight: &mut Flight, rooms: &mut VecDeque<Option<String>>) {
+fn push_completed(
+    done: (ResumePoint, i64),
+    in_flight: &mut InFlight,
+    rooms: &mut VecDeque<Option<String>>,
+) {
     rooms.push_back(None);
-    flight.push_back(Box::pin(std::future::ready(done)));
+    in_flight.push_back(Box::pin(std::future::ready(done)));
 }
 
 /// The emit that a change becomes, or its place if it can be none.
-fn change_of(context: &StreamContext, change: Change) -> Result<(Token, EmitRequest), Token> {
-    let Change { token, document } = change;
+fn request_for_change(
+    context: &StreamContext,
+    change: ChangeEvent,
+) -> Result<(ResumePoint, EmitRequest), ResumePoint> {
+    let ChangeEvent { token, document } = change;
     let request = match &document {
-        Some(row) => context.request(&token, row),
+        Some(row) => context.build_request(&token, row),
         None => Err("the document was deleted before it was read"),
     };
     match request {
         Ok(request) => Ok((token, request)),
-        Err(why) => {
-            context.skip(why);
+        Err(reason) => {
+            context.skip(reason);
             Err(token)
         }
     }
 }
 
-fn end_of(context: &StreamContext, error: &ChangesError) -> End {
+fn exit_for_error(context: &StreamContext, error: &ChangeStreamError) -> PumpExit {
     match error {
-        ChangesError::Gone => End::Gone,
-        ChangesError::Unsupported | ChangesError::Mongo(_) => {
+        ChangeStreamError::HistoryLost => PumpExit::HistoryLost,
+        ChangeStreamError::Unsupported | ChangeStreamError::Mongo(_) => {
             let stream = &context.stream.name;
             tracing::warn!(stream, %error, "the stream broke off; it is opened again");
-            End::Broken
+            PumpExit::Broken
         }
     }
 }

@@ -16,20 +16,22 @@
 mod lease;
 mod messages;
 
-pub(crate) use messages::{Action, Input, Keep, Lease, Ms, Terms, Version, Written};
+pub(crate) use messages::{
+    Action, Input, Lease, LeaseRenewal, LeaseTiming, LeaseVersion, Millis, WriteOutcome,
+};
 
-use lease::{Holding, Stream};
+use lease::{HeldLease, StreamState};
 
 /// One node's part in one stream.
 #[derive(Debug)]
 pub(crate) struct Reader<T> {
     name: String,
-    terms: Terms,
-    claims: u64,
-    openings: u64,
+    timing: LeaseTiming,
+    claim_count: u64,
+    generation: u64,
     state: State<T>,
     /// A claim whose outcome is not known, and when it was made.
-    unknown: Option<(String, Ms)>,
+    unconfirmed_claim: Option<(String, Millis)>,
 }
 
 #[derive(Debug)]
@@ -37,42 +39,42 @@ enum State<T> {
     /// Another holds it, or nobody.
     Watching {
         /// What was last seen, and since when.
-        seen: Option<(Version, Ms)>,
+        last_seen: Option<(LeaseVersion, Millis)>,
         /// When to look again; never while one look is under way.
-        look: Option<Ms>,
+        next_poll_at: Option<Millis>,
     },
     Claiming {
-        asked: Ms,
+        sent_at: Millis,
         claim: String,
         /// The node stops: if the claim succeeds, the stream is released at once.
         is_leaving: bool,
     },
-    Holding(Holding<T>),
+    Holding(HeldLease<T>),
     /// It has left.
-    Over,
+    Stopped,
 }
 
 impl<T: Clone> Reader<T> {
     /// A node's part, before it has seen anything. `name` tells it from all others, its own earlier
     /// starts too.
-    pub(crate) fn new(name: String, terms: Terms, now: Ms) -> Self {
+    pub(crate) fn new(name: String, timing: LeaseTiming, now: Millis) -> Self {
         Self {
             name,
-            terms,
-            claims: 0,
-            openings: 0,
+            timing,
+            claim_count: 0,
+            generation: 0,
             state: State::Watching {
-                seen: None,
-                look: Some(now),
+                last_seen: None,
+                next_poll_at: Some(now),
             },
-            unknown: None,
+            unconfirmed_claim: None,
         }
     }
 
     /// Until when this node may emit, if it reads the stream.
-    pub(crate) fn until(&self) -> Option<Ms> {
+    pub(crate) fn lease_expires_at(&self) -> Option<Millis> {
         match &self.state {
-            State::Holding(holding) => Some(holding.until),
+            State::Holding(held) => Some(held.expires_at),
             _ => None,
         }
     }
@@ -80,82 +82,85 @@ impl<T: Clone> Reader<T> {
     /// The fence under which it reads.
     pub(crate) fn fence(&self) -> Option<i64> {
         match &self.state {
-            State::Holding(holding) => Some(holding.fence),
+            State::Holding(held) => Some(held.fence),
             _ => None,
         }
     }
 
     /// The place up to which all changes were accepted, if it reads the stream.
-    pub(crate) fn token(&self) -> Option<&T> {
+    pub(crate) fn resume_token(&self) -> Option<&T> {
         match &self.state {
-            State::Holding(holding) => holding.token.as_ref(),
+            State::Holding(held) => held.token.as_ref(),
             _ => None,
         }
     }
 
     /// Whether it has left.
-    pub(crate) fn is_over(&self) -> bool {
-        matches!(self.state, State::Over)
+    pub(crate) fn is_stopped(&self) -> bool {
+        matches!(self.state, State::Stopped)
     }
 
     /// When time alone changes something.
-    pub(crate) fn next(&self) -> Option<Ms> {
+    pub(crate) fn next_deadline(&self) -> Option<Millis> {
         match &self.state {
-            State::Watching { look, .. } => *look,
-            State::Claiming { .. } | State::Over => None,
-            State::Holding(holding) => {
-                let write = holding.asked.is_none().then(|| holding.due(&self.terms));
-                let open = match holding.stream {
-                    Stream::Closed(at) => at,
-                    Stream::Open(_) | Stream::Finished => Ms::MAX,
+            State::Watching { next_poll_at, .. } => *next_poll_at,
+            State::Claiming { .. } | State::Stopped => None,
+            State::Holding(held) => {
+                let write = held
+                    .write_sent_at
+                    .is_none()
+                    .then(|| held.next_write_at(&self.timing));
+                let open = match held.stream {
+                    StreamState::Closed(at) => at,
+                    StreamState::Open(_) | StreamState::Finished => Millis::MAX,
                 };
-                Some(holding.until.min(write.unwrap_or(Ms::MAX)).min(open))
+                Some(held.expires_at.min(write.unwrap_or(Millis::MAX)).min(open))
             }
         }
     }
 
     /// Decides.
-    pub(crate) fn handle(&mut self, input: Input<T>, now: Ms) -> Vec<Action<T>> {
+    pub(crate) fn handle(&mut self, input: Input<T>, now: Millis) -> Vec<Action<T>> {
         let mut actions = Vec::new();
         match input {
             Input::Tick => {}
-            Input::Seen(lease) => self.seen(lease, now, &mut actions),
-            Input::Claimed(outcome) => self.claimed(outcome, now, &mut actions),
-            Input::Kept(outcome) => self.kept(&outcome, now, &mut actions),
+            Input::LeaseRead(lease) => self.lease_seen(lease, now, &mut actions),
+            Input::ClaimResult(outcome) => self.on_claim_result(outcome, now, &mut actions),
+            Input::RenewalResult(outcome) => self.on_renewal_result(&outcome, now, &mut actions),
             Input::Leave => self.leave(&mut actions),
             Input::Accepted { .. }
             | Input::Broken { .. }
-            | Input::Gone { .. }
-            | Input::Finished { .. } => self.told(input, now, &mut actions),
+            | Input::HistoryLost { .. }
+            | Input::Finished { .. } => self.on_pump_input(input, now, &mut actions),
         }
-        self.go_on(now, &mut actions);
+        self.run_due_actions(now, &mut actions);
         actions
     }
 
     /// Does what is due.
-    fn go_on(&mut self, now: Ms, actions: &mut Vec<Action<T>>) {
+    fn run_due_actions(&mut self, now: Millis, actions: &mut Vec<Action<T>>) {
         match &mut self.state {
-            State::Watching { look, .. } if look.is_some_and(|at| at <= now) => {
-                *look = None;
-                actions.push(Action::Look);
+            State::Watching { next_poll_at, .. } if next_poll_at.is_some_and(|at| at <= now) => {
+                *next_poll_at = None;
+                actions.push(Action::ReadLease);
             }
-            State::Holding(holding) if holding.until <= now => {
-                self.lose(now, actions);
-                self.go_on(now, actions);
+            State::Holding(held) if held.expires_at <= now => {
+                self.lose_lease(now, actions);
+                self.run_due_actions(now, actions);
             }
-            State::Holding(holding) => {
-                if holding.asked.is_none() && holding.due(&self.terms) <= now {
-                    holding.asked = Some(now);
-                    actions.push(Action::Keep(holding.keep()));
+            State::Holding(held) => {
+                if held.write_sent_at.is_none() && held.next_write_at(&self.timing) <= now {
+                    held.write_sent_at = Some(now);
+                    actions.push(Action::Renew(held.next_renewal()));
                 }
-                if let Stream::Closed(at) = holding.stream
+                if let StreamState::Closed(at) = held.stream
                     && at <= now
                 {
-                    self.openings += 1;
-                    holding.stream = Stream::Open(self.openings);
-                    let token = holding.token.clone();
+                    self.generation += 1;
+                    held.stream = StreamState::Open(self.generation);
+                    let token = held.token.clone();
                     actions.push(Action::Open {
-                        opening: self.openings,
+                        generation: self.generation,
                         token,
                     });
                 }
@@ -165,47 +170,51 @@ impl<T: Clone> Reader<T> {
     }
 
     /// Another may have the stream.
-    fn lose(&mut self, now: Ms, actions: &mut Vec<Action<T>>) {
+    fn lose_lease(&mut self, now: Millis, actions: &mut Vec<Action<T>>) {
         actions.push(Action::Close);
-        let is_leaving = matches!(&self.state, State::Holding(holding) if holding.leaving);
+        let is_leaving = matches!(&self.state, State::Holding(held) if held.is_leaving);
         match is_leaving {
-            true => self.state = State::Over,
-            false => self.watch(now),
+            true => self.state = State::Stopped,
+            false => self.start_watching(now),
         }
     }
 
     /// Looks again then.
-    fn watch(&mut self, now: Ms) {
+    fn start_watching(&mut self, now: Millis) {
         self.state = State::Watching {
-            seen: None,
-            look: Some(now),
+            last_seen: None,
+            next_poll_at: Some(now),
         };
     }
 
-    fn seen(&mut self, lease: Option<Lease<T>>, now: Ms, actions: &mut Vec<Action<T>>) {
-        let State::Watching { seen, look } = &mut self.state else {
+    fn lease_seen(&mut self, lease: Option<Lease<T>>, now: Millis, actions: &mut Vec<Action<T>>) {
+        let State::Watching {
+            last_seen,
+            next_poll_at,
+        } = &mut self.state
+        else {
             return;
         };
-        *look = Some(now + self.terms.look);
+        *next_poll_at = Some(now + self.timing.retry_delay);
         let Some(lease) = lease else { return };
-        *look = Some(now + self.terms.poll);
-        if let Some((claim, asked)) = self.unknown.take()
+        *next_poll_at = Some(now + self.timing.poll_interval);
+        if let Some((claim, sent_at)) = self.unconfirmed_claim.take()
             && lease.holder == claim
         {
             // Its answer was lost.
-            return self.hold(lease, asked);
+            return self.start_holding(lease, sent_at);
         }
-        let since = match seen {
+        let since = match last_seen {
             Some((version, since)) if *version == lease.version => *since,
             _ => now,
         };
-        *seen = Some((lease.version, since));
-        if lease.free || now >= since + self.terms.term {
-            self.claims += 1;
-            let claim = format!("{}/{}", self.name, self.claims);
+        *last_seen = Some((lease.version, since));
+        if lease.is_released || now >= since + self.timing.duration {
+            self.claim_count += 1;
+            let claim = format!("{}/{}", self.name, self.claim_count);
             let from = lease.version;
             self.state = State::Claiming {
-                asked: now,
+                sent_at: now,
                 claim: claim.clone(),
                 is_leaving: false,
             };
@@ -213,22 +222,27 @@ impl<T: Clone> Reader<T> {
         }
     }
 
-    fn claimed(&mut self, outcome: Written<Lease<T>>, now: Ms, actions: &mut Vec<Action<T>>) {
+    fn on_claim_result(
+        &mut self,
+        outcome: WriteOutcome<Lease<T>>,
+        now: Millis,
+        actions: &mut Vec<Action<T>>,
+    ) {
         let State::Claiming {
-            asked,
+            sent_at,
             claim,
             is_leaving,
         } = &self.state
         else {
             return;
         };
-        let (asked, is_leaving) = (*asked, *is_leaving);
+        let (sent_at, is_leaving) = (*sent_at, *is_leaving);
         match outcome {
-            Written::Done(lease) => self.hold(lease, asked),
-            Written::Refused => self.watch(now + self.terms.look),
-            Written::Unknown => {
-                self.unknown = Some((claim.clone(), asked));
-                self.watch(now + self.terms.look);
+            WriteOutcome::Applied(lease) => self.start_holding(lease, sent_at),
+            WriteOutcome::Rejected => self.start_watching(now + self.timing.retry_delay),
+            WriteOutcome::Unknown => {
+                self.unconfirmed_claim = Some((claim.clone(), sent_at));
+                self.start_watching(now + self.timing.retry_delay);
             }
         }
         if is_leaving {
@@ -237,99 +251,108 @@ impl<T: Clone> Reader<T> {
     }
 
     /// The stream is this node's since it `asked` for it.
-    fn hold(&mut self, lease: Lease<T>, asked: Ms) {
-        self.unknown = None;
-        self.state = State::Holding(Holding {
+    fn start_holding(&mut self, lease: Lease<T>, sent_at: Millis) {
+        self.unconfirmed_claim = None;
+        self.state = State::Holding(HeldLease {
             fence: lease.version.fence,
-            until: asked + self.terms.term - self.terms.margin,
-            done: lease.done,
+            expires_at: sent_at + self.timing.duration - self.timing.safety_margin,
+            accepted_count: lease.accepted_count,
             token: lease.token,
-            unsaved: false,
-            lost: 0,
-            saying: 0,
-            asked: None,
-            written: asked,
-            pause: 0,
-            stream: Stream::Closed(asked),
-            leaving: false,
+            is_token_dirty: false,
+            unsaved_gaps: 0,
+            gaps_in_flight: 0,
+            write_sent_at: None,
+            last_write_at: sent_at,
+            retry_at: 0,
+            stream: StreamState::Closed(sent_at),
+            is_leaving: false,
             is_releasing: false,
         });
     }
 
-    fn kept(&mut self, outcome: &Written<()>, now: Ms, actions: &mut Vec<Action<T>>) {
-        let State::Holding(holding) = &mut self.state else {
+    fn on_renewal_result(
+        &mut self,
+        outcome: &WriteOutcome<()>,
+        now: Millis,
+        actions: &mut Vec<Action<T>>,
+    ) {
+        let State::Holding(held) = &mut self.state else {
             return;
         };
-        let Some(asked) = holding.asked.take() else {
+        let Some(sent_at) = held.write_sent_at.take() else {
             return;
         };
         match outcome {
-            Written::Done(()) if holding.is_releasing => self.state = State::Over,
-            Written::Done(()) => {
-                holding.until = asked + self.terms.term - self.terms.margin;
-                holding.written = asked;
-                holding.lost -= holding.saying;
+            WriteOutcome::Applied(()) if held.is_releasing => self.state = State::Stopped,
+            WriteOutcome::Applied(()) => {
+                held.expires_at = sent_at + self.timing.duration - self.timing.safety_margin;
+                held.last_write_at = sent_at;
+                held.unsaved_gaps -= held.gaps_in_flight;
             }
-            Written::Refused => self.lose(now, actions),
-            Written::Unknown => {
+            WriteOutcome::Rejected => self.lose_lease(now, actions),
+            WriteOutcome::Unknown => {
                 // What it said is said again, a little later.
-                holding.unsaved = holding.token.is_some();
-                holding.pause = now + self.terms.save;
+                held.is_token_dirty = held.token.is_some();
+                held.retry_at = now + self.timing.checkpoint_interval;
             }
         }
     }
 
-    fn told(&mut self, input: Input<T>, now: Ms, actions: &mut Vec<Action<T>>) {
-        let State::Holding(holding) = &mut self.state else {
+    fn on_pump_input(&mut self, input: Input<T>, now: Millis, actions: &mut Vec<Action<T>>) {
+        let State::Holding(held) = &mut self.state else {
             return;
         };
-        let is_of = |opening| holding.stream == Stream::Open(opening);
+        let is_current = |generation| held.stream == StreamState::Open(generation);
         match input {
             Input::Accepted {
-                opening,
+                generation,
                 token,
                 count,
-            } if is_of(opening) => {
-                holding.token = Some(token);
-                holding.done += count;
-                holding.unsaved = true;
+            } if is_current(generation) => {
+                held.token = Some(token);
+                held.accepted_count += count;
+                held.is_token_dirty = true;
             }
-            Input::Broken { opening } if is_of(opening) => {
-                holding.stream = match holding.leaving {
-                    true => Stream::Finished,
-                    false => Stream::Closed(now + self.terms.look),
+            Input::Broken { generation } if is_current(generation) => {
+                held.stream = match held.is_leaving {
+                    true => StreamState::Finished,
+                    false => StreamState::Closed(now + self.timing.retry_delay),
                 };
             }
-            Input::Gone { opening } if is_of(opening) => {
+            Input::HistoryLost { generation } if is_current(generation) => {
                 // Who asked for nothing earlier than now missed nothing by it.
-                let missed = holding.token.take().is_some();
-                holding.lost += i64::from(missed);
+                let missed = held.token.take().is_some();
+                held.unsaved_gaps += i64::from(missed);
                 if missed {
-                    actions.push(Action::Missed);
+                    actions.push(Action::ReportGap);
                 }
-                holding.unsaved = false;
-                let pause = if missed { 0 } else { self.terms.look };
-                holding.stream = match holding.leaving {
-                    true => Stream::Finished,
-                    false => Stream::Closed(now + pause),
+                held.is_token_dirty = false;
+                let delay = if missed { 0 } else { self.timing.retry_delay };
+                held.stream = match held.is_leaving {
+                    true => StreamState::Finished,
+                    false => StreamState::Closed(now + delay),
                 };
             }
-            Input::Finished { opening } if is_of(opening) => holding.stream = Stream::Finished,
+            Input::Finished { generation } if is_current(generation) => {
+                held.stream = StreamState::Finished
+            }
             _ => {}
         }
     }
 
     fn leave(&mut self, actions: &mut Vec<Action<T>>) {
         match &mut self.state {
-            State::Holding(holding) => {
-                holding.leaving = true;
-                match holding.stream {
-                    Stream::Open(_) => actions.push(Action::Finish),
-                    Stream::Closed(_) | Stream::Finished => holding.stream = Stream::Finished,
+            State::Holding(held) => {
+                held.is_leaving = true;
+                match held.stream {
+                    StreamState::Open(_) => actions.push(Action::Finish),
+                    StreamState::Closed(_) | StreamState::Finished => {
+                        held.stream = StreamState::Finished
+                    }
                 }
             }
             State::Claiming { is_leaving, .. } => *is_leaving = true,
-            State::Watching { .. } | State::Over => self.state = State::Over,
+            State::Watching { .. } | State::Stopped => self.state = State::Stopped,
         }
     }
 }
@@ -341,44 +364,53 @@ mod tests {
     /// A reader whose claim is in flight, and the lease that it gets.
     fn claiming() -> (Reader<u64>, Input<u64>) {
         let lease = Lease {
-            version: Version { fence: 0, beat: 0 },
+            version: LeaseVersion {
+                fence: 0,
+                renewals: 0,
+            },
             holder: String::new(),
-            free: true,
+            is_released: true,
             token: None,
-            done: 0,
+            accepted_count: 0,
         };
-        let mut reader = Reader::new("a".into(), Terms::default(), 0);
+        let mut reader = Reader::new("a".into(), LeaseTiming::default(), 0);
         reader.handle(Input::Tick, 0);
-        reader.handle(Input::Seen(Some(lease.clone())), 0);
-        (reader, Input::Claimed(Written::Done(lease)))
+        reader.handle(Input::LeaseRead(Some(lease.clone())), 0);
+        (reader, Input::ClaimResult(WriteOutcome::Applied(lease)))
     }
 
     fn releases(actions: &[Action<u64>]) -> bool {
-        matches!(actions, [Action::Keep(Keep { free: true, .. })])
+        matches!(
+            actions,
+            [Action::Renew(LeaseRenewal {
+                is_released: true,
+                ..
+            })]
+        )
     }
 
     #[test]
-    fn a_node_that_stops_during_its_claim_releases_the_lease() {
+    fn shutdown_during_claim_releases_lease() {
         let (mut reader, claimed) = claiming();
         reader.handle(Input::Leave, 0);
         assert!(releases(&reader.handle(claimed, 0)));
     }
 
     #[test]
-    fn a_node_that_stops_during_a_renewal_releases_the_lease() {
+    fn shutdown_during_renewal_releases_lease() {
         let (mut reader, claimed) = claiming();
         reader.handle(claimed, 0);
-        let now = Terms::default().beat;
+        let now = LeaseTiming::default().renew_interval;
         assert!(matches!(
             reader.handle(Input::Tick, now)[..],
-            [Action::Keep(_)]
+            [Action::Renew(_)]
         ));
         reader.handle(Input::Leave, now);
-        reader.handle(Input::Finished { opening: 1 }, now);
+        reader.handle(Input::Finished { generation: 1 }, now);
         assert!(releases(
-            &reader.handle(Input::Kept(Written::Done(())), now)
+            &reader.handle(Input::RenewalResult(WriteOutcome::Applied(())), now)
         ));
-        reader.handle(Input::Kept(Written::Done(())), now);
-        assert!(reader.is_over());
+        reader.handle(Input::RenewalResult(WriteOutcome::Applied(())), now);
+        assert!(reader.is_stopped());
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tidings_storage::mongo::{LeaseKeep, LeaseRow, Token};
+use tidings_storage::mongo::{LeaseDocument, LeaseUpdate, ResumePoint};
 use tokio::{
     sync::{mpsc, watch},
     time::Instant,
@@ -10,84 +10,88 @@ use tokio::{
 
 use super::{
     pump::{Pump, StreamContext},
-    reader::{Action, Input, Keep, Lease, Ms, Reader, Terms, Version, Written},
+    reader::{
+        Action, Input, Lease, LeaseRenewal, LeaseTiming, LeaseVersion, Millis, Reader, WriteOutcome,
+    },
 };
-use crate::{hub::Local, ids, shard::context::Phase};
+use crate::{hub::LocalNode, ids, shard::context::Phase};
 
 /// Answers that may wait for the loop, which takes them at once.
-const ANSWERS: usize = 64;
+const INPUT_QUEUE_CAPACITY: usize = 64;
 
 /// How often it is looked whether the node leaves.
-const LOOK: Duration = Duration::from_millis(100);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What is done for one stream.
 struct Runner {
     context: Arc<StreamContext>,
-    begun: Instant,
-    answers: mpsc::Sender<Input<Token>>,
+    started_at: Instant,
+    inputs: mpsc::Sender<Input<ResumePoint>>,
     /// Until when this node may emit.
-    until: watch::Sender<Instant>,
+    lease_deadline: watch::Sender<Instant>,
     pump: Option<Pump>,
     /// The place of the last opening, and how often the stream was opened there before.
-    opened_at: Option<(Option<Token>, u32)>,
+    last_open: Option<(Option<ResumePoint>, u32)>,
 }
 
 /// Reads a stream, as far as it is this node's, until the node leaves.
 pub(crate) async fn run(context: StreamContext) {
     let context = Arc::new(context);
     let local = context.local.clone();
-    if !is_ready(&local).await {
+    if !wait_until_ready(&local).await {
         return;
     }
-    let (answers, mut told) = mpsc::channel(ANSWERS);
-    let begun = Instant::now();
+    let (inputs, mut input_rx) = mpsc::channel(INPUT_QUEUE_CAPACITY);
+    let started_at = Instant::now();
     let mut runner = Runner {
         context: context.clone(),
-        begun,
-        answers,
-        until: watch::Sender::new(begun),
+        started_at,
+        inputs,
+        lease_deadline: watch::Sender::new(started_at),
         pump: None,
-        opened_at: None,
+        last_open: None,
     };
     // Tells this start of this node from all others.
     let name = format!("{}/{}", local.name(), ids::emit());
-    let mut reader = Reader::new(name, Terms::default(), runner.now());
+    let mut reader = Reader::new(name, LeaseTiming::default(), runner.now());
     let mut input = Input::Tick;
-    let (mut leaves, mut position) = (false, None);
-    while !reader.is_over() {
-        let read_before = reader.fence();
+    let (mut is_leaving, mut position) = (false, None);
+    while !reader.is_stopped() {
+        let previous_fence = reader.fence();
         let mut actions = reader.handle(input, runner.now());
-        if !leaves && local.is_draining() {
-            leaves = true;
+        if !is_leaving && local.is_draining() {
+            is_leaving = true;
             actions.extend(reader.handle(Input::Leave, runner.now()));
         }
-        let until = reader.until().unwrap_or(0);
-        runner.until.send_replace(runner.at(until));
+        let lease_deadline = reader.lease_expires_at().unwrap_or(0);
+        runner
+            .lease_deadline
+            .send_replace(runner.to_instant(lease_deadline));
         for action in actions {
-            runner.act(action);
+            runner.execute(action);
         }
-        tell(&context, read_before, reader.fence());
-        if position.as_ref() != reader.token() {
-            position = reader.token().cloned();
+        log_ownership_change(&context, previous_fence, reader.fence());
+        if position.as_ref() != reader.resume_token() {
+            position = reader.resume_token().cloned();
             context
-                .figures
-                .set_position(position.as_ref().and_then(Token::unix_seconds));
+                .metrics
+                .set_position(position.as_ref().and_then(ResumePoint::unix_seconds));
         }
-        let due = reader.next().map(|at| runner.at(at));
-        let look = Instant::now() + LOOK;
-        let due = due.map_or(look, |due| due.min(look));
+        let due = reader.next_deadline().map(|at| runner.to_instant(at));
+        let next_poll = Instant::now() + DRAIN_POLL_INTERVAL;
+        let due = due.map_or(next_poll, |due| due.min(next_poll));
         // Both are cancel-safe.
         input = tokio::select! {
-            answer = told.recv() => answer.unwrap_or(Input::Tick),
+            response = input_rx.recv() => response.unwrap_or(Input::Tick),
             () = tokio::time::sleep_until(due) => Input::Tick,
         };
     }
 }
 
 /// Waits until emits reach all of the cluster; false if the node leaves before.
-async fn is_ready(local: &Local) -> bool {
+async fn wait_until_ready(local: &LocalNode) -> bool {
     while local.phase() == Phase::Starting || local.peers.is_joining() {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         if local.is_draining() {
             return false;
         }
@@ -95,8 +99,8 @@ async fn is_ready(local: &Local) -> bool {
     true
 }
 
-fn missed(context: &StreamContext) {
-    context.figures.lose();
+fn report_gap(context: &StreamContext) {
+    context.metrics.record_gap();
     tracing::error!(
         stream = context.stream.name,
         collection = context.stream.collection,
@@ -105,7 +109,7 @@ fn missed(context: &StreamContext) {
     );
 }
 
-fn tell(context: &StreamContext, before: Option<i64>, after: Option<i64>) {
+fn log_ownership_change(context: &StreamContext, before: Option<i64>, after: Option<i64>) {
     if before == after {
         return;
     }
@@ -117,52 +121,52 @@ fn tell(context: &StreamContext, before: Option<i64>, after: Option<i64>) {
 }
 
 impl Runner {
-    fn now(&self) -> Ms {
-        self.begun.elapsed().as_millis() as Ms
+    fn now(&self) -> Millis {
+        self.started_at.elapsed().as_millis() as Millis
     }
 
-    fn at(&self, ms: Ms) -> Instant {
-        self.begun + Duration::from_millis(ms)
+    fn to_instant(&self, ms: Millis) -> Instant {
+        self.started_at + Duration::from_millis(ms)
     }
 
-    fn act(&mut self, action: Action<Token>) {
+    fn execute(&mut self, action: Action<ResumePoint>) {
         let stream = format!("stream:{}", self.context.stream.name);
         let mongo = self.context.mongo.clone();
         match action {
-            Action::Look => self.answer(async move {
-                let row = mongo.lease(&stream).await;
-                Input::Seen(row.ok().map(lease))
+            Action::ReadLease => self.spawn_request(async move {
+                let row = mongo.read_lease(&stream).await;
+                Input::LeaseRead(row.ok().map(lease_from_row))
             }),
-            Action::Claim { from, claim } => self.answer(async move {
-                let from = (from.fence, from.beat);
+            Action::Claim { from, claim } => self.spawn_request(async move {
+                let from = (from.fence, from.renewals);
                 let claimed = mongo.claim_lease(&stream, from, &claim).await;
-                Input::Claimed(match claimed {
-                    Ok(Some(row)) => Written::Done(lease(row)),
-                    Ok(None) => Written::Refused,
-                    Err(_) => Written::Unknown,
+                Input::ClaimResult(match claimed {
+                    Ok(Some(row)) => WriteOutcome::Applied(lease_from_row(row)),
+                    Ok(None) => WriteOutcome::Rejected,
+                    Err(_) => WriteOutcome::Unknown,
                 })
             }),
-            Action::Keep(keep) => self.answer(async move {
-                let kept = mongo.keep_lease(&stream, row(keep)).await;
-                Input::Kept(match kept {
-                    Ok(true) => Written::Done(()),
-                    Ok(false) => Written::Refused,
-                    Err(_) => Written::Unknown,
+            Action::Renew(renewal) => self.spawn_request(async move {
+                let renewed = mongo.renew_lease(&stream, renewal_to_row(renewal)).await;
+                Input::RenewalResult(match renewed {
+                    Ok(true) => WriteOutcome::Applied(()),
+                    Ok(false) => WriteOutcome::Rejected,
+                    Err(_) => WriteOutcome::Unknown,
                 })
             }),
-            Action::Open { opening, token } => {
-                let same_place = self.opened_at.take().filter(|(last, _)| *last == token);
+            Action::Open { generation, token } => {
+                let same_token = self.last_open.take().filter(|(last, _)| *last == token);
                 let start = (
                     token,
-                    same_place.map_or(0, |(_, retries)| retries.saturating_add(1)),
+                    same_token.map_or(0, |(_, retries)| retries.saturating_add(1)),
                 );
-                self.opened_at = Some(start.clone());
+                self.last_open = Some(start.clone());
                 self.pump = Some(Pump::start(
                     self.context.clone(),
-                    opening,
+                    generation,
                     start,
-                    self.until.subscribe(),
-                    self.answers.clone(),
+                    self.lease_deadline.subscribe(),
+                    self.inputs.clone(),
                 ));
             }
             Action::Finish => {
@@ -171,39 +175,39 @@ impl Runner {
                 }
             }
             Action::Close => self.pump = None,
-            Action::Missed => missed(&self.context),
+            Action::ReportGap => report_gap(&self.context),
         }
     }
 
-    fn answer(&self, work: impl Future<Output = Input<Token>> + Send + 'static) {
-        let answers = self.answers.clone();
+    fn spawn_request(&self, work: impl Future<Output = Input<ResumePoint>> + Send + 'static) {
+        let inputs = self.inputs.clone();
         tokio::spawn(async move {
-            let answer = work.await;
+            let response = work.await;
             // The loop has ended: nobody needs it.
-            let _ = answers.send(answer).await;
+            let _ = inputs.send(response).await;
         });
     }
 }
 
-fn lease(row: LeaseRow) -> Lease<Token> {
+fn lease_from_row(row: LeaseDocument) -> Lease<ResumePoint> {
     Lease {
-        version: Version {
+        version: LeaseVersion {
             fence: row.fence,
-            beat: row.beat,
+            renewals: row.renewals,
         },
         holder: row.holder,
-        free: row.free,
+        is_released: row.free,
         token: row.token,
-        done: row.done,
+        accepted_count: row.done,
     }
 }
 
-fn row(keep: Keep<Token>) -> LeaseKeep {
-    LeaseKeep {
-        fence: keep.fence,
-        done: keep.done,
-        lost: keep.lost,
-        free: keep.free,
-        token: keep.token,
+fn renewal_to_row(renewal: LeaseRenewal<ResumePoint>) -> LeaseUpdate {
+    LeaseUpdate {
+        fence: renewal.fence,
+        done: renewal.accepted_count,
+        lost: renewal.gaps,
+        free: renewal.is_released,
+        token: renewal.token,
     }
 }

@@ -10,29 +10,31 @@
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
-use super::reader::{Action, Input, Keep, Lease, Ms, Reader, Terms, Version, Written};
+use super::reader::{
+    Action, Input, Lease, LeaseRenewal, LeaseTiming, LeaseVersion, Millis, Reader, WriteOutcome,
+};
 
 /// Faults end here, and the world some time later.
-const FAULTS: Ms = 60_000;
-const END: Ms = 95_000;
-const NODES: usize = 3;
+const FAULTS_END_MS: Millis = 60_000;
+const SIMULATION_END_MS: Millis = 95_000;
+const NODE_COUNT: usize = 3;
 
 /// How long a node waits for an answer.
-const PATIENCE: Ms = 2000;
+const REQUEST_TIMEOUT_MS: Millis = 2000;
 
 /// A condition of a write.
 #[derive(Clone, Copy, PartialEq)]
-enum Rule {
+enum WriteCondition {
     Version,
     Fence,
-    Done,
+    AcceptedCount,
 }
 
 enum Event {
     /// Something reaches a node, if that is still the start it was meant for.
-    Tell(usize, u64, Input<u64>),
+    Deliver(usize, u64, Input<u64>),
     /// A write or look reaches the document; the answer is told if somebody still waits.
-    Ask(usize, u64, Action<u64>, bool),
+    LeaseRequest(usize, u64, Action<u64>, bool),
     /// A node reads on.
     Read(usize, u64, u64),
     /// A change was emitted and is accepted.
@@ -42,99 +44,102 @@ enum Event {
 }
 
 struct Node {
-    start: u64,
+    incarnation: u64,
     alive: bool,
     reader: Reader<u64>,
     /// How much its clock is behind.
-    behind: Ms,
+    clock_lag_ms: Millis,
     /// It stands still until then.
-    still: Ms,
+    paused_until: Millis,
     /// What it reads: the opening, and the last change that it read.
     open: Option<(u64, u64)>,
 }
 
 struct World {
-    random: u64,
-    now: Ms,
-    number: u64,
-    queue: BinaryHeap<Reverse<(Ms, u64)>>,
+    rng: u64,
+    now: Millis,
+    next_event_id: u64,
+    queue: BinaryHeap<Reverse<(Millis, u64)>>,
     events: std::collections::HashMap<u64, Event>,
     nodes: Vec<Node>,
     lease: Lease<u64>,
-    left_out: Option<Rule>,
+    disabled_condition: Option<WriteCondition>,
     /// Changes there are; those up to `trimmed` cannot be read any more.
     head: u64,
     trimmed: u64,
     emitted: std::collections::BTreeSet<u64>,
     missed: std::collections::BTreeSet<u64>,
-    clocks_stand_still: bool,
+    pauses_clocks: bool,
 }
 
 impl World {
-    fn new(seed: u64, left_out: Option<Rule>) -> Self {
+    fn new(seed: u64, disabled_condition: Option<WriteCondition>) -> Self {
         let node = |n: usize| Node {
-            start: 0,
+            incarnation: 0,
             alive: true,
-            reader: Reader::new(format!("{n}/0"), Terms::default(), 0),
-            behind: 0,
-            still: 0,
+            reader: Reader::new(format!("{n}/0"), LeaseTiming::default(), 0),
+            clock_lag_ms: 0,
+            paused_until: 0,
             open: None,
         };
         let mut world = World {
-            random: seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1,
+            rng: seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1,
             now: 0,
-            number: 0,
+            next_event_id: 0,
             queue: BinaryHeap::new(),
             events: Default::default(),
-            nodes: (0..NODES).map(node).collect(),
+            nodes: (0..NODE_COUNT).map(node).collect(),
             lease: Lease {
-                version: Version { fence: 0, beat: 0 },
+                version: LeaseVersion {
+                    fence: 0,
+                    renewals: 0,
+                },
                 holder: String::new(),
-                free: true,
+                is_released: true,
                 token: Some(0),
-                done: 0,
+                accepted_count: 0,
             },
-            left_out,
+            disabled_condition,
             head: 0,
             trimmed: 0,
             emitted: Default::default(),
             missed: Default::default(),
-            clocks_stand_still: seed % 2 == 1,
+            pauses_clocks: seed % 2 == 1,
         };
-        for n in 0..NODES {
-            world.at(0, Event::Tell(n, 0, Input::Tick));
+        for n in 0..NODE_COUNT {
+            world.schedule(0, Event::Deliver(n, 0, Input::Tick));
         }
-        world.at(0, Event::Change);
-        world.at(1000, Event::Fault);
+        world.schedule(0, Event::Change);
+        world.schedule(1000, Event::Fault);
         world
     }
 
     /// A number below `bound`.
-    fn below(&mut self, bound: u64) -> u64 {
-        self.random ^= self.random << 13;
-        self.random ^= self.random >> 7;
-        self.random ^= self.random << 17;
-        (self.random >> 11) % bound
+    fn random_below(&mut self, bound: u64) -> u64 {
+        self.rng ^= self.rng << 13;
+        self.rng ^= self.rng >> 7;
+        self.rng ^= self.rng << 17;
+        (self.rng >> 11) % bound
     }
 
-    fn is_rough(&self) -> bool {
-        self.now < FAULTS
+    fn faults_enabled(&self) -> bool {
+        self.now < FAULTS_END_MS
     }
 
-    fn at(&mut self, time: Ms, event: Event) {
-        self.number += 1;
-        self.events.insert(self.number, event);
-        self.queue.push(Reverse((time, self.number)));
+    fn schedule(&mut self, time: Millis, event: Event) {
+        self.next_event_id += 1;
+        self.events.insert(self.next_event_id, event);
+        self.queue.push(Reverse((time, self.next_event_id)));
     }
 
     fn run(mut self) -> Result<(), String> {
-        while let Some(Reverse((time, number))) = self.queue.pop() {
-            if time > END {
+        while let Some(Reverse((time, next_event_id))) = self.queue.pop() {
+            if time > SIMULATION_END_MS {
                 break;
             }
             self.now = time;
-            if let Some(event) = self.events.remove(&number) {
-                self.happen(event)?;
+            if let Some(event) = self.events.remove(&next_event_id) {
+                self.handle_event(event)?;
             }
         }
         let is_lost = |n: &u64| !self.emitted.contains(n) && !self.missed.contains(n);
@@ -144,134 +149,146 @@ impl World {
         }
     }
 
-    fn happen(&mut self, event: Event) -> Result<(), String> {
+    fn handle_event(&mut self, event: Event) -> Result<(), String> {
         match event {
-            Event::Tell(n, start, _) | Event::Read(n, start, _) | Event::Accept(n, start, _, _)
-                if self.nodes[n].start != start || !self.nodes[n].alive => {}
-            Event::Tell(n, ..) | Event::Read(n, ..) | Event::Accept(n, ..)
-                if self.nodes[n].still > self.now =>
+            Event::Deliver(n, incarnation, _)
+            | Event::Read(n, incarnation, _)
+            | Event::Accept(n, incarnation, _, _)
+                if self.nodes[n].incarnation != incarnation || !self.nodes[n].alive => {}
+            Event::Deliver(n, ..) | Event::Read(n, ..) | Event::Accept(n, ..)
+                if self.nodes[n].paused_until > self.now =>
             {
-                let still = self.nodes[n].still;
-                self.at(still, event);
+                let paused_until = self.nodes[n].paused_until;
+                self.schedule(paused_until, event);
             }
-            Event::Tell(n, start, input) => self.tell(n, start, input),
-            Event::Ask(n, start, action, answered) => {
-                let answer = self.ask(action)?;
-                if answered {
-                    self.at(self.now + 1, Event::Tell(n, start, answer));
+            Event::Deliver(n, incarnation, input) => self.deliver(n, incarnation, input),
+            Event::LeaseRequest(n, incarnation, action, is_replied) => {
+                let reply = self.apply_request(action)?;
+                if is_replied {
+                    self.schedule(self.now + 1, Event::Deliver(n, incarnation, reply));
                 }
             }
-            Event::Read(n, start, opening) => self.read(n, start, opening)?,
-            Event::Accept(n, start, opening, change) => {
+            Event::Read(n, incarnation, generation) => self.read(n, incarnation, generation)?,
+            Event::Accept(n, incarnation, generation, change) => {
                 let accepted = Input::Accepted {
-                    opening,
+                    generation,
                     token: change,
                     count: 1,
                 };
-                self.tell(n, start, accepted);
+                self.deliver(n, incarnation, accepted);
             }
             Event::Fault => self.fault(),
             Event::Change => {
                 self.head += 1;
-                let pause = 20 + self.below(150);
-                if self.now < END - 15_000 {
-                    self.at(self.now + pause, Event::Change);
+                let delay = 20 + self.random_below(150);
+                if self.now < SIMULATION_END_MS - 15_000 {
+                    self.schedule(self.now + delay, Event::Change);
                 }
             }
         }
         Ok(())
     }
 
-    fn tell(&mut self, n: usize, start: u64, input: Input<u64>) {
-        let local = self.now.saturating_sub(self.nodes[n].behind);
+    fn deliver(&mut self, n: usize, incarnation: u64, input: Input<u64>) {
+        let local = self.now.saturating_sub(self.nodes[n].clock_lag_ms);
         let actions = self.nodes[n].reader.handle(input, local);
         for action in actions {
             match action {
-                Action::Look | Action::Claim { .. } | Action::Keep(_) => {
-                    let (lost, late) = match self.is_rough() {
-                        true => (self.below(15) == 0, self.below(10) == 0),
+                Action::ReadLease | Action::Claim { .. } | Action::Renew(_) => {
+                    let (lost, late) = match self.faults_enabled() {
+                        true => (self.random_below(15) == 0, self.random_below(10) == 0),
                         false => (false, false),
                     };
                     let delay = match late {
-                        true => self.below(9000),
-                        false => 1 + self.below(30),
+                        true => self.random_below(9000),
+                        false => 1 + self.random_below(30),
                     };
-                    let unheard = lost || (self.is_rough() && self.below(15) == 0);
-                    let answered = !unheard && delay < PATIENCE;
-                    if !answered {
-                        let silence = match action {
-                            Action::Look => Input::Seen(None),
-                            Action::Claim { .. } => Input::Claimed(Written::Unknown),
-                            _ => Input::Kept(Written::Unknown),
+                    let reply_lost = lost || (self.faults_enabled() && self.random_below(15) == 0);
+                    let is_replied = !reply_lost && delay < REQUEST_TIMEOUT_MS;
+                    if !is_replied {
+                        let timeout_input = match action {
+                            Action::ReadLease => Input::LeaseRead(None),
+                            Action::Claim { .. } => Input::ClaimResult(WriteOutcome::Unknown),
+                            _ => Input::RenewalResult(WriteOutcome::Unknown),
                         };
-                        self.at(self.now + PATIENCE, Event::Tell(n, start, silence));
+                        self.schedule(
+                            self.now + REQUEST_TIMEOUT_MS,
+                            Event::Deliver(n, incarnation, timeout_input),
+                        );
                     }
                     if !lost {
-                        self.at(self.now + delay, Event::Ask(n, start, action, answered));
+                        self.schedule(
+                            self.now + delay,
+                            Event::LeaseRequest(n, incarnation, action, is_replied),
+                        );
                     }
                 }
-                Action::Open { opening, token } => {
+                Action::Open { generation, token } => {
                     let from = token.unwrap_or(self.head);
                     if from < self.trimmed {
-                        let gone = Input::Gone { opening };
-                        self.at(self.now + 5, Event::Tell(n, start, gone));
+                        let gone = Input::HistoryLost { generation };
+                        self.schedule(self.now + 5, Event::Deliver(n, incarnation, gone));
                         continue;
                     }
                     if token.is_none() {
                         let written = self.lease.token.unwrap_or(0);
                         self.missed.extend(written + 1..=self.head);
                     }
-                    self.nodes[n].open = Some((opening, from));
-                    self.at(self.now + 5, Event::Read(n, start, opening));
+                    self.nodes[n].open = Some((generation, from));
+                    self.schedule(self.now + 5, Event::Read(n, incarnation, generation));
                 }
                 Action::Finish => {
                     // What was read is accepted by then.
-                    if let Some((opening, _)) = self.nodes[n].open.take() {
-                        let finished = Input::Finished { opening };
-                        self.at(self.now + 3, Event::Tell(n, start, finished));
+                    if let Some((generation, _)) = self.nodes[n].open.take() {
+                        let finished = Input::Finished { generation };
+                        self.schedule(self.now + 3, Event::Deliver(n, incarnation, finished));
                     }
                 }
                 Action::Close => self.nodes[n].open = None,
-                Action::Missed => {}
+                Action::ReportGap => {}
             }
         }
-        if let Some(next) = self.nodes[n].reader.next() {
-            let due = (next + self.nodes[n].behind).max(self.now + 1);
-            self.at(due, Event::Tell(n, start, Input::Tick));
+        if let Some(next) = self.nodes[n].reader.next_deadline() {
+            let due = (next + self.nodes[n].clock_lag_ms).max(self.now + 1);
+            self.schedule(due, Event::Deliver(n, incarnation, Input::Tick));
         }
     }
 
     /// What was asked reaches the document.
-    fn ask(&mut self, action: Action<u64>) -> Result<Input<u64>, String> {
+    fn apply_request(&mut self, action: Action<u64>) -> Result<Input<u64>, String> {
         Ok(match action {
             Action::Claim { from, claim } => {
-                if from == self.lease.version || self.left_out == Some(Rule::Version) {
+                if from == self.lease.version
+                    || self.disabled_condition == Some(WriteCondition::Version)
+                {
                     self.lease.version.fence += 1;
-                    self.lease.version.beat += 1;
+                    self.lease.version.renewals += 1;
                     self.lease.holder = claim;
-                    self.lease.free = false;
-                    Input::Claimed(Written::Done(self.lease.clone()))
+                    self.lease.is_released = false;
+                    Input::ClaimResult(WriteOutcome::Applied(self.lease.clone()))
                 } else {
-                    Input::Claimed(Written::Refused)
+                    Input::ClaimResult(WriteOutcome::Rejected)
                 }
             }
-            Action::Keep(keep) => Input::Kept(match self.keep(&keep)? {
-                true => Written::Done(()),
-                false => Written::Refused,
+            Action::Renew(keep) => Input::RenewalResult(match self.renewal(&keep)? {
+                true => WriteOutcome::Applied(()),
+                false => WriteOutcome::Rejected,
             }),
-            _ => Input::Seen(Some(self.lease.clone())),
+            _ => Input::LeaseRead(Some(self.lease.clone())),
         })
     }
 
-    fn keep(&mut self, keep: &Keep<u64>) -> Result<bool, String> {
-        let is_own = keep.fence == self.lease.version.fence || self.left_out == Some(Rule::Fence);
-        let is_new = keep.done >= self.lease.done || self.left_out == Some(Rule::Done);
+    fn renewal(&mut self, keep: &LeaseRenewal<u64>) -> Result<bool, String> {
+        let is_own = keep.fence == self.lease.version.fence
+            || self.disabled_condition == Some(WriteCondition::Fence);
+        let is_new = keep.accepted_count >= self.lease.accepted_count
+            || self.disabled_condition == Some(WriteCondition::AcceptedCount);
         if !is_own || !is_new {
             return Ok(false);
         }
-        self.lease.version.beat += 1;
-        self.lease.done = keep.done;
-        self.lease.free = keep.free;
+        self.lease.version.renewals += 1;
+        self.lease.accepted_count = keep.accepted_count;
+        self.lease.is_released = keep.is_released;
         if let Some(token) = keep.token {
             let before = self.lease.token.unwrap_or(0);
             if token < before {
@@ -286,28 +303,28 @@ impl World {
         Ok(true)
     }
 
-    fn read(&mut self, n: usize, start: u64, opening: u64) -> Result<(), String> {
+    fn read(&mut self, n: usize, incarnation: u64, generation: u64) -> Result<(), String> {
         let Some((open, last)) = self.nodes[n].open else {
             return Ok(());
         };
-        if open != opening {
+        if open != generation {
             return Ok(());
         }
-        let pause = 3 + self.below(40);
-        self.at(self.now + pause, Event::Read(n, start, opening));
-        let local = self.now.saturating_sub(self.nodes[n].behind);
-        let may = self.nodes[n]
+        let delay = 3 + self.random_below(40);
+        self.schedule(self.now + delay, Event::Read(n, incarnation, generation));
+        let local = self.now.saturating_sub(self.nodes[n].clock_lag_ms);
+        let may_emit = self.nodes[n]
             .reader
-            .until()
+            .lease_expires_at()
             .is_some_and(|until| local < until);
-        if last >= self.head || !may {
+        if last >= self.head || !may_emit {
             return Ok(());
         }
-        if !self.clocks_stand_still {
+        if !self.pauses_clocks {
             let others = self.nodes.iter().enumerate();
             let mut others = others.filter(|(other, node)| *other != n && node.alive);
             let emits = |(_, node): (usize, &Node)| {
-                let until = node.reader.until();
+                let until = node.reader.lease_expires_at();
                 node.open.is_some() && until.is_some_and(|until| self.now < until)
             };
             if others.any(emits) {
@@ -316,51 +333,55 @@ impl World {
         }
         let change = last + 1;
         self.emitted.insert(change);
-        self.nodes[n].open = Some((opening, change));
+        self.nodes[n].open = Some((generation, change));
         // In order, as each takes its time from when the one before was accepted.
-        self.at(self.now + 2, Event::Accept(n, start, opening, change));
+        self.schedule(
+            self.now + 2,
+            Event::Accept(n, incarnation, generation, change),
+        );
         Ok(())
     }
 
     fn fault(&mut self) {
-        if !self.is_rough() {
-            for n in 0..NODES {
+        if !self.faults_enabled() {
+            for n in 0..NODE_COUNT {
                 self.revive(n);
             }
             return;
         }
-        let n = self.below(NODES as u64) as usize;
-        match self.below(5) {
+        let n = self.random_below(NODE_COUNT as u64) as usize;
+        match self.random_below(5) {
             0 => self.nodes[n].alive = false,
             1 => self.revive(n),
-            2 if self.clocks_stand_still && self.nodes[n].still <= self.now => {
-                let pause = self.below(15_000);
-                self.nodes[n].still = self.now + pause;
-                self.nodes[n].behind += pause;
+            2 if self.pauses_clocks && self.nodes[n].paused_until <= self.now => {
+                let delay = self.random_below(15_000);
+                self.nodes[n].paused_until = self.now + delay;
+                self.nodes[n].clock_lag_ms += delay;
             }
-            3 if self.below(4) == 0 => self.trimmed = self.head,
+            3 if self.random_below(4) == 0 => self.trimmed = self.head,
             4 => {
-                let start = self.nodes[n].start;
-                self.at(self.now, Event::Tell(n, start, Input::Leave));
+                let incarnation = self.nodes[n].incarnation;
+                self.schedule(self.now, Event::Deliver(n, incarnation, Input::Leave));
             }
             _ => {}
         }
-        let pause = 500 + self.below(6000);
-        self.at(self.now + pause, Event::Fault);
+        let delay = 500 + self.random_below(6000);
+        self.schedule(self.now + delay, Event::Fault);
     }
 
     /// A node that is dead, or has left, starts again.
     fn revive(&mut self, n: usize) {
-        if self.nodes[n].alive && !self.nodes[n].reader.is_over() {
+        if self.nodes[n].alive && !self.nodes[n].reader.is_stopped() {
             return;
         }
-        let start = self.nodes[n].start + 1;
-        let local = self.now.saturating_sub(self.nodes[n].behind);
-        self.nodes[n].start = start;
+        let incarnation = self.nodes[n].incarnation + 1;
+        let local = self.now.saturating_sub(self.nodes[n].clock_lag_ms);
+        self.nodes[n].incarnation = incarnation;
         self.nodes[n].alive = true;
         self.nodes[n].open = None;
-        self.nodes[n].reader = Reader::new(format!("{n}/{start}"), Terms::default(), local);
-        self.at(self.now, Event::Tell(n, start, Input::Tick));
+        self.nodes[n].reader =
+            Reader::new(format!("{n}/{incarnation}"), LeaseTiming::default(), local);
+        self.schedule(self.now, Event::Deliver(n, incarnation, Input::Tick));
     }
 }
 
@@ -370,20 +391,23 @@ fn seeds() -> std::ops::Range<u64> {
 }
 
 #[test]
-fn nothing_is_lost_whatever_happens() {
+fn no_change_is_lost_under_faults() {
     for seed in seeds() {
-        if let Err(why) = World::new(seed, None).run() {
-            panic!("seed {seed}: {why}");
+        if let Err(error) = World::new(seed, None).run() {
+            panic!("seed {seed}: {error}");
         }
     }
 }
 
 #[test]
-fn each_condition_is_needed() {
+fn every_write_condition_is_necessary() {
     for (rule, name) in [
-        (Rule::Version, "the version at a claim"),
-        (Rule::Fence, "the fence at a write"),
-        (Rule::Done, "how much was done at a write"),
+        (WriteCondition::Version, "the version at a claim"),
+        (WriteCondition::Fence, "the fence at a write"),
+        (
+            WriteCondition::AcceptedCount,
+            "how much was done at a write",
+        ),
     ] {
         let misses = |seed| World::new(seed, Some(rule)).run().is_err();
         assert!((0..2000).any(misses), "no seed misses {name}");

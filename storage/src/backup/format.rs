@@ -12,47 +12,47 @@ use std::collections::BTreeMap;
 
 use sha2::{Digest, Sha256};
 
-use crate::codec::Writer;
+use crate::codec::RowWriter;
 
 /// Begins every backup; the number is the format's.
 pub(super) const MAGIC: &[u8] = b"tidings-backup 1\n";
 
 /// What [`MAGIC`] of any format begins with.
-pub(super) const ANY_MAGIC: &[u8] = b"tidings-backup ";
+pub(super) const MAGIC_PREFIX: &[u8] = b"tidings-backup ";
 
 /// The longest body: the longest row that a store takes fits, and with it the piece that it came in.
-pub(super) const LARGEST: usize = 64 << 20;
+pub(super) const MAX_BLOCK_BYTES: usize = 64 << 20;
 
 /// Bytes of a digest behind each block.
-pub(super) const CHECK: usize = 8;
+pub(super) const CHECKSUM_LEN: usize = 8;
 
 /// Stands for the length of a value that is removed.
-pub(super) const REMOVED: u32 = u32::MAX;
+pub(super) const TOMBSTONE_LEN: u32 = u32::MAX;
 
-pub(super) const ABOUT: u8 = b'A';
-pub(super) const ROWS: u8 = b'R';
-pub(super) const FILE: u8 = b'F';
-pub(super) const END: u8 = b'E';
+pub(super) const INFO_BLOCK: u8 = b'A';
+pub(super) const ROWS_BLOCK: u8 = b'R';
+pub(super) const FILE_BLOCK: u8 = b'F';
+pub(super) const END_BLOCK: u8 = b'E';
 
 /// A key and its value; without one it is removed.
 pub(super) type Row = (Vec<u8>, Option<Vec<u8>>);
 
 /// What a backup is of.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct About {
+pub struct BackupInfo {
     /// The name of the node.
     pub node: String,
     /// The version of the program that made it.
-    pub program: String,
+    pub program_version: String,
     /// When it was begun, unix milliseconds.
-    pub taken_ms: u64,
+    pub started_at_ms: u64,
     /// Whether the node ran.
-    pub running: bool,
+    pub was_running: bool,
 }
 
 /// How much a backup has.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Contents {
+pub struct BackupContents {
     /// Rows by tree, removed ones included.
     pub rows: BTreeMap<String, u64>,
     /// Files by name, with their lengths.
@@ -63,40 +63,40 @@ pub struct Contents {
 
 /// Writes a backup: each call answers the next bytes of it.
 pub(super) struct Encoder {
-    sum: Sha256,
-    contents: Contents,
+    hasher: Sha256,
+    contents: BackupContents,
 }
 
 impl Encoder {
     /// Begins one.
-    pub(super) fn begin(about: &About) -> (Self, Vec<u8>) {
+    pub(super) fn begin(info: &BackupInfo) -> (Self, Vec<u8>) {
         let mut encoder = Self {
-            sum: Sha256::new(),
-            contents: Contents::default(),
+            hasher: Sha256::new(),
+            contents: BackupContents::default(),
         };
-        encoder.add(MAGIC);
-        let body = Writer::new()
-            .u64(about.taken_ms)
-            .u64(u64::from(about.running))
-            .text(&about.node)
-            .text(&about.program)
-            .done();
-        let block = encoder.block(ABOUT, &body);
+        encoder.hash_and_count(MAGIC);
+        let body = RowWriter::new()
+            .u64(info.started_at_ms)
+            .u64(u64::from(info.was_running))
+            .string(&info.node)
+            .string(&info.program_version)
+            .finish();
+        let block = encoder.block(INFO_BLOCK, &body);
         (encoder, [MAGIC, &block].concat())
     }
 
     /// Rows of one tree.
     pub(super) fn rows(&mut self, tree: &str, rows: &[Row]) -> Vec<u8> {
         *self.contents.rows.entry(tree.to_owned()).or_default() += rows.len() as u64;
-        let mut body = Writer::new().text(tree).done();
+        let mut body = RowWriter::new().string(tree).finish();
         for (key, value) in rows {
-            put(&mut body, length(key), key);
+            put_with_length(&mut body, length(key), key);
             match value {
-                Some(value) => put(&mut body, length(value), value),
-                None => put(&mut body, REMOVED, &[]),
+                Some(value) => put_with_length(&mut body, length(value), value),
+                None => put_with_length(&mut body, TOMBSTONE_LEN, &[]),
             }
         }
-        self.block(ROWS, &body)
+        self.block(ROWS_BLOCK, &body)
     }
 
     /// A file that lies beside the trees.
@@ -104,37 +104,37 @@ impl Encoder {
         self.contents
             .files
             .insert(name.to_owned(), content.len() as u64);
-        let body = Writer::new().text(name).rest(content);
-        self.block(FILE, &body)
+        let body = RowWriter::new().string(name).rest(content);
+        self.block(FILE_BLOCK, &body)
     }
 
     /// Ends it.
     pub(super) fn end(mut self) -> Vec<u8> {
-        let digest = self.sum.clone().finalize();
+        let digest = self.hasher.clone().finalize();
         let rows = self.contents.rows.values().sum();
         let files = self.contents.files.len() as u64;
-        let body = Writer::new().u64(rows).u64(files).rest(&digest);
-        self.block(END, &body)
+        let body = RowWriter::new().u64(rows).u64(files).rest(&digest);
+        self.block(END_BLOCK, &body)
     }
 
     fn block(&mut self, kind: u8, body: &[u8]) -> Vec<u8> {
-        let mut block = Vec::with_capacity(1 + 4 + body.len() + CHECK);
+        let mut block = Vec::with_capacity(1 + 4 + body.len() + CHECKSUM_LEN);
         block.push(kind);
-        put(&mut block, length(body), body);
-        self.add(&block);
-        let digest = self.sum.clone().finalize();
-        block.extend_from_slice(&digest[..CHECK]);
-        self.add(&digest[..CHECK]);
+        put_with_length(&mut block, length(body), body);
+        self.hash_and_count(&block);
+        let digest = self.hasher.clone().finalize();
+        block.extend_from_slice(&digest[..CHECKSUM_LEN]);
+        self.hash_and_count(&digest[..CHECKSUM_LEN]);
         block
     }
 
-    fn add(&mut self, bytes: &[u8]) {
-        self.sum.update(bytes);
+    fn hash_and_count(&mut self, bytes: &[u8]) {
+        self.hasher.update(bytes);
         self.contents.bytes += bytes.len() as u64;
     }
 }
 
-fn put(to: &mut Vec<u8>, length: u32, bytes: &[u8]) {
+fn put_with_length(to: &mut Vec<u8>, length: u32, bytes: &[u8]) {
     to.extend_from_slice(&length.to_be_bytes());
     to.extend_from_slice(bytes);
 }

@@ -2,24 +2,24 @@
 
 use std::sync::Arc;
 
-use super::format::{About, Encoder};
+use super::format::{BackupInfo, Encoder};
 use super::scan::{self, Cursor};
 use crate::error::StoreError;
 use crate::store::Store;
-use crate::store::thread::Effect;
+use crate::store::thread::CallKind;
 
 /// The names of the files that lie beside the trees.
-pub(super) const SLOTS: &str = "store/slots";
-pub(super) const ROSTER: &str = "store/roster";
+pub(super) const SLOTS_FILE: &str = "store/slots";
+pub(super) const ROSTER_FILE: &str = "store/roster";
 
 /// A backup that is being taken; dropping it ends it.
 pub struct Backup {
     store: Store,
-    about: About,
+    info: BackupInfo,
     /// Files that are no part of the store, by name.
-    others: Vec<(String, Vec<u8>)>,
+    extra_files: Vec<(String, Vec<u8>)>,
     /// While it is there, rows that are written are noted.
-    wanted: Arc<()>,
+    tracking_guard: Arc<()>,
     encoder: Option<Encoder>,
     stage: Stage,
 }
@@ -29,18 +29,18 @@ enum Stage {
     Begin,
     Rows(Cursor),
     Changes,
-    Over,
+    Done,
 }
 
 impl Store {
     /// Takes a backup of the store as it will be when the last piece is read, with files that lie
     /// beside it. Each piece of it is a call like any other, and others are done in between.
-    pub fn backup(&self, about: About, others: Vec<(String, Vec<u8>)>) -> Backup {
+    pub fn backup(&self, info: BackupInfo, extra_files: Vec<(String, Vec<u8>)>) -> Backup {
         Backup {
             store: self.clone(),
-            about,
-            others,
-            wanted: Arc::new(()),
+            info,
+            extra_files,
+            tracking_guard: Arc::new(()),
             encoder: None,
             stage: Stage::Begin,
         }
@@ -51,11 +51,11 @@ impl Backup {
     /// The next bytes; none at the end. After an error what was answered is no backup, and shows it.
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>, StoreError> {
         loop {
-            let bytes = match std::mem::replace(&mut self.stage, Stage::Over) {
+            let bytes = match std::mem::replace(&mut self.stage, Stage::Done) {
                 Stage::Begin => self.begin().await?,
-                Stage::Rows(cursor) => self.rows(cursor).await?,
-                Stage::Changes => self.changes().await?,
-                Stage::Over => return Ok(None),
+                Stage::Rows(cursor) => self.next_rows(cursor).await?,
+                Stage::Changes => self.next_changes().await?,
+                Stage::Done => return Ok(None),
             };
             if !bytes.is_empty() {
                 return Ok(Some(bytes));
@@ -64,16 +64,16 @@ impl Backup {
     }
 
     async fn begin(&mut self) -> Result<Vec<u8>, StoreError> {
-        let wanted = self.wanted.clone();
-        let begun = self.store.call(Effect::Read, move |on| {
-            match on.trees.changed_rows.begin(&wanted) {
+        let tracking_guard = self.tracking_guard.clone();
+        let begun = self.store.call(CallKind::Read, move |ctx| {
+            match ctx.trees.changed_rows.begin(&tracking_guard) {
                 true => Ok(()),
-                false => Err(StoreError::Busy),
+                false => Err(StoreError::BackupInProgress),
             }
         });
         begun.await?;
-        let (mut encoder, mut bytes) = Encoder::begin(&self.about);
-        for (name, content) in std::mem::take(&mut self.others) {
+        let (mut encoder, mut bytes) = Encoder::begin(&self.info);
+        for (name, content) in std::mem::take(&mut self.extra_files) {
             bytes.extend(encoder.file(&name, &content));
         }
         self.encoder = Some(encoder);
@@ -81,28 +81,28 @@ impl Backup {
         Ok(bytes)
     }
 
-    async fn rows(&mut self, cursor: Cursor) -> Result<Vec<u8>, StoreError> {
+    async fn next_rows(&mut self, cursor: Cursor) -> Result<Vec<u8>, StoreError> {
         let read = self
             .store
-            .call(Effect::Read, |on| scan::rows(on.trees, cursor));
-        let (piece, next) = read.await?;
+            .call(CallKind::Read, |ctx| scan::rows(ctx.trees, cursor));
+        let (chunk, next) = read.await?;
         self.stage = next.map_or(Stage::Changes, Stage::Rows);
         let encoder = self.encoder.as_mut().ok_or(StoreError::Closed)?;
-        let piece = piece.filter(|piece| !piece.rows.is_empty());
-        Ok(piece.map_or_else(Vec::new, |piece| {
-            encoder.rows(piece.table.text(), &piece.rows)
+        let chunk = chunk.filter(|chunk| !chunk.rows.is_empty());
+        Ok(chunk.map_or_else(Vec::new, |chunk| {
+            encoder.rows(chunk.table.name(), &chunk.rows)
         }))
     }
 
-    async fn changes(&mut self) -> Result<Vec<u8>, StoreError> {
-        let read = self
-            .store
-            .call(Effect::Read, |on| scan::changes(on.trees, on.files));
+    async fn next_changes(&mut self) -> Result<Vec<u8>, StoreError> {
+        let read = self.store.call(CallKind::Read, |ctx| {
+            scan::read_changes(ctx.trees, ctx.files)
+        });
         let last = read.await?;
         let mut encoder = self.encoder.take().ok_or(StoreError::Closed)?;
         let mut bytes = Vec::new();
-        for piece in last.pieces {
-            bytes.extend(encoder.rows(piece.table.text(), &piece.rows));
+        for chunk in last.chunks {
+            bytes.extend(encoder.rows(chunk.table.name(), &chunk.rows));
         }
         let Some(files) = last.files else {
             self.encoder = Some(encoder);

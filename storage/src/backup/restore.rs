@@ -15,51 +15,51 @@ use std::path::{Path, PathBuf};
 
 use super::{
     decode::{BackupError, Block, Decoder},
-    format::{About, Contents},
-    online::{ROSTER, SLOTS},
+    format::{BackupContents, BackupInfo},
+    online::{ROSTER_FILE, SLOTS_FILE},
 };
 use crate::{
-    codec::Reader,
+    codec::RowReader,
     embedded::{
-        kinds::Kind,
-        meta::{self, FORMAT},
+        kinds::TableKind,
+        meta::{self, FORMAT_VERSION},
         tables::TableName,
     },
     error::StoreError,
-    files::{Files, State, free_bytes, sync_folder_of},
-    open::{begin_store, sync_sled},
-    store::replication::SYNCHRONIZED,
+    files::{RunState, StorePaths, free_bytes, sync_parent_dir},
+    open::{create_store, sync_sled},
+    store::replication::SYNCHRONIZED_KEY,
 };
 
 /// Tables that stores of format 1 had besides. What was in them follows from the others.
-const FORMER: [&str; 2] = ["expiry", "sessions_by_user"];
+const OBSOLETE_TABLES: [&str; 2] = ["expiry", "sessions_by_user"];
 
 /// How much room a restored store may take, as a multiple of its backup, while it is written.
-const GROWTH: u64 = 4;
+const SPACE_AMPLIFICATION: u64 = 4;
 
 /// Bytes that must stay free beyond that.
-const RESERVE: u64 = 64 << 20;
+const RESERVE_BYTES: u64 = 64 << 20;
 
 /// What to take up from a backup.
 #[derive(Clone, Copy, Debug)]
-pub struct Choice<'a> {
+pub struct RestoreOptions<'a> {
     /// Whether sessions are: some may have ended since.
-    pub sessions: bool,
+    pub include_sessions: bool,
     /// Single values (`Store::meta`) that are left out.
-    pub leave: &'a [&'a str],
+    pub skip_meta_keys: &'a [&'a str],
 }
 
 /// What was restored.
 #[derive(Debug)]
-pub struct Restored {
+pub struct RestoreReport {
     /// What the backup said of itself.
-    pub about: About,
+    pub info: BackupInfo,
     /// What it had.
-    pub contents: Contents,
+    pub contents: BackupContents,
     /// The single values that were left out, by name.
-    pub left: BTreeMap<String, Vec<u8>>,
+    pub skipped_meta: BTreeMap<String, Vec<u8>>,
     /// Files that are no part of the store, by name.
-    pub others: Vec<(String, Vec<u8>)>,
+    pub extra_files: Vec<(String, Vec<u8>)>,
 }
 
 /// Why nothing was restored. What was written is removed again, as far as that goes.
@@ -70,16 +70,16 @@ pub enum RestoreError {
     Backup(#[from] BackupError),
     /// It holds something that this program has no place for.
     #[error("it holds {0}, which this program does not know: use the tidings that made it")]
-    Unknown(String),
+    UnknownContent(String),
     /// It was changed while it was read.
     #[error("it was changed while it was read")]
-    Changed,
+    ChangedWhileReading,
     /// There is something where the store is to be.
     #[error("{0} exists already: a backup is restored only where nothing is")]
     Exists(PathBuf),
     /// There is not enough room.
     #[error("it may need {needed} bytes where {free} are free: make room, nothing was changed")]
-    Full {
+    DiskFull {
         /// Bytes that it may need.
         needed: u64,
         /// Bytes that are free.
@@ -100,29 +100,33 @@ pub enum RestoreError {
 
 /// Makes the store in `store` from the backup in `path`. All of the backup is read and checked
 /// before anything is written; the store is there at the end, whole, or not at all. Blocks.
-pub fn restore(path: &Path, store: &Path, choice: Choice<'_>) -> Result<Restored, RestoreError> {
-    let checked = check(path)?;
-    let files = Files::new(store).map_err(io_error(store))?;
+pub fn restore(
+    path: &Path,
+    store: &Path,
+    options: RestoreOptions<'_>,
+) -> Result<RestoreReport, RestoreError> {
+    let checked = validate(path)?;
+    let files = StorePaths::new(store).map_err(io_error(store))?;
     if files.root.exists() {
         return Err(RestoreError::Exists(files.root));
     }
-    let unfinished = Files {
+    let unfinished = StorePaths {
         root: files.restoring(),
     };
-    let folder = files.root.parent().unwrap_or(&files.root);
-    make_room(&checked.1, folder)?;
-    begin(&unfinished.root)?;
-    let restored = write(path, &unfinished, choice).and_then(|restored| {
+    let dir = files.root.parent().unwrap_or(&files.root);
+    check_free_space(&checked.1, dir)?;
+    create_staging_dir(&unfinished.root)?;
+    let restored = write(path, &unfinished, options).and_then(|restored| {
         // Between the two readings somebody may have put another file there.
-        match (&restored.about, &restored.contents) == (&checked.0, &checked.1) {
+        match (&restored.info, &restored.contents) == (&checked.0, &checked.1) {
             true => Ok(restored),
-            false => Err(RestoreError::Changed),
+            false => Err(RestoreError::ChangedWhileReading),
         }
     });
     let restored = restored.and_then(|restored| {
-        let named = fs::rename(&unfinished.root, &files.root);
-        named
-            .and_then(|()| sync_folder_of(&files.root))
+        let renamed = fs::rename(&unfinished.root, &files.root);
+        renamed
+            .and_then(|()| sync_parent_dir(&files.root))
             .map_err(io_error(&files.root))?;
         Ok(restored)
     });
@@ -134,15 +138,16 @@ pub fn restore(path: &Path, store: &Path, choice: Choice<'_>) -> Result<Restored
 }
 
 /// Reads everything, and looks whether there is a place for it.
-fn check(path: &Path) -> Result<(About, Contents), RestoreError> {
+fn validate(path: &Path) -> Result<(BackupInfo, BackupContents), RestoreError> {
     let mut decoder = open(path)?;
-    let is_table = |name: &str| TableName::of(name).is_some() || FORMER.contains(&name);
+    let is_table =
+        |name: &str| TableName::from_name(name).is_some() || OBSOLETE_TABLES.contains(&name);
     let mut format = None;
     while let Some(block) = decoder.next()? {
         match block {
             Block::Rows { tree, rows } => {
                 if !is_table(&tree) {
-                    return Err(RestoreError::Unknown(format!("a table {tree:?}")));
+                    return Err(RestoreError::UnknownContent(format!("a table {tree:?}")));
                 }
                 for (key, value) in rows {
                     if (tree.as_str(), &key[..]) == ("store", meta::FORMAT_KEY) {
@@ -150,75 +155,82 @@ fn check(path: &Path) -> Result<(About, Contents), RestoreError> {
                     }
                 }
             }
-            Block::File { name, .. } if !is_known(&name) => {
-                return Err(RestoreError::Unknown(format!("a file {name:?}")));
+            Block::File { name, .. } if !is_known_file(&name) => {
+                return Err(RestoreError::UnknownContent(format!("a file {name:?}")));
             }
             Block::File { .. } => {}
         }
     }
-    let row = format.ok_or_else(|| decoder.damaged("no format of the store is in it"))?;
-    let format = Reader::new("store", &row).and_then(|mut reader| reader.u64())?;
-    if format > u64::from(FORMAT) {
-        return Err(RestoreError::Unknown(format!("a store of format {format}")));
+    let row = format.ok_or_else(|| decoder.corrupt("no format of the store is in it"))?;
+    let format = RowReader::new("store", &row).and_then(|mut reader| reader.u64())?;
+    if format > u64::from(FORMAT_VERSION) {
+        return Err(RestoreError::UnknownContent(format!(
+            "a store of format {format}"
+        )));
     }
-    Ok((decoder.about().clone(), decoder.contents().clone()))
+    Ok((decoder.info().clone(), decoder.contents().clone()))
 }
 
 /// Files of the store, and those whose place the caller knows.
-fn is_known(name: &str) -> bool {
+fn is_known_file(name: &str) -> bool {
     let is_plain = |name: &str| {
         let good = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         !name.is_empty() && !name.starts_with('.') && name.bytes().all(good)
     };
     match name.split_once('/') {
-        Some(("store", _)) => [SLOTS, ROSTER].contains(&name),
-        Some((folder, file)) => is_plain(folder) && is_plain(file),
+        Some(("store", _)) => [SLOTS_FILE, ROSTER_FILE].contains(&name),
+        Some((dir, file)) => is_plain(dir) && is_plain(file),
         None => is_plain(name),
     }
 }
 
-fn make_room(contents: &Contents, folder: &Path) -> Result<(), RestoreError> {
+fn check_free_space(contents: &BackupContents, dir: &Path) -> Result<(), RestoreError> {
     let needed = contents
         .bytes
-        .saturating_mul(GROWTH)
-        .saturating_add(RESERVE);
-    let free = free_bytes(folder).map_err(io_error(folder))?;
+        .saturating_mul(SPACE_AMPLIFICATION)
+        .saturating_add(RESERVE_BYTES);
+    let free = free_bytes(dir).map_err(io_error(dir))?;
     if free < needed {
-        return Err(RestoreError::Full { needed, free });
+        return Err(RestoreError::DiskFull { needed, free });
     }
     Ok(())
 }
 
 /// Not over the remains of another one: it may still be under way.
-fn begin(unfinished: &Path) -> Result<(), RestoreError> {
-    let made = fs::DirBuilder::new().mode(0o700).create(unfinished);
-    made.map_err(|source| match source.kind() {
+fn create_staging_dir(unfinished: &Path) -> Result<(), RestoreError> {
+    let created = fs::DirBuilder::new().mode(0o700).create(unfinished);
+    created.map_err(|source| match source.kind() {
         io::ErrorKind::AlreadyExists => RestoreError::Exists(unfinished.to_owned()),
         _ => io_error(unfinished)(source),
     })
 }
 
-fn write(path: &Path, files: &Files, choice: Choice<'_>) -> Result<Restored, RestoreError> {
+fn write(
+    path: &Path,
+    files: &StorePaths,
+    options: RestoreOptions<'_>,
+) -> Result<RestoreReport, RestoreError> {
     let mut decoder = open(path)?;
-    let mut trees = begin_store(files)?;
-    let mut left = BTreeMap::new();
-    let mut others = Vec::new();
+    let mut trees = create_store(files)?;
+    let mut skipped_meta = BTreeMap::new();
+    let mut extra_files = Vec::new();
     while let Some(block) = decoder.next()? {
         match block {
             Block::File { name, content } if !name.starts_with("store/") => {
-                others.push((name, content));
+                extra_files.push((name, content));
             }
             Block::File { .. } => {}
             Block::Rows { tree, rows } => {
-                let table = TableName::of(&tree).filter(|table| is_taken(*table, choice));
+                let table =
+                    TableName::from_name(&tree).filter(|table| should_restore(*table, options));
                 let Some(table) = table else { continue };
                 for (key, value) in rows {
-                    let is_left = choice.leave.iter().any(|it| it.as_bytes() == key);
-                    let is_meta = table == TableName::Persisted(Kind::Meta);
-                    if is_meta && is_left {
-                        leave(&mut left, &key, value.as_deref())?;
-                    } else if !(is_meta && key == SYNCHRONIZED.as_bytes()) {
-                        trees.set(table, &key, value.as_deref())?;
+                    let is_skipped = options.skip_meta_keys.iter().any(|it| it.as_bytes() == key);
+                    let is_meta = table == TableName::Persisted(TableKind::Meta);
+                    if is_meta && is_skipped {
+                        record_skipped(&mut skipped_meta, &key, value.as_deref())?;
+                    } else if !(is_meta && key == SYNCHRONIZED_KEY.as_bytes()) {
+                        trees.set_row(table, &key, value.as_deref())?;
                     }
                 }
             }
@@ -227,42 +239,44 @@ fn write(path: &Path, files: &Files, choice: Choice<'_>) -> Result<Restored, Res
     trees.put_format(&|| {})?;
     trees.close(true)?;
     finish(files).map_err(io_error(&files.root))?;
-    Ok(Restored {
-        about: decoder.about().clone(),
+    Ok(RestoreReport {
+        info: decoder.info().clone(),
         contents: decoder.contents().clone(),
-        left,
-        others,
+        skipped_meta,
+        extra_files,
     })
 }
 
 /// Remembers a single value that is left out.
-fn leave(
-    left: &mut BTreeMap<String, Vec<u8>>,
+fn record_skipped(
+    skipped_meta: &mut BTreeMap<String, Vec<u8>>,
     key: &[u8],
     value: Option<&[u8]>,
 ) -> Result<(), StoreError> {
     let name = String::from_utf8_lossy(key).into_owned();
     match value {
-        Some(value) => left.insert(name, Reader::new("meta", value)?.rest().to_vec()),
-        None => left.remove(&name),
+        Some(value) => skipped_meta.insert(name, RowReader::new("meta", value)?.rest().to_vec()),
+        None => skipped_meta.remove(&name),
     };
     Ok(())
 }
 
 /// The history stays in the backup, and so does what can be read again from where it is kept, or what a
 /// store makes anew.
-fn is_taken(table: TableName, choice: Choice<'_>) -> bool {
+fn should_restore(table: TableName, options: RestoreOptions<'_>) -> bool {
     match table {
-        TableName::Persisted(Kind::Session) => choice.sessions,
-        TableName::Persisted(kind) => !matches!(kind, Kind::Shared | Kind::Stay),
+        TableName::Persisted(TableKind::Session) => options.include_sessions,
+        TableName::Persisted(kind) => {
+            !matches!(kind, TableKind::MongoSession | TableKind::Connection)
+        }
         TableName::History(_) | TableName::Format => false,
     }
 }
 
 /// What is there is all on the disk, and nothing of it is in doubt: it has no history.
-fn finish(files: &Files) -> io::Result<()> {
+fn finish(files: &StorePaths) -> io::Result<()> {
     sync_sled(files)?;
-    State::write(files, true)
+    RunState::write(files, true)
 }
 
 fn open(path: &Path) -> Result<Decoder<BufReader<File>>, BackupError> {

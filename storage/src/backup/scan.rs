@@ -2,14 +2,14 @@
 
 use super::format::Row;
 use crate::{
-    embedded::{changed_rows::Place, tables::TableName, trees::Trees},
+    embedded::{changed_rows::RowKey, tables::TableName, trees::Trees},
     error::StoreError,
-    files::{self, Files},
+    files::{self, StorePaths},
 };
 
 /// Rows and bytes that one call reads: what calls behind it wait for is a few milliseconds.
-const ROWS: usize = 1024;
-const BYTES: usize = 256 << 10;
+const MAX_ROWS_PER_CALL: usize = 1024;
+const MAX_BYTES_PER_CALL: usize = 256 << 10;
 
 /// Where reading goes on.
 #[derive(Clone, Debug, Default)]
@@ -19,14 +19,14 @@ pub(super) struct Cursor {
 }
 
 /// Rows of one table.
-pub(super) struct Piece {
+pub(super) struct RowChunk {
     pub(super) table: TableName,
     pub(super) rows: Vec<Row>,
 }
 
 /// What ends a backup.
-pub(super) struct Last {
-    pub(super) pieces: Vec<Piece>,
+pub(super) struct ChangedChunks {
+    pub(super) chunks: Vec<RowChunk>,
     /// Without the files if more was written than one call reads: then there is another one.
     pub(super) files: Option<Vec<(&'static str, Vec<u8>)>>,
 }
@@ -35,73 +35,73 @@ pub(super) struct Last {
 pub(super) fn rows(
     trees: &Trees,
     cursor: Cursor,
-) -> Result<(Option<Piece>, Option<Cursor>), StoreError> {
+) -> Result<(Option<RowChunk>, Option<Cursor>), StoreError> {
     let Some(table) = TableName::ALL.get(cursor.table).copied() else {
         return Ok((None, None));
     };
     let (mut rows, mut bytes) = (Vec::new(), 0);
-    for row in trees.after(table, cursor.after.as_deref()) {
+    for row in trees.rows_after(table, cursor.after.as_deref()) {
         let (key, value) = row?;
         bytes += key.len() + value.len();
-        let is_full = rows.len() + 1 == ROWS || bytes >= BYTES;
+        let is_full = rows.len() + 1 == MAX_ROWS_PER_CALL || bytes >= MAX_BYTES_PER_CALL;
         let after = is_full.then(|| key.clone());
         rows.push((key, Some(value)));
         if is_full {
             let next = Cursor { after, ..cursor };
-            return Ok((Some(Piece { table, rows }), Some(next)));
+            return Ok((Some(RowChunk { table, rows }), Some(next)));
         }
     }
     let next = Cursor {
         table: cursor.table + 1,
         after: None,
     };
-    Ok((Some(Piece { table, rows }), Some(next)))
+    Ok((Some(RowChunk { table, rows }), Some(next)))
 }
 
 /// Reads rows that were written since. If these are all, reads what lies beside the trees as well:
 /// this is the moment that the backup is of.
-pub(super) fn changes(trees: &Trees, files: &Files) -> Result<Last, StoreError> {
-    let noted = trees.changed_rows.take(ROWS);
-    let (places, is_last) = noted.ok_or_else(|| {
+pub(super) fn read_changes(trees: &Trees, files: &StorePaths) -> Result<ChangedChunks, StoreError> {
+    let changed = trees.changed_rows.take(MAX_ROWS_PER_CALL);
+    let (keys, is_last) = changed.ok_or_else(|| {
         StoreError::failed("a backup was overtaken by what was written meanwhile")
     })?;
-    let pieces = again(trees, places)?;
+    let chunks = reread_rows(trees, keys)?;
     let files = match is_last {
-        true => Some(beside(files)?),
+        true => Some(read_side_files(files)?),
         false => None,
     };
     if is_last {
         trees.changed_rows.end();
     }
-    Ok(Last { pieces, files })
+    Ok(ChangedChunks { chunks, files })
 }
 
 /// The rows at these places as they are now, table by table.
-fn again(trees: &Trees, places: Vec<Place>) -> Result<Vec<Piece>, StoreError> {
-    let mut pieces: Vec<Piece> = Vec::new();
-    for (table, key) in places {
-        let value = trees.value(table, &key)?;
-        match pieces.last_mut().filter(|piece| piece.table == table) {
-            Some(piece) => piece.rows.push((key, value)),
-            None => pieces.push(Piece {
+fn reread_rows(trees: &Trees, keys: Vec<RowKey>) -> Result<Vec<RowChunk>, StoreError> {
+    let mut chunks: Vec<RowChunk> = Vec::new();
+    for (table, key) in keys {
+        let value = trees.get_row(table, &key)?;
+        match chunks.last_mut().filter(|chunk| chunk.table == table) {
+            Some(chunk) => chunk.rows.push((key, value)),
+            None => chunks.push(RowChunk {
                 table,
                 rows: vec![(key, value)],
             }),
         }
     }
-    Ok(pieces)
+    Ok(chunks)
 }
 
 /// What of a damaged file there is nobody can tell: then it is left out.
-fn beside(files: &Files) -> Result<Vec<(&'static str, Vec<u8>)>, StoreError> {
+fn read_side_files(files: &StorePaths) -> Result<Vec<(&'static str, Vec<u8>)>, StoreError> {
     let mut found = Vec::new();
     for (name, content) in [
-        (super::online::SLOTS, files::SLOTS.read(files)),
-        (super::online::ROSTER, files::ROSTER.read(files)),
+        (super::online::SLOTS_FILE, files::SLOTS_FILE.read(files)),
+        (super::online::ROSTER_FILE, files::ROSTER_FILE.read(files)),
     ] {
         match content {
             Ok(content) => found.extend(content.map(|content| (name, content))),
-            Err(StoreError::Damaged { .. }) => {}
+            Err(StoreError::CorruptRow { .. }) => {}
             Err(error) => return Err(error),
         }
     }

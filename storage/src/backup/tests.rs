@@ -4,26 +4,26 @@ use std::io::Cursor;
 
 use proptest::collection::vec;
 use proptest::prelude::{Strategy, any, proptest};
-use tidings_bounds::{spoilt, within};
+use tidings_bounds::{assert_memory_bound, mutated};
 
 use super::decode::{BackupError, Block, Decoder};
-use super::format::{About, CHECK, Encoder, MAGIC, Row};
+use super::format::{BackupInfo, CHECKSUM_LEN, Encoder, MAGIC, Row};
 use crate::Session;
 use crate::error::StoreError;
 use crate::store::tests::open;
 
-fn about() -> About {
-    About {
+fn backup_info() -> BackupInfo {
+    BackupInfo {
         node: "a".to_owned(),
-        program: "0".to_owned(),
-        taken_ms: 7,
-        running: true,
+        program_version: "0".to_owned(),
+        started_at_ms: 7,
+        was_running: true,
     }
 }
 
 fn read(bytes: &[u8]) -> Result<Vec<Block>, BackupError> {
     let mut decoder = Decoder::new(Cursor::new(bytes))?;
-    assert_eq!(decoder.about(), &about());
+    assert_eq!(decoder.info(), &backup_info());
     let mut blocks = Vec::new();
     while let Some(block) = decoder.next()? {
         blocks.push(block);
@@ -32,8 +32,8 @@ fn read(bytes: &[u8]) -> Result<Vec<Block>, BackupError> {
     Ok(blocks)
 }
 
-fn written(rows: &[Row], file: &[u8]) -> Vec<u8> {
-    let (mut encoder, mut bytes) = Encoder::begin(&about());
+fn encode_backup(rows: &[Row], file: &[u8]) -> Vec<u8> {
+    let (mut encoder, mut bytes) = Encoder::begin(&backup_info());
     bytes.extend(encoder.rows("sessions", rows));
     bytes.extend(encoder.file("store/slots", file));
     bytes.extend(encoder.end());
@@ -42,33 +42,33 @@ fn written(rows: &[Row], file: &[u8]) -> Vec<u8> {
 
 proptest! {
     #[test]
-    fn what_went_in_comes_out(
+    fn backup_round_trips(
         rows in vec((vec(any::<u8>(), 0..20), any::<Option<Vec<u8>>>()), 0..20),
         content: Vec<u8>,
     ) {
-        let blocks = read(&written(&rows, &content)).unwrap();
+        let blocks = read(&encode_backup(&rows, &content)).unwrap();
         let (tree, name) = ("sessions".to_owned(), "store/slots".to_owned());
         assert_eq!(blocks, [Block::Rows { tree, rows }, Block::File { name, content }]);
     }
 
     #[test]
-    fn whatever_comes_takes_little_memory(
-        bytes in spoilt(vec((vec(any::<u8>(), 0..3), any::<Option<Vec<u8>>>()), 0..20)
-            .prop_map(|rows| written(&rows, b"table"))),
-        rows in spoilt(vec(vec(0..9_u8, 0..9), 0..9).prop_map(|rows| rows.concat())),
+    fn decoding_uses_bounded_memory(
+        bytes in mutated(vec((vec(any::<u8>(), 0..3), any::<Option<Vec<u8>>>()), 0..20)
+            .prop_map(|rows| encode_backup(&rows, b"table"))),
+        rows in mutated(vec(vec(0..9_u8, 0..9), 0..9).prop_map(|rows| rows.concat())),
     ) {
-        within(40, &bytes, || {
+        assert_memory_bound(40, &bytes, || {
             let mut decoder = Decoder::new(Cursor::new(&bytes)).ok()?;
             while let Ok(Some(_)) = decoder.next() {}
             Some(())
         });
         // What has the right digest.
         let rows = [&[1, 0, 0, 0, 0], &rows[..]].concat();
-        within(40, &rows, || super::decode::parse_rows(&rows).is_ok());
+        assert_memory_bound(40, &rows, || super::decode::parse_rows(&rows).is_ok());
     }
 
     #[test]
-    fn no_bytes_make_it_panic(bytes in vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_never_panic(bytes in vec(any::<u8>(), 0..200)) {
         let _ = Decoder::new(Cursor::new(&bytes)).map(|mut decoder| decoder.next().is_ok());
         let bytes = [MAGIC, &bytes].concat();
         assert!(Decoder::new(Cursor::new(&bytes)).is_err());
@@ -76,19 +76,19 @@ proptest! {
 }
 
 #[test]
-fn every_changed_byte_and_every_missing_end_is_found() {
+fn every_bit_flip_and_truncation_is_detected() {
     let row = |key: u8| (vec![key], Some(vec![key; 5]));
-    let whole = written(&[row(1), row(2), (vec![3], None)], b"table");
-    read(&whole).unwrap();
-    for at in 0..whole.len() {
-        let mut changed = whole.clone();
+    let encoded = encode_backup(&[row(1), row(2), (vec![3], None)], b"table");
+    read(&encoded).unwrap();
+    for at in 0..encoded.len() {
+        let mut changed = encoded.clone();
         changed[at] ^= 1;
         assert!(read(&changed).is_err(), "byte {at} was changed");
-        let cut = read(&whole[..at]).unwrap_err();
-        let is_told = matches!(cut, BackupError::CutShort(_) | BackupError::NotABackup);
-        assert!(is_told || at < MAGIC.len(), "cut at {at}: {cut}");
+        let error = read(&encoded[..at]).unwrap_err();
+        let is_detected = matches!(error, BackupError::Truncated(_) | BackupError::NotABackup);
+        assert!(is_detected || at < MAGIC.len(), "cut at {at}: {error}");
     }
-    let more = [&whole[..], &[0]].concat();
+    let more = [&encoded[..], &[0]].concat();
     assert!(
         read(&more)
             .unwrap_err()
@@ -98,8 +98,8 @@ fn every_changed_byte_and_every_missing_end_is_found() {
 }
 
 #[test]
-fn a_block_that_is_left_out_is_missed() {
-    let (mut encoder, begun) = Encoder::begin(&about());
+fn missing_or_reordered_block_is_detected() {
+    let (mut encoder, begun) = Encoder::begin(&backup_info());
     let first = encoder.rows("users", &[(vec![1], None)]);
     let second = encoder.rows("users", &[(vec![2], None)]);
     let end = encoder.end();
@@ -114,17 +114,17 @@ fn a_block_that_is_left_out_is_missed() {
         assert!(error.to_string().contains("checksum"), "{error}");
     }
     assert_eq!(first.len(), second.len());
-    assert!(first[first.len() - CHECK..] != second[second.len() - CHECK..]);
+    assert!(first[first.len() - CHECKSUM_LEN..] != second[second.len() - CHECKSUM_LEN..]);
 }
 
 #[test]
-fn another_format_is_named() {
+fn unknown_format_is_reported() {
     let error = read(b"tidings-backup 2\n....").unwrap_err();
     assert!(error.to_string().contains("\"2\""), "{error}");
 }
 
 fn session(number: u32) -> Session {
-    Session::of(format!("{number:08}"), "alice")
+    Session::for_test(format!("{number:08}"), "alice")
 }
 
 /// The sessions that a backup ends with, by the last row of each.
@@ -137,37 +137,37 @@ fn sessions(bytes: &[u8]) -> Vec<String> {
             found.extend(rows);
         }
     }
-    let there = found.into_iter().filter(|(_, value)| value.is_some());
-    there
+    let present = found.into_iter().filter(|(_, value)| value.is_some());
+    present
         .map(|(key, _)| String::from_utf8(key).unwrap())
         .collect()
 }
 
 #[tokio::test]
-async fn it_is_of_its_last_moment() {
+async fn backup_includes_concurrent_writes() {
     let (_dir, store) = open();
     for number in 0..3000 {
-        store.copy_session(session(number)).await.unwrap();
+        store.merge_session(session(number)).await.unwrap();
     }
-    let mut backup = store.backup(about(), Vec::new());
+    let mut backup = store.backup(backup_info(), Vec::new());
     let mut bytes = Vec::new();
     let mut step = 0;
-    while let Some(piece) = backup.next().await.unwrap() {
-        bytes.extend(piece);
+    while let Some(chunk) = backup.next().await.unwrap() {
+        bytes.extend(chunk);
         // Behind what was read already, and before it; made and ended.
         store.delete_session(&session(step).id).await.unwrap();
         store
             .delete_session(&session(2999 - step).id)
             .await
             .unwrap();
-        store.copy_session(session(5000 + step)).await.unwrap();
+        store.merge_session(session(5000 + step)).await.unwrap();
         step += 1;
     }
     assert!(step > 4, "it came in one piece");
     // What was written after its last piece was read is not in it.
     let last = step - 1;
-    store.copy_session(session(last)).await.unwrap();
-    store.copy_session(session(2999 - last)).await.unwrap();
+    store.merge_session(session(last)).await.unwrap();
+    store.merge_session(session(2999 - last)).await.unwrap();
     store
         .delete_session(&session(5000 + last).id)
         .await
@@ -179,23 +179,23 @@ async fn it_is_of_its_last_moment() {
 }
 
 #[tokio::test]
-async fn there_is_one_at_a_time() {
+async fn only_one_backup_runs_at_a_time() {
     let (_dir, store) = open();
-    let mut first = store.backup(about(), Vec::new());
+    let mut first = store.backup(backup_info(), Vec::new());
     first.next().await.unwrap();
-    let mut second = store.backup(about(), Vec::new());
-    assert_eq!(second.next().await, Err(StoreError::Busy));
+    let mut second = store.backup(backup_info(), Vec::new());
+    assert_eq!(second.next().await, Err(StoreError::BackupInProgress));
     drop(first);
-    let mut third = store.backup(about(), Vec::new());
+    let mut third = store.backup(backup_info(), Vec::new());
     while third.next().await.unwrap().is_some() {}
-    let mut fourth = store.backup(about(), Vec::new());
+    let mut fourth = store.backup(backup_info(), Vec::new());
     assert!(fourth.next().await.unwrap().is_some());
     store.close().await.unwrap();
-    let cut = loop {
+    let error = loop {
         match fourth.next().await {
             Ok(Some(_)) => {}
-            cut => break cut,
+            error => break error,
         }
     };
-    assert_eq!(cut, Err(StoreError::Closed));
+    assert_eq!(error, Err(StoreError::Closed));
 }

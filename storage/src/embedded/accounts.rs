@@ -13,12 +13,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     keys::ApiKey,
-    kinds::{Decode, Kind},
+    kinds::{Decode, TableKind},
     trees::Trees,
     users::User,
 };
 use crate::{
-    codec::{Reader, Writer, check_key, check_value, text},
+    codec::{RowReader, RowWriter, check_key, check_value, decode_string},
     error::StoreError,
 };
 
@@ -60,12 +60,12 @@ pub struct AccountChange {
 impl AccountTable {
     pub(super) const ALL: [Self; 4] = [Self::Users, Self::Admins, Self::Keys, Self::Secrets];
 
-    pub(crate) fn kind(self) -> Kind {
+    pub(crate) fn kind(self) -> TableKind {
         match self {
-            Self::Users => Kind::User,
-            Self::Admins => Kind::Admin,
-            Self::Keys => Kind::Key,
-            Self::Secrets => Kind::Secret,
+            Self::Users => TableKind::User,
+            Self::Admins => TableKind::Admin,
+            Self::Keys => TableKind::ApiKey,
+            Self::Secrets => TableKind::Secret,
         }
     }
 }
@@ -120,8 +120,10 @@ impl AccountRecord {
 /// Returns the state of a row, or `None` if this node knows nothing of it.
 pub(crate) fn record(trees: &Trees, table: AccountTable, key: &str) -> Option<AccountRecord> {
     let row = trees.table(table.kind()).get(key.as_bytes());
-    let version = trees.table(Kind::Version).get(&version_key(table, key));
-    let changed_ms = version.and_then(|row| Reader::new("", row).ok()?.u64().ok());
+    let version = trees
+        .table(TableKind::Version)
+        .get(&version_key(table, key));
+    let changed_ms = version.and_then(|row| RowReader::new("", row).ok()?.u64().ok());
     (row.is_some() || changed_ms.is_some()).then(|| AccountRecord {
         table,
         key: key.to_owned(),
@@ -135,11 +137,11 @@ pub(super) fn tombstone(trees: &Trees, version_key: &[u8]) -> Option<AccountReco
     let (kind, key) = version_key.split_first()?;
     let mut tables = AccountTable::ALL.into_iter();
     let table = tables.find(|table| table.kind() as u8 == *kind)?;
-    record(trees, table, &text("", key).ok()?).filter(AccountRecord::is_tombstone)
+    record(trees, table, &decode_string("", key).ok()?).filter(AccountRecord::is_tombstone)
 }
 
 /// Changes a row by `write`, and gives it a version after the one that it had, whatever the clock says.
-pub(crate) fn change(
+pub(crate) fn write_versioned(
     trees: &mut Trees,
     table: AccountTable,
     key: &str,
@@ -184,8 +186,8 @@ pub(super) fn merge(trees: &mut Trees, theirs: AccountRecord) -> Option<AccountC
 }
 
 fn put_version(trees: &mut Trees, table: AccountTable, key: &str, changed_ms: Option<u64>) {
-    let row = changed_ms.map(|changed_ms| Writer::new().u64(changed_ms).done());
-    trees.write(Kind::Version, &version_key(table, key), row.as_deref());
+    let row = changed_ms.map(|changed_ms| RowWriter::new().u64(changed_ms).finish());
+    trees.write(TableKind::Version, &version_key(table, key), row.as_deref());
 }
 
 fn version_key(table: AccountTable, key: &str) -> Vec<u8> {

@@ -8,72 +8,72 @@ use crate::embedded::tables::TableName;
 
 /// Rows that may be noted at once. They are taken far faster than rows are written; beyond it
 /// something is wrong with whoever takes the backup, and it fails.
-const MOST: usize = 1 << 20;
+const MAX_TRACKED_ROWS: usize = 1 << 20;
 
 /// A table and a key in it.
-pub(crate) type Place = (TableName, Vec<u8>);
+pub(crate) type RowKey = (TableName, Vec<u8>);
 
 /// The rows, while there is a backup.
 #[derive(Default)]
-pub(crate) struct ChangedRows(RefCell<Option<Notes>>);
+pub(crate) struct ChangedRows(RefCell<Option<Tracker>>);
 
-struct Notes {
-    places: BTreeSet<Place>,
+struct Tracker {
+    keys: BTreeSet<RowKey>,
     /// Gone with whoever takes the backup.
-    wanted: Weak<()>,
-    is_full: bool,
+    guard: Weak<()>,
+    has_overflowed: bool,
 }
 
 impl ChangedRows {
     /// Begins to note, unless somebody else has a backup taken.
-    pub(crate) fn begin(&self, wanted: &Arc<()>) -> bool {
-        let mut notes = self.0.borrow_mut();
-        if notes.as_ref().is_some_and(Notes::is_wanted) {
+    pub(crate) fn begin(&self, guard: &Arc<()>) -> bool {
+        let mut tracker = self.0.borrow_mut();
+        if tracker.as_ref().is_some_and(Tracker::is_active) {
             return false;
         }
-        *notes = Some(Notes {
-            places: BTreeSet::new(),
-            wanted: Arc::downgrade(wanted),
-            is_full: false,
+        *tracker = Some(Tracker {
+            keys: BTreeSet::new(),
+            guard: Arc::downgrade(guard),
+            has_overflowed: false,
         });
         true
     }
 
     /// Whether rows must be noted now.
-    pub(crate) fn is_on(&self) -> bool {
-        let mut notes = self.0.borrow_mut();
-        if notes.as_ref().is_some_and(|notes| !notes.is_wanted()) {
-            *notes = None;
+    pub(crate) fn is_tracking(&self) -> bool {
+        let mut tracker = self.0.borrow_mut();
+        if tracker.as_ref().is_some_and(|tracker| !tracker.is_active()) {
+            *tracker = None;
         }
-        notes.is_some()
+        tracker.is_some()
     }
 
     /// A row is being written.
-    pub(crate) fn note(&self, table: TableName, key: &[u8]) {
-        if !self.is_on() {
+    pub(crate) fn record(&self, table: TableName, key: &[u8]) {
+        if !self.is_tracking() {
             return;
         }
-        if let Some(notes) = self.0.borrow_mut().as_mut() {
-            if notes.places.len() < MOST {
-                notes.places.insert((table, key.to_vec()));
+        if let Some(tracker) = self.0.borrow_mut().as_mut() {
+            if tracker.keys.len() < MAX_TRACKED_ROWS {
+                tracker.keys.insert((table, key.to_vec()));
             } else {
-                notes.is_full = true;
+                tracker.has_overflowed = true;
             }
         }
     }
 
     /// Takes some rows that were written, and says whether these are all. Nothing if not all rows
     /// could be noted.
-    pub(crate) fn take(&self, most: usize) -> Option<(Vec<Place>, bool)> {
-        let mut notes = self.0.borrow_mut();
-        let notes = notes.as_mut().filter(|notes| !notes.is_full)?;
+    pub(crate) fn take(&self, limit: usize) -> Option<(Vec<RowKey>, bool)> {
+        let mut tracker = self.0.borrow_mut();
+        let tracker = tracker.as_mut().filter(|tracker| !tracker.has_overflowed)?;
         let mut taken = Vec::new();
-        while taken.len() < most
-            && let Some(place) = notes.places.pop_first()
+        while taken.len() < limit
+            && let Some(key) = tracker.keys.pop_first()
         {
-            taken.push(place);
+            taken.push(key);
         }
-        Some((taken, notes.places.is_empty()))
+        Some((taken, tracker.keys.is_empty()))
     }
 
     /// The backup has all.
@@ -82,8 +82,8 @@ impl ChangedRows {
     }
 }
 
-impl Notes {
-    fn is_wanted(&self) -> bool {
-        self.wanted.strong_count() > 0
+impl Tracker {
+    fn is_active(&self) -> bool {
+        self.guard.strong_count() > 0
     }
 }

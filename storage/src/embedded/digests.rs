@@ -10,7 +10,7 @@ use std::hash::Hasher;
 
 use serde::{Deserialize, Serialize};
 
-use super::{expiry::Envelope, kinds::Kind};
+use super::{expiry::Envelope, kinds::TableKind};
 
 /// A window is `1 << WINDOW_BITS` milliseconds long.
 pub(super) const WINDOW_BITS: u32 = 16;
@@ -19,10 +19,10 @@ pub(super) const WINDOW_BITS: u32 = 16;
 const GROUP_BITS: u32 = 8;
 
 /// The window of all rows that never expire.
-const NEVER: u64 = window_of(u64::MAX);
+const NEVER_EXPIRES_WINDOW: u64 = window_of(u64::MAX);
 
 /// Position of the time at which this node learned of a revocation, in the row's body. It differs between nodes.
-const LOCAL_TIME: std::ops::Range<usize> = 9..17;
+const LOCAL_TIME_BYTES: std::ops::Range<usize> = 9..17;
 
 /// A set of rows that nodes compare as one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -46,11 +46,11 @@ pub struct Digest {
 
 /// The digests of all replicated tables.
 #[derive(Default)]
-pub(crate) struct Digests([Levels; 3]);
+pub(crate) struct Digests([DigestTree; 3]);
 
 /// The digests of one table. Empty groups and windows have no entry.
 #[derive(Default)]
-struct Levels {
+struct DigestTree {
     total: Digest,
     groups: BTreeMap<u64, Digest>,
     windows: BTreeMap<u64, Digest>,
@@ -63,18 +63,18 @@ impl ReplicatedTable {
 
 impl Digests {
     /// Accounts for a row that was stored.
-    pub(crate) fn add(&mut self, kind: Kind, key: &[u8], value: &[u8]) {
+    pub(crate) fn add(&mut self, kind: TableKind, key: &[u8], value: &[u8]) {
         self.update(kind, key, value, 1);
     }
 
     /// Accounts for a row that was removed or replaced.
-    pub(crate) fn remove(&mut self, kind: Kind, key: &[u8], value: &[u8]) {
+    pub(crate) fn remove(&mut self, kind: TableKind, key: &[u8], value: &[u8]) {
         self.update(kind, key, value, -1);
     }
 
     /// Returns the digest of each table, in the order of [`ReplicatedTable::ALL`].
     pub(crate) fn totals(&self) -> [Digest; 3] {
-        self.0.each_ref().map(|levels| levels.total)
+        self.0.each_ref().map(|tree| tree.total)
     }
 
     /// Returns the digests of at most `limit` groups, from group `first` on.
@@ -95,7 +95,7 @@ impl Digests {
         windows.map(|(window, digest)| (*window, *digest)).collect()
     }
 
-    fn update(&mut self, kind: Kind, key: &[u8], value: &[u8], rows: i64) {
+    fn update(&mut self, kind: TableKind, key: &[u8], value: &[u8], rows: i64) {
         let Some((table, window, hash)) = locate(kind, key, value) else {
             return;
         };
@@ -104,11 +104,11 @@ impl Digests {
             digest.rows = digest.rows.wrapping_add_signed(rows);
             digest.rows
         };
-        let levels = &mut self.0[table as usize];
-        apply(&mut levels.total);
+        let tree = &mut self.0[table as usize];
+        apply(&mut tree.total);
         for (level, index) in [
-            (&mut levels.groups, group_of(window)),
-            (&mut levels.windows, window),
+            (&mut tree.groups, group_of(window)),
+            (&mut tree.windows, window),
         ] {
             if apply(level.entry(index).or_default()) == 0 {
                 level.remove(&index);
@@ -128,22 +128,31 @@ pub const fn group_of(window: u64) -> u64 {
 }
 
 /// Returns a row's table, window and hash, or `None` if the row is not replicated.
-fn locate(kind: Kind, key: &[u8], value: &[u8]) -> Option<(ReplicatedTable, u64, u64)> {
+fn locate(kind: TableKind, key: &[u8], value: &[u8]) -> Option<(ReplicatedTable, u64, u64)> {
     let (table, due_ms, parts) = match kind {
-        Kind::User | Kind::Admin | Kind::Key | Kind::Secret | Kind::Version => {
+        TableKind::User
+        | TableKind::Admin
+        | TableKind::ApiKey
+        | TableKind::Secret
+        | TableKind::Version => {
             let hash = hash(kind, key, 0, [value, &[]]);
-            return Some((ReplicatedTable::Accounts, NEVER, hash));
+            return Some((ReplicatedTable::Accounts, NEVER_EXPIRES_WINDOW, hash));
         }
-        Kind::Session => {
+        TableKind::Session => {
             let Envelope { due_ms, body } = Envelope::decode("", value).ok()?;
             (ReplicatedTable::Sessions, due_ms, [body, &[]])
         }
-        Kind::Revocation => {
+        TableKind::Revocation => {
             let Envelope { due_ms, body } = Envelope::decode("", value).ok()?;
-            let parts = [body.get(..LOCAL_TIME.start)?, body.get(LOCAL_TIME.end..)?];
+            let parts = [
+                body.get(..LOCAL_TIME_BYTES.start)?,
+                body.get(LOCAL_TIME_BYTES.end..)?,
+            ];
             (ReplicatedTable::Revocations, due_ms, parts)
         }
-        Kind::Shared | Kind::Stay | Kind::Counter | Kind::Meta => return None,
+        TableKind::MongoSession | TableKind::Connection | TableKind::Counter | TableKind::Meta => {
+            return None;
+        }
     };
     Some((table, window_of(due_ms), hash(kind, key, due_ms, parts)))
 }
@@ -152,7 +161,7 @@ fn locate(kind: Kind, key: &[u8], value: &[u8]) -> Option<(ReplicatedTable, u64,
     deprecated,
     reason = "all releases must agree on the hash, and the algorithm of `DefaultHasher` may change"
 )]
-fn hash(kind: Kind, key: &[u8], due_ms: u64, parts: [&[u8]; 2]) -> u64 {
+fn hash(kind: TableKind, key: &[u8], due_ms: u64, parts: [&[u8]; 2]) -> u64 {
     let mut hasher = std::hash::SipHasher::new_with_keys(kind as u64, key.len() as u64);
     for part in [key, &due_ms.to_be_bytes(), parts[0], parts[1]] {
         hasher.write(part);

@@ -1,23 +1,23 @@
 //! Rows that expire: an envelope around the value says when a row may be removed.
 
-use super::{kinds::Kind, trees::Trees};
+use super::{kinds::TableKind, trees::Trees};
 use crate::{
-    codec::{Reader, Writer},
+    codec::{RowReader, RowWriter},
     error::StoreError,
 };
 
 /// The kinds of rows that end.
-const ENDING: [Kind; 5] = [
-    Kind::Session,
-    Kind::Counter,
-    Kind::Revocation,
-    Kind::Shared,
-    Kind::Stay,
+const EXPIRING_KINDS: [TableKind; 5] = [
+    TableKind::Session,
+    TableKind::Counter,
+    TableKind::Revocation,
+    TableKind::MongoSession,
+    TableKind::Connection,
 ];
 
 /// What one sweep did.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Swept {
+pub struct SweepStats {
     /// Sessions removed.
     pub sessions: usize,
     /// Counters removed.
@@ -25,23 +25,28 @@ pub struct Swept {
     /// Revocations removed.
     pub revocations: usize,
     /// Sessions of MongoDB's removed.
-    pub shared: usize,
+    pub mongo_sessions: usize,
     /// Stays removed.
-    pub stays: usize,
+    pub connections: usize,
     /// The limit was reached: sweep again.
-    pub more: bool,
+    pub has_more: bool,
 }
 
-impl Swept {
-    fn count(&mut self, kind: Kind) {
+impl SweepStats {
+    fn count(&mut self, kind: TableKind) {
         match kind {
-            Kind::Session => self.sessions += 1,
-            Kind::Counter => self.counters += 1,
-            Kind::Revocation => self.revocations += 1,
-            Kind::Shared => self.shared += 1,
-            Kind::Stay => self.stays += 1,
+            TableKind::Session => self.sessions += 1,
+            TableKind::Counter => self.counters += 1,
+            TableKind::Revocation => self.revocations += 1,
+            TableKind::MongoSession => self.mongo_sessions += 1,
+            TableKind::Connection => self.connections += 1,
             // They do not end.
-            Kind::User | Kind::Admin | Kind::Key | Kind::Meta | Kind::Secret | Kind::Version => {}
+            TableKind::User
+            | TableKind::Admin
+            | TableKind::ApiKey
+            | TableKind::Meta
+            | TableKind::Secret
+            | TableKind::Version => {}
         }
     }
 }
@@ -56,7 +61,7 @@ pub(crate) struct Envelope<'a> {
 
 impl<'a> Envelope<'a> {
     pub(crate) fn decode(table: &'static str, bytes: &'a [u8]) -> Result<Self, StoreError> {
-        let mut reader = Reader::new(table, bytes)?;
+        let mut reader = RowReader::new(table, bytes)?;
         let due_ms = reader.u64()?;
         // Where format 1 had this row in an index. Backups of that format hold such rows.
         reader.u64()?;
@@ -66,30 +71,33 @@ impl<'a> Envelope<'a> {
 }
 
 /// When a row may be removed.
-pub(crate) fn due(row: &[u8]) -> Option<u64> {
+pub(crate) fn expiry_of(row: &[u8]) -> Option<u64> {
     Envelope::decode("", row).ok().map(|row| row.due_ms)
 }
 
 /// Stores a row, in the place of one with the same key.
-pub(crate) fn put(trees: &mut Trees, kind: Kind, key: &[u8], due_ms: u64, body: &[u8]) {
-    let times = Writer::new().u64(due_ms).u64(due_ms);
+pub(crate) fn put(trees: &mut Trees, kind: TableKind, key: &[u8], due_ms: u64, body: &[u8]) {
+    let times = RowWriter::new().u64(due_ms).u64(due_ms);
     trees.put(kind, key, &times.rest(body));
 }
 
 /// Removes what ended at or before `now_ms`, no more than `limit` rows, of each kind the oldest first.
-pub(crate) fn sweep(trees: &mut Trees, now_ms: u64, limit: usize) -> Swept {
-    let mut swept = Swept::default();
-    let mut left = limit;
-    for kind in ENDING {
-        let due = trees.table(kind).due(now_ms).take(left.saturating_add(1));
-        let mut keys: Vec<Vec<u8>> = due.map(|(key, _)| key.to_vec()).collect();
-        swept.more |= keys.len() > left;
-        keys.truncate(left);
-        left -= keys.len();
+pub(crate) fn sweep(trees: &mut Trees, now_ms: u64, limit: usize) -> SweepStats {
+    let mut stats = SweepStats::default();
+    let mut remaining = limit;
+    for kind in EXPIRING_KINDS {
+        let expired = trees
+            .table(kind)
+            .expired(now_ms)
+            .take(remaining.saturating_add(1));
+        let mut keys: Vec<Vec<u8>> = expired.map(|(key, _)| key.to_vec()).collect();
+        stats.has_more |= keys.len() > remaining;
+        keys.truncate(remaining);
+        remaining -= keys.len();
         for key in keys {
-            trees.take(kind, &key);
-            swept.count(kind);
+            trees.remove(kind, &key);
+            stats.count(kind);
         }
     }
-    swept
+    stats
 }

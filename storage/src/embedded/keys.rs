@@ -3,11 +3,11 @@
 use std::fmt;
 
 use super::{
-    kinds::{Decode, Kind},
+    kinds::{Decode, TableKind},
     trees::Trees,
 };
 use crate::{
-    codec::{Reader, Writer, check_key, damaged, text},
+    codec::{RowReader, RowWriter, check_key, corrupt_row, decode_string},
     error::StoreError,
 };
 
@@ -59,34 +59,34 @@ impl ApiKey {
 }
 
 pub(crate) fn put(trees: &mut Trees, key: &ApiKey) {
-    trees.put(Kind::Key, key.id.as_bytes(), &encode(key));
+    trees.put(TableKind::ApiKey, key.id.as_bytes(), &encode(key));
 }
 
 fn encode(key: &ApiKey) -> Vec<u8> {
-    let head = Writer::new()
+    let head = RowWriter::new()
         .u64(key.created_ms)
-        .text(&key.name)
-        .text(&key.hash);
+        .string(&key.name)
+        .string(&key.hash);
     let counted = head.u64(key.scopes.len() as u64);
     key.scopes
         .iter()
-        .fold(counted, |writer, scope| writer.text(scope))
-        .done()
+        .fold(counted, |writer, scope| writer.string(scope))
+        .finish()
 }
 
 impl Decode for ApiKey {
-    fn decode(kind: Kind, id: &[u8], row: &[u8]) -> Result<Self, StoreError> {
-        let mut reader = Reader::new(kind.name(), row)?;
-        let (created_ms, name, hash) = (reader.u64()?, reader.text()?, reader.text()?);
+    fn decode(kind: TableKind, id: &[u8], row: &[u8]) -> Result<Self, StoreError> {
+        let mut reader = RowReader::new(kind.name(), row)?;
+        let (created_ms, name, hash) = (reader.u64()?, reader.string()?, reader.string()?);
         let count = reader.u64()?;
         if count > MAX_SCOPES as u64 {
-            return Err(damaged(kind.name(), format!("it names {count} scopes")));
+            return Err(corrupt_row(kind.name(), format!("it names {count} scopes")));
         }
-        let scopes = (0..count).map(|_| reader.text());
+        let scopes = (0..count).map(|_| reader.string());
         let scopes = scopes.collect::<Result<_, _>>()?;
-        reader.end()?;
+        reader.expect_end()?;
         Ok(Self {
-            id: text(kind.name(), id)?,
+            id: decode_string(kind.name(), id)?,
             name,
             hash,
             scopes,

@@ -2,16 +2,16 @@
 
 use super::trees::Trees;
 use crate::{
-    codec::{Reader, Writer, check_key, check_value, damaged},
+    codec::{RowReader, RowWriter, check_key, check_value, corrupt_row},
     error::StoreError,
     journal::{
-        Write,
-        index::{ENTRIES, EntryKey, STATE},
+        RowWrite,
+        index::{ENTRIES_TABLE, EntryKey, STATE_TABLE},
     },
 };
 
-const TREE: &str = "log";
-const STATE_TREE: &str = "log_state";
+const ENTRIES_TABLE_NAME: &str = "log";
+const STATE_TABLE_NAME: &str = "log_state";
 
 /// Changes to the log that are kept all together or not at all.
 #[derive(Debug, Clone, Default)]
@@ -59,13 +59,13 @@ pub(crate) fn commit(trees: &mut Trees, batch: &LogBatch) -> Result<(), StoreErr
     let state: Vec<_> = state
         .map(|(key, value)| (&key[..], value.as_deref().map(encode)))
         .collect();
-    let entries = entries.iter().map(|(key, value)| Write {
-        table: ENTRIES,
+    let entries = entries.iter().map(|(key, value)| RowWrite {
+        table: ENTRIES_TABLE,
         key,
         value: value.as_deref(),
     });
-    let state = state.iter().map(|(key, value)| Write {
-        table: STATE,
+    let state = state.iter().map(|(key, value)| RowWrite {
+        table: STATE_TABLE,
         key,
         value: value.as_deref(),
     });
@@ -77,13 +77,13 @@ pub(crate) fn load(trees: &mut Trees) -> Result<LogDump, StoreError> {
     let mut dump = LogDump::default();
     trees.read_history(|table, key, value| {
         match table {
-            ENTRIES => {
+            ENTRIES_TABLE => {
                 let (slot, seq) = parse_entry_key(key)?;
-                let entry = Reader::new(TREE, value)?.rest().to_vec();
+                let entry = RowReader::new(ENTRIES_TABLE_NAME, value)?.rest().to_vec();
                 dump.entries.push((slot, seq, entry));
             }
             _ => {
-                let value = Reader::new(STATE_TREE, value)?.rest().to_vec();
+                let value = RowReader::new(STATE_TABLE_NAME, value)?.rest().to_vec();
                 dump.state.push((key.to_vec(), value));
             }
         }
@@ -96,7 +96,7 @@ pub(crate) fn load(trees: &mut Trees) -> Result<LogDump, StoreError> {
 }
 
 fn encode(bytes: &[u8]) -> Vec<u8> {
-    Writer::new().rest(bytes)
+    RowWriter::new().rest(bytes)
 }
 
 fn entry_key(slot: u8, seq: u64) -> EntryKey {
@@ -108,7 +108,10 @@ fn entry_key(slot: u8, seq: u64) -> EntryKey {
 fn parse_entry_key(key: &[u8]) -> Result<(u8, u64), StoreError> {
     match key.split_first_chunk::<9>() {
         Some((&[slot, ref seq @ ..], [])) => Ok((slot, u64::from_be_bytes(*seq))),
-        _ => Err(damaged(TREE, "its key is not one of ours".to_owned())),
+        _ => Err(corrupt_row(
+            ENTRIES_TABLE_NAME,
+            "its key is not one of ours".to_owned(),
+        )),
     }
 }
 
@@ -120,14 +123,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn keys_come_back_and_sort(a: (u8, u64), b: (u8, u64)) {
+        fn entry_keys_round_trip_and_sort(a: (u8, u64), b: (u8, u64)) {
             let (first, second) = (entry_key(a.0, a.1), entry_key(b.0, b.1));
             assert_eq!(parse_entry_key(&first).unwrap(), a);
             assert_eq!(first.cmp(&second), a.cmp(&b));
         }
 
         #[test]
-        fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..16)) {
+        fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..16)) {
             let _ = parse_entry_key(&bytes);
         }
     }

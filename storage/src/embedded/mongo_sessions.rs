@@ -5,23 +5,23 @@ use std::fmt;
 use super::{
     Keyed,
     expiry::{self, Envelope},
-    kinds::{Decode, Kind},
+    kinds::{Decode, TableKind},
     trees::Trees,
 };
 use crate::{
-    codec::{Reader, Writer, text},
+    codec::{RowReader, RowWriter, decode_string},
     error::StoreError,
 };
 
 /// The longest that a session is known without being read again: as long as connect-mongo lets one
 /// live that says nothing of its end.
-const KEPT_MS: u64 = 14 * 24 * 60 * 60 * 1000;
+const MAX_CACHE_AGE_MS: u64 = 14 * 24 * 60 * 60 * 1000;
 
 /// One login, as it was read.
 #[derive(Clone, PartialEq, Eq)]
-pub struct SharedSession {
+pub struct CachedMongoSession {
     /// The `_id` of its document. A secret, as the session id is; `Debug` prints neither.
-    pub document: String,
+    pub document_id: String,
     /// What the client presents.
     pub id: String,
     /// Whose login it is.
@@ -29,66 +29,66 @@ pub struct SharedSession {
     /// From when on it is no longer valid, unix milliseconds.
     pub expires_ms: u64,
     /// When it was read, unix milliseconds.
-    pub read_ms: u64,
+    pub read_at_ms: u64,
     /// Tells one content of the document from another.
-    pub content: u64,
+    pub content_hash: u64,
 }
 
-impl fmt::Debug for SharedSession {
+impl fmt::Debug for CachedMongoSession {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SharedSession")
             .field("user", &self.user)
             .field("expires_ms", &self.expires_ms)
-            .field("read_ms", &self.read_ms)
+            .field("read_ms", &self.read_at_ms)
             .finish_non_exhaustive()
     }
 }
 
-impl Keyed for SharedSession {
+impl Keyed for CachedMongoSession {
     fn key(&self) -> &str {
-        &self.document
+        &self.document_id
     }
 }
 
-pub(crate) fn put(trees: &mut Trees, session: &SharedSession) {
+pub(crate) fn put(trees: &mut Trees, session: &CachedMongoSession) {
     let due_ms = session
         .expires_ms
-        .min(session.read_ms.saturating_add(KEPT_MS));
+        .min(session.read_at_ms.saturating_add(MAX_CACHE_AGE_MS));
     let row = encode(session);
     expiry::put(
         trees,
-        Kind::Shared,
-        session.document.as_bytes(),
+        TableKind::MongoSession,
+        session.document_id.as_bytes(),
         due_ms,
         &row,
     );
 }
 
 /// Nobody waits for it, but it is written at once: after a kill the session would count again.
-pub(crate) fn delete(trees: &mut Trees, document: &str) {
-    trees.persisted.begin(true);
-    trees.take(Kind::Shared, document.as_bytes());
+pub(crate) fn delete(trees: &mut Trees, document_id: &str) {
+    trees.persisted.begin_call(true);
+    trees.remove(TableKind::MongoSession, document_id.as_bytes());
 }
 
-fn encode(session: &SharedSession) -> Vec<u8> {
-    Writer::new()
+fn encode(session: &CachedMongoSession) -> Vec<u8> {
+    RowWriter::new()
         .u64(session.expires_ms)
-        .u64(session.read_ms)
-        .u64(session.content)
-        .text(&session.id)
+        .u64(session.read_at_ms)
+        .u64(session.content_hash)
+        .string(&session.id)
         .rest(session.user.as_bytes())
 }
 
-impl Decode for SharedSession {
-    fn decode(kind: Kind, key: &[u8], row: &[u8]) -> Result<Self, StoreError> {
-        let mut reader = Reader::new(kind.name(), Envelope::decode(kind.name(), row)?.body)?;
+impl Decode for CachedMongoSession {
+    fn decode(kind: TableKind, key: &[u8], row: &[u8]) -> Result<Self, StoreError> {
+        let mut reader = RowReader::new(kind.name(), Envelope::decode(kind.name(), row)?.body)?;
         Ok(Self {
-            document: text(kind.name(), key)?,
+            document_id: decode_string(kind.name(), key)?,
             expires_ms: reader.u64()?,
-            read_ms: reader.u64()?,
-            content: reader.u64()?,
-            id: reader.text()?,
-            user: text(kind.name(), reader.rest())?,
+            read_at_ms: reader.u64()?,
+            content_hash: reader.u64()?,
+            id: reader.string()?,
+            user: decode_string(kind.name(), reader.rest())?,
         })
     }
 }

@@ -3,45 +3,45 @@
 
 use super::{
     expiry::{self, Envelope},
-    kinds::{Decode, Kind},
+    kinds::{Decode, TableKind},
     trees::Trees,
 };
 use crate::{
-    codec::{Reader, Writer},
+    codec::{RowReader, RowWriter},
     error::StoreError,
 };
 
 /// One counter to save: key, value, and when it may be forgotten (unix milliseconds).
-pub type Counter = (Vec<u8>, Vec<u8>, u64);
+pub type CounterRow = (Vec<u8>, Vec<u8>, u64);
 
 /// A key and its value.
-pub type Pair = (Vec<u8>, Vec<u8>);
+pub type KeyValue = (Vec<u8>, Vec<u8>);
 
 /// One stay: key, value, and until when it matters (unix milliseconds).
-pub type Stay = (Vec<u8>, Vec<u8>, u64);
+pub type ConnectionRecord = (Vec<u8>, Vec<u8>, u64);
 
 /// A key, and what it stands for from now on.
-pub type StayChange = (Vec<u8>, Option<(Vec<u8>, u64)>);
+pub type RowChange = (Vec<u8>, Option<(Vec<u8>, u64)>);
 
 /// Puts rows, and removes the keys that have none.
-pub(crate) fn note(trees: &mut Trees, kind: Kind, rows: &[StayChange]) {
+pub(crate) fn apply_changes(trees: &mut Trees, kind: TableKind, rows: &[RowChange]) {
     for (key, row) in rows {
         match row {
             Some((value, due_ms)) => put(trees, kind, key, value, *due_ms),
-            None => trees.take(kind, key),
+            None => trees.remove(kind, key),
         }
     }
 }
 
 /// Stores a value until `due_ms`.
-pub(crate) fn put(trees: &mut Trees, kind: Kind, key: &[u8], value: &[u8], due_ms: u64) {
-    expiry::put(trees, kind, key, due_ms, &Writer::new().rest(value));
+pub(crate) fn put(trees: &mut Trees, kind: TableKind, key: &[u8], value: &[u8], due_ms: u64) {
+    expiry::put(trees, kind, key, due_ms, &RowWriter::new().rest(value));
 }
 
 impl Decode for (Vec<u8>, Vec<u8>, u64) {
-    fn decode(kind: Kind, key: &[u8], row: &[u8]) -> Result<Self, StoreError> {
+    fn decode(kind: TableKind, key: &[u8], row: &[u8]) -> Result<Self, StoreError> {
         let envelope = Envelope::decode(kind.name(), row)?;
-        let value = Reader::new(kind.name(), envelope.body)?.rest();
+        let value = RowReader::new(kind.name(), envelope.body)?.rest();
         Ok((key.to_vec(), value.to_vec(), envelope.due_ms))
     }
 }

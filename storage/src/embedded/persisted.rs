@@ -14,29 +14,29 @@ use sled::Db;
 
 use super::{
     digests::Digests,
-    kinds::Kind,
-    row_chunks::{self, Change, Runs, Start},
+    kinds::TableKind,
+    row_chunks::{self, ChunkIndex, ChunkKey, ChunkWrite},
     table::{Row, Table},
-    writer::{Task, WhenWritten, Writer},
+    writer::{CommitCallback, SledWriter, WriterTask},
 };
 use crate::{
     error::StoreError,
-    journal::{Flaw, syncer::Syncer},
-    health::Pulse,
+    health::StorageHealth,
+    journal::{LoadError, syncer::Syncer},
 };
 
 /// sled's tree of runs.
-const ROWS: &str = "rows";
+const CHUNKS_TREE: &str = "rows";
 
 /// Between two portions of what nobody waits for.
-pub(crate) const PAUSE: Duration = Duration::from_millis(10);
+pub(crate) const WRITE_BEHIND_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs in such a portion: whoever logs in meanwhile waits until it is written.
-const PORTION: usize = 32;
+const WRITE_BEHIND_BATCH_CHUNKS: usize = 32;
 
 /// How often each run is read when it is loaded. sled looks at how much it has in memory only when 64 pages
 /// of a part of it were read, however large they are.
-const READS: usize = 4;
+const CACHE_EVICTION_READS: usize = 4;
 
 /// The tables, and what of them is still to be written.
 pub(crate) struct PersistedTables {
@@ -44,18 +44,18 @@ pub(crate) struct PersistedTables {
     tables: Vec<Table>,
     /// Summaries of the replicated tables, updated by every write.
     digests: Digests,
-    runs: Runs,
+    chunks: ChunkIndex,
     /// Runs that changed: those that are waited for, and the others.
-    urgent: BTreeSet<Start>,
-    later: BTreeSet<Start>,
+    dirty_durable: BTreeSet<ChunkKey>,
+    dirty_deferred: BTreeSet<ChunkKey>,
     /// Where in the second of these the writer is.
-    turn: Start,
-    given: Instant,
+    write_behind_cursor: ChunkKey,
+    last_batch_at: Instant,
     /// Whether what is written is waited for, and whether anything was since that was said.
-    lasts: bool,
+    is_durable: bool,
     is_touched: bool,
-    writer: Writer,
-    pulse: Arc<Pulse>,
+    writer: SledWriter,
+    health: Arc<StorageHealth>,
 }
 
 impl PersistedTables {
@@ -63,65 +63,65 @@ impl PersistedTables {
     pub(crate) fn open(
         db: Db,
         log: std::fs::File,
-        pulse: Arc<Pulse>,
+        health: Arc<StorageHealth>,
         syncer: Syncer,
-        moves: &dyn Fn(),
-    ) -> Result<Self, Flaw> {
-        let mut rows = Kind::ALL.map(|_| Vec::new());
+        on_progress: &dyn Fn(),
+    ) -> Result<Self, LoadError> {
+        let mut rows = TableKind::ALL.map(|_| Vec::new());
         let mut digests = Digests::default();
-        let mut all = Runs::new();
-        let mut urgent = BTreeSet::new();
-        let tree = db.open_tree(ROWS).map_err(flaw)?;
-        let mut runs = tree.iter();
-        let mut next = runs.next().transpose().map_err(flaw)?;
-        while let Some((start, run)) = next {
-            moves();
-            for _ in 0..READS {
-                tree.get(&start).map_err(flaw)?;
+        let mut all = ChunkIndex::new();
+        let mut dirty_durable = BTreeSet::new();
+        let tree = db.open_tree(CHUNKS_TREE).map_err(classify_sled_error)?;
+        let mut chunks = tree.iter();
+        let mut next = chunks.next().transpose().map_err(classify_sled_error)?;
+        while let Some((start, chunk)) = next {
+            on_progress();
+            for _ in 0..CACHE_EVICTION_READS {
+                tree.get(&start).map_err(classify_sled_error)?;
             }
-            next = runs.next().transpose().map_err(flaw)?;
-            let unknown = || Flaw::Damaged("sled holds rows of no table".to_owned());
+            next = chunks.next().transpose().map_err(classify_sled_error)?;
+            let unknown = || LoadError::Corrupt("sled holds rows of no table".to_owned());
             let (number, _) = start.split_first().ok_or_else(unknown)?;
-            let kind = Kind::of(*number).ok_or_else(unknown)?;
+            let kind = TableKind::from_id(*number).ok_or_else(unknown)?;
             let end = next
                 .as_ref()
                 .filter(|(next, _)| next.first() == Some(number));
             let rows = &mut rows[kind as usize - 1];
-            let read = row_chunks::each(&run, |key, value| {
+            let read = row_chunks::for_each_row(&chunk, |key, value| {
                 if end.is_none_or(|(end, _)| key < &end[1..]) {
                     rows.push(Row::new(key, value));
                     digests.add(kind, key, value);
                 } else {
                     // Its writer was stopped when it cut the run. It must not come back when the next one
                     // goes, so this one is written anew before.
-                    urgent.insert(Start::from(&*start));
+                    dirty_durable.insert(ChunkKey::from(&*start));
                 }
             });
-            read.map_err(|error| Flaw::Damaged(error.to_string()))?;
+            read.map_err(|error| LoadError::Corrupt(error.to_string()))?;
             all.add(&start);
         }
-        let rows = Kind::ALL.into_iter().zip(rows);
+        let rows = TableKind::ALL.into_iter().zip(rows);
         let tables = rows.map(|(kind, rows)| {
-            moves();
-            Table::new(kind.form(), rows)
+            on_progress();
+            Table::new(kind.index_keys(), rows)
         });
         Ok(Self {
             tables: tables.collect(),
             digests,
-            runs: all,
-            urgent,
-            later: BTreeSet::new(),
-            turn: Start::default(),
-            given: Instant::now(),
-            lasts: false,
+            chunks: all,
+            dirty_durable,
+            dirty_deferred: BTreeSet::new(),
+            write_behind_cursor: ChunkKey::default(),
+            last_batch_at: Instant::now(),
+            is_durable: false,
             is_touched: false,
-            writer: Writer::start(db, tree, log, pulse.clone(), syncer)?,
-            pulse,
+            writer: SledWriter::start(db, tree, log, health.clone(), syncer)?,
+            health,
         })
     }
 
     /// The rows of one kind.
-    pub(crate) fn table(&self, kind: Kind) -> &Table {
+    pub(crate) fn table(&self, kind: TableKind) -> &Table {
         &self.tables[kind as usize - 1]
     }
 
@@ -131,8 +131,8 @@ impl PersistedTables {
     }
 
     /// Says whether somebody waits until what is written from now on survives the death of the process.
-    pub(crate) fn begin(&mut self, lasts: bool) {
-        (self.lasts, self.is_touched) = (lasts, false);
+    pub(crate) fn begin_call(&mut self, is_durable: bool) {
+        (self.is_durable, self.is_touched) = (is_durable, false);
     }
 
     /// Whether anything was written since.
@@ -141,7 +141,7 @@ impl PersistedTables {
     }
 
     /// Writes a row; without a value it is removed.
-    pub(crate) fn write(&mut self, kind: Kind, key: &[u8], value: Option<&[u8]>) {
+    pub(crate) fn write(&mut self, kind: TableKind, key: &[u8], value: Option<&[u8]>) {
         self.is_touched = true;
         let table = &mut self.tables[kind as usize - 1];
         let old = table.get(key);
@@ -151,105 +151,113 @@ impl PersistedTables {
             value.inspect(|new| self.digests.add(kind, key, new));
             table.put(key, value);
         }
-        let run = self.runs.of(kind, key);
+        let chunk = self.chunks.chunk_of(kind, key);
         // What somebody else has written and nobody waited for is waited for now.
-        if self.lasts && (self.later.remove(&run) || is_new) {
-            self.urgent.insert(run);
-        } else if is_new && !self.urgent.contains(&run) {
-            self.later.insert(run);
+        if self.is_durable && (self.dirty_deferred.remove(&chunk) || is_new) {
+            self.dirty_durable.insert(chunk);
+        } else if is_new && !self.dirty_durable.contains(&chunk) {
+            self.dirty_deferred.insert(chunk);
         }
     }
 
     /// Has written what is waited for, and then says so.
-    pub(crate) fn keep(&mut self, answers: Vec<WhenWritten>) {
-        let runs = std::mem::take(&mut self.urgent);
-        let changes: Vec<_> = runs.iter().flat_map(|run| self.changes(run)).collect();
-        if !changes.is_empty() {
-            self.writer.give(Task::Write(changes));
+    pub(crate) fn commit(&mut self, callbacks: Vec<CommitCallback>) {
+        let chunks = std::mem::take(&mut self.dirty_durable);
+        let writes: Vec<_> = chunks
+            .iter()
+            .flat_map(|chunk| self.chunk_writes(chunk))
+            .collect();
+        if !writes.is_empty() {
+            self.writer.submit(WriterTask::Write(writes));
         }
-        if !answers.is_empty() {
-            self.writer.give(Task::Answer(answers));
+        if !callbacks.is_empty() {
+            self.writer.submit(WriterTask::Notify(callbacks));
         }
     }
 
     /// Has a little written of what nobody waits for, if it is time; says whether there is more.
-    pub(crate) fn trickle(&mut self) -> bool {
-        if !self.later.is_empty() && !self.writer.is_busy() && self.given.elapsed() >= PAUSE {
-            self.portion();
+    pub(crate) fn write_behind(&mut self) -> bool {
+        if !self.dirty_deferred.is_empty()
+            && !self.writer.is_busy()
+            && self.last_batch_at.elapsed() >= WRITE_BEHIND_INTERVAL
+        {
+            self.submit_deferred_batch();
         }
-        !self.later.is_empty()
+        !self.dirty_deferred.is_empty()
     }
 
     /// Has all written, and waits for it. `moves` is called as long as it gets on.
-    fn settle(&mut self, moves: &dyn Fn()) -> Result<(), StoreError> {
-        self.keep(Vec::new());
+    fn flush_all(&mut self, on_progress: &dyn Fn()) -> Result<(), StoreError> {
+        self.commit(Vec::new());
         let mut steps = 0;
         loop {
-            self.pulse.check()?;
+            self.health.check()?;
             if self.writer.is_busy() {
-                self.pulse.beat();
+                self.health.heartbeat();
                 // A portion may be long: a table that is new is one run.
-                if std::mem::replace(&mut steps, self.pulse.writer_steps()) != steps {
-                    moves();
+                if std::mem::replace(&mut steps, self.health.writer_heartbeats()) != steps {
+                    on_progress();
                 }
                 std::thread::sleep(Duration::from_micros(100));
-            } else if self.later.is_empty() {
+            } else if self.dirty_deferred.is_empty() {
                 return Ok(());
             } else {
-                self.portion();
-                moves();
+                self.submit_deferred_batch();
+                on_progress();
             }
         }
     }
 
     /// Has all written, and then that it is a store. Until then it is none.
-    pub(crate) fn put_format(&mut self, moves: &dyn Fn()) -> Result<(), StoreError> {
-        self.settle(moves)?;
-        self.writer.give(Task::Format);
-        self.settle(moves)
+    pub(crate) fn put_format(&mut self, on_progress: &dyn Fn()) -> Result<(), StoreError> {
+        self.flush_all(on_progress)?;
+        self.writer.submit(WriterTask::WriteFormat);
+        self.flush_all(on_progress)
     }
 
     /// Has all written, and lets go of sled; without room only what somebody waits for.
-    pub(crate) fn close(mut self, has_room: bool) -> Result<(), StoreError> {
-        if !has_room {
-            self.later.clear();
+    pub(crate) fn close(mut self, has_disk_space: bool) -> Result<(), StoreError> {
+        if !has_disk_space {
+            self.dirty_deferred.clear();
         }
-        self.settle(&|| {})?;
-        self.writer.end()
+        self.flush_all(&|| {})?;
+        self.writer.close()
     }
 
-    fn portion(&mut self) {
-        let mut changes = Vec::new();
-        while changes.len() < PORTION {
-            let behind = (Excluded(&self.turn), Unbounded);
+    fn submit_deferred_batch(&mut self) {
+        let mut writes = Vec::new();
+        while writes.len() < WRITE_BEHIND_BATCH_CHUNKS {
+            let after_cursor = (Excluded(&self.write_behind_cursor), Unbounded);
             let next = self
-                .later
-                .range::<Start, _>(behind)
+                .dirty_deferred
+                .range::<ChunkKey, _>(after_cursor)
                 .next()
-                .or(self.later.first());
-            let Some(run) = next.cloned() else { break };
-            self.later.remove(&run);
-            changes.extend(self.changes(&run));
-            self.turn = run;
+                .or(self.dirty_deferred.first());
+            let Some(chunk) = next.cloned() else { break };
+            self.dirty_deferred.remove(&chunk);
+            writes.extend(self.chunk_writes(&chunk));
+            self.write_behind_cursor = chunk;
         }
-        self.given = Instant::now();
-        self.writer.give(Task::Write(changes));
+        self.last_batch_at = Instant::now();
+        self.writer.submit(WriterTask::Write(writes));
     }
 
-    fn changes(&mut self, run: &Start) -> Vec<Change> {
-        let table = &self.tables[usize::from(run[0]) - 1];
-        let rows = self.runs.within(run, table.from(Included(&run[1..])));
-        self.runs.write(run, &rows)
+    fn chunk_writes(&mut self, chunk: &ChunkKey) -> Vec<ChunkWrite> {
+        let table = &self.tables[usize::from(chunk[0]) - 1];
+        let rows = self
+            .chunks
+            .rows_in_chunk(chunk, table.range_from(Included(&chunk[1..])));
+        self.chunks.plan_writes(chunk, &rows)
     }
 }
 
 /// Tells what is wrong with the data from what is wrong around it.
-pub(crate) fn flaw(error: sled::Error) -> Flaw {
+pub(crate) fn classify_sled_error(error: sled::Error) -> LoadError {
     use std::io::ErrorKind::{InvalidData, UnexpectedEof};
     match error {
         sled::Error::Io(error) if !matches!(error.kind(), InvalidData | UnexpectedEof) => {
-            Flaw::Io(error)
+            LoadError::Io(error)
         }
-        error => Flaw::Damaged(StoreError::from(error).reason()),
+        error => LoadError::Corrupt(StoreError::from(error).reason()),
     }
 }

@@ -13,19 +13,19 @@ use serde::{Deserialize, Serialize};
 use super::{
     accounts::{self, AccountChange, AccountRecord, AccountTable},
     digests::{ReplicatedTable, WINDOW_BITS, window_of},
-    kinds::{Decode, Kind},
+    kinds::{Decode, TableKind},
     revocations::{self, Revocation},
-    sessions::{self, Copied, SESSION_KEPT_MS, Session},
+    sessions::{self, EXPIRED_SESSION_RETENTION_MS, MergeResult, Session},
     trees::Trees,
 };
 use crate::{
-    codec::{check_key, text},
+    codec::{check_key, decode_string},
     error::StoreError,
 };
 
 /// A replicated row or tombstone.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Record {
+pub enum ReplicatedRecord {
     /// A user, admin, API key or cookie secret, or its tombstone.
     Account(AccountRecord),
     /// The tombstone of one session, or of all sessions of a user.
@@ -36,7 +36,7 @@ pub enum Record {
 
 /// A request for one page of records.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Scan {
+pub struct ScanRequest {
     /// The table to read.
     pub table: ReplicatedTable,
     /// The windows to read, in ascending order. `None` reads the whole table in the order of its keys, which
@@ -58,14 +58,14 @@ pub struct ScanPosition {
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct RecordPage {
     /// The records. Rows that cannot be read are left out.
-    pub records: Vec<Record>,
+    pub records: Vec<ReplicatedRecord>,
     /// Where the next page begins; `None` at the end.
     pub next: Option<ScanPosition>,
 }
 
 /// The effects of a merge.
 #[derive(Debug, Default)]
-pub struct Merged {
+pub struct MergeOutcome {
     /// Number of records that changed something.
     pub changed: u64,
     /// Sessions that were ended.
@@ -75,19 +75,19 @@ pub struct Merged {
     /// Users, admins, keys and secrets that changed.
     pub accounts: Vec<AccountChange>,
     /// Revocations of sessions that the sender still holds.
-    pub missed: Vec<Revocation>,
+    pub missed_revocations: Vec<Revocation>,
 }
 
 /// A merge in progress.
 pub(crate) struct Merge {
-    records: VecDeque<Record>,
+    records: VecDeque<ReplicatedRecord>,
     /// The last session examined for the first record, if that is a revocation of many.
     after: Option<String>,
-    pub(crate) merged: Merged,
+    pub(crate) outcome: MergeOutcome,
 }
 
 /// A row in the order of a scan: rank, kind, key and value.
-type Scanned<'a> = (u64, Kind, &'a [u8], &'a [u8]);
+type ScannedRow<'a> = (u64, TableKind, &'a [u8], &'a [u8]);
 
 impl std::fmt::Debug for ScanPosition {
     /// Hides the key, which may be a session id.
@@ -96,7 +96,7 @@ impl std::fmt::Debug for ScanPosition {
     }
 }
 
-impl Record {
+impl ReplicatedRecord {
     /// Whether the record only withdraws access.
     pub(crate) fn is_tombstone(&self) -> bool {
         match self {
@@ -120,7 +120,7 @@ impl Record {
 
 impl Merge {
     /// Begins to merge those of the records that can be stored.
-    pub(crate) fn new(mut records: Vec<Record>) -> Self {
+    pub(crate) fn new(mut records: Vec<ReplicatedRecord>) -> Self {
         records.retain(|record| {
             let checked = record.check();
             let warn = |error: &_| tracing::warn!(%error, "ignored an invalid record of a peer");
@@ -129,7 +129,7 @@ impl Merge {
         Self {
             records: records.into(),
             after: None,
-            merged: Merged::default(),
+            outcome: MergeOutcome::default(),
         }
     }
 
@@ -152,24 +152,27 @@ impl Merge {
         {
             handled += 1;
             match record {
-                Record::Account(account) => {
+                ReplicatedRecord::Account(account) => {
                     let change = accounts::merge(trees, account);
-                    self.merged.changed += u64::from(change.is_some());
-                    self.merged.accounts.extend(change);
+                    self.outcome.changed += u64::from(change.is_some());
+                    self.outcome.accounts.extend(change);
                 }
-                Record::Session(session) => self.session(trees, session, now_ms, on_change)?,
-                Record::Revocation(revocation) => {
+                ReplicatedRecord::Session(session) => {
+                    self.merge_session(trees, session, now_ms, on_change)?
+                }
+                ReplicatedRecord::Revocation(revocation) => {
                     let (before, after) = (trees.persisted.digests().totals(), self.after.take());
                     let (ended, next) =
                         revocations::put(trees, &revocation, now_ms, after.as_deref(), limit)?;
                     let is_new = after.is_none() && before != trees.persisted.digests().totals();
-                    self.merged.changed += u64::from(is_new);
+                    self.outcome.changed += u64::from(is_new);
                     handled += ended.len();
                     ended.iter().for_each(|session| on_change(session, false));
-                    self.merged.ended.extend(ended);
+                    self.outcome.ended.extend(ended);
                     if next.is_some() {
                         self.after = next;
-                        self.records.push_front(Record::Revocation(revocation));
+                        self.records
+                            .push_front(ReplicatedRecord::Revocation(revocation));
                         break;
                     }
                 }
@@ -178,80 +181,91 @@ impl Merge {
         Ok(())
     }
 
-    fn session(
+    fn merge_session(
         &mut self,
         trees: &mut Trees,
         session: Session,
         now_ms: u64,
         on_change: &dyn Fn(&Session, bool),
     ) -> Result<(), StoreError> {
-        if session.expires_ms.saturating_add(SESSION_KEPT_MS) <= now_ms {
+        if session
+            .expires_ms
+            .saturating_add(EXPIRED_SESSION_RETENTION_MS)
+            <= now_ms
+        {
             return Ok(());
         }
-        match sessions::copy(trees, &session)? {
-            Copied::Added => {
+        match sessions::merge(trees, &session)? {
+            MergeResult::Added => {
                 on_change(&session, true);
-                self.merged.changed += 1;
+                self.outcome.changed += 1;
             }
-            Copied::Renewed => {
+            MergeResult::Renewed => {
                 on_change(&session, true);
-                self.merged.changed += 1;
-                self.merged.renewed.push(session);
+                self.outcome.changed += 1;
+                self.outcome.renewed.push(session);
             }
-            Copied::Revoked(revocation) => self.merged.missed.push(revocation),
-            Copied::Known | Copied::Outdated => {}
+            MergeResult::Revoked(revocation) => self.outcome.missed_revocations.push(revocation),
+            MergeResult::Duplicate | MergeResult::Outdated => {}
         }
         Ok(())
     }
 }
 
 /// Reads the next page of a scan, at most `limit` rows.
-pub(crate) fn scan(trees: &Trees, scan: &Scan, limit: usize) -> RecordPage {
-    use Kind::{Admin, Key, Secret, User, Version};
-    let kinds: &[Kind] = match scan.table {
-        ReplicatedTable::Accounts => &[User, Admin, Key, Secret, Version],
-        ReplicatedTable::Revocations => &[Kind::Revocation],
-        ReplicatedTable::Sessions => &[Kind::Session],
+pub(crate) fn scan(trees: &Trees, scan: &ScanRequest, limit: usize) -> RecordPage {
+    use TableKind::{Admin, ApiKey, Secret, User, Version};
+    let kinds: &[TableKind] = match scan.table {
+        ReplicatedTable::Accounts => &[User, Admin, ApiKey, Secret, Version],
+        ReplicatedTable::Revocations => &[TableKind::Revocation],
+        ReplicatedTable::Sessions => &[TableKind::Session],
     };
     let after = scan.after.as_ref();
     match (&scan.windows, kinds) {
-        (Some(windows), [kind]) => page(trees, by_window(trees, *kind, windows, after), limit),
-        _ => page(trees, by_key(trees, kinds, after), limit),
+        (Some(windows), [kind]) => page(trees, scan_by_window(trees, *kind, windows, after), limit),
+        _ => page(trees, scan_by_key(trees, kinds, after), limit),
     }
 }
 
-fn by_key<'a>(
+fn scan_by_key<'a>(
     trees: &'a Trees,
-    kinds: &'a [Kind],
+    kinds: &'a [TableKind],
     after: Option<&'a ScanPosition>,
-) -> impl Iterator<Item = Scanned<'a>> {
-    let is_left = move |kind: &&Kind| after.is_none_or(|after| **kind as u64 >= after.rank);
-    kinds.iter().filter(is_left).flat_map(move |kind| {
+) -> impl Iterator<Item = ScannedRow<'a>> {
+    let is_remaining =
+        move |kind: &&TableKind| after.is_none_or(|after| **kind as u64 >= after.rank);
+    kinds.iter().filter(is_remaining).flat_map(move |kind| {
         let rank = *kind as u64;
         let after = after.filter(|after| after.rank == rank);
-        let rows = trees.table(*kind).after(after.map(|after| &after.key[..]));
+        let rows = trees
+            .table(*kind)
+            .range_after(after.map(|after| &after.key[..]));
         rows.map(move |(key, value)| (rank, *kind, key, value))
     })
 }
 
-fn by_window<'a>(
+fn scan_by_window<'a>(
     trees: &'a Trees,
-    kind: Kind,
+    kind: TableKind,
     windows: &'a [u64],
     after: Option<&'a ScanPosition>,
-) -> impl Iterator<Item = Scanned<'a>> {
-    let is_left = move |window: &&u64| after.is_none_or(|it| **window >= window_of(it.rank));
-    windows.iter().filter(is_left).flat_map(move |window| {
+) -> impl Iterator<Item = ScannedRow<'a>> {
+    let is_remaining = move |window: &&u64| after.is_none_or(|it| **window >= window_of(it.rank));
+    windows.iter().filter(is_remaining).flat_map(move |window| {
         let rows = match after.filter(|after| window_of(after.rank) == *window) {
-            Some(after) => trees.table(kind).due_from(after.rank, Some(&after.key)),
-            None => trees.table(kind).due_from(window << WINDOW_BITS, None),
+            Some(after) => trees
+                .table(kind)
+                .range_by_expiry(after.rank, Some(&after.key)),
+            None => trees
+                .table(kind)
+                .range_by_expiry(window << WINDOW_BITS, None),
         };
         let rows = rows.take_while(move |(due_ms, ..)| window_of(*due_ms) == *window);
         rows.map(move |(due_ms, key, value)| (due_ms, kind, key, value))
     })
 }
 
-fn page<'a>(trees: &Trees, rows: impl Iterator<Item = Scanned<'a>>, limit: usize) -> RecordPage {
+fn page<'a>(trees: &Trees, rows: impl Iterator<Item = ScannedRow<'a>>, limit: usize) -> RecordPage {
     let mut page = RecordPage::default();
     for (count, (rank, kind, key, value)) in (1..=limit).zip(rows) {
         page.records.extend(record(trees, kind, key, value));
@@ -263,14 +277,20 @@ fn page<'a>(trees: &Trees, rows: impl Iterator<Item = Scanned<'a>>, limit: usize
     page
 }
 
-fn record(trees: &Trees, kind: Kind, key: &[u8], value: &[u8]) -> Option<Record> {
+fn record(trees: &Trees, kind: TableKind, key: &[u8], value: &[u8]) -> Option<ReplicatedRecord> {
     Some(match kind {
-        Kind::Session => Record::Session(Session::decode(kind, key, value).ok()?),
-        Kind::Revocation => Record::Revocation(revocations::decode(key, value).ok()?.0),
-        Kind::Version => Record::Account(accounts::tombstone(trees, key)?),
+        TableKind::Session => ReplicatedRecord::Session(Session::decode(kind, key, value).ok()?),
+        TableKind::Revocation => {
+            ReplicatedRecord::Revocation(revocations::decode(key, value).ok()?.0)
+        }
+        TableKind::Version => ReplicatedRecord::Account(accounts::tombstone(trees, key)?),
         _ => {
             let table = AccountTable::ALL.into_iter().find(|it| it.kind() == kind)?;
-            Record::Account(accounts::record(trees, table, &text("", key).ok()?)?)
+            ReplicatedRecord::Account(accounts::record(
+                trees,
+                table,
+                &decode_string("", key).ok()?,
+            )?)
         }
     })
 }

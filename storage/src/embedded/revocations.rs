@@ -7,19 +7,19 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     expiry::{self, Envelope},
-    kinds::Kind,
+    kinds::TableKind,
     sessions::{self, Session},
     trees::Trees,
 };
 use crate::{
-    codec::{Reader, Writer, damaged, text},
+    codec::{RowReader, RowWriter, corrupt_row, decode_string},
     error::StoreError,
 };
 
-const TREE: &str = "revocations";
+const TABLE_NAME: &str = "revocations";
 /// The first byte of a key, which tells what the rest is.
-const OF_SESSION: u8 = b's';
-const OF_USER: u8 = b'u';
+const SESSION_KEY_PREFIX: u8 = b's';
+const USER_KEY_PREFIX: u8 = b'u';
 
 /// The end of one session, or of all sessions of a user.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,14 +38,14 @@ pub struct Revocation {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RevocationPage {
     /// Those that were found.
-    pub found: Vec<Revocation>,
+    pub revocations: Vec<Revocation>,
     /// Where to go on; none at the end.
     pub next: Option<Vec<u8>>,
 }
 
 impl Revocation {
     /// Returns the revocation that ends this version of a session and all earlier ones.
-    pub fn of(session: &Session) -> Self {
+    pub fn for_session(session: &Session) -> Self {
         Self {
             session: Some(session.id.clone()),
             user: session.user.clone(),
@@ -72,47 +72,51 @@ impl fmt::Debug for Revocation {
 pub(crate) fn put(
     trees: &mut Trees,
     revocation: &Revocation,
-    heard_ms: u64,
+    received_at_ms: u64,
     after: Option<&str>,
     limit: usize,
 ) -> Result<(Vec<Session>, Option<String>), StoreError> {
     let mut ended = match &revocation.session {
-        Some(id) => trees.one(Kind::Session, id)?.into_iter().collect(),
-        None => sessions::of_user(trees, &revocation.user, after.map(str::as_bytes), limit)?,
+        Some(id) => trees.get(TableKind::Session, id)?.into_iter().collect(),
+        None => sessions::list_for_user(trees, &revocation.user, after.map(str::as_bytes), limit)?,
     };
     let is_page = revocation.session.is_none() && ended.len() == limit;
     let next = ended.last().filter(|_| is_page).map(|last| last.id.clone());
     ended.retain(|session| session.created_ms <= revocation.revoked_ms);
     let last_end_ms = ended.iter().map(|session| session.expires_ms).max();
     let key = match &revocation.session {
-        Some(id) => key(OF_SESSION, id),
-        None => key(OF_USER, &revocation.user),
+        Some(id) => key(SESSION_KEY_PREFIX, id),
+        None => key(USER_KEY_PREFIX, &revocation.user),
     };
-    let row = trees.table(Kind::Revocation).get(&key);
+    let row = trees.table(TableKind::Revocation).get(&key);
     let known = row.and_then(|row| decode(&key, row).ok());
-    let mut kept = revocation.clone();
-    kept.expires_ms = kept.expires_ms.max(last_end_ms.unwrap_or_default());
+    let mut merged = revocation.clone();
+    merged.expires_ms = merged.expires_ms.max(last_end_ms.unwrap_or_default());
     if let Some((known, _)) = &known {
-        kept.revoked_ms = kept.revoked_ms.max(known.revoked_ms);
-        kept.expires_ms = kept.expires_ms.max(known.expires_ms);
+        merged.revoked_ms = merged.revoked_ms.max(known.revoked_ms);
+        merged.expires_ms = merged.expires_ms.max(known.expires_ms);
         // An id may have had several users. Any rule will do that all nodes share.
-        kept.user = kept.user.max(known.user.clone());
+        merged.user = merged.user.max(known.user.clone());
     }
-    if known.is_none_or(|(known, _)| known != kept) {
-        let row = encode(&kept, heard_ms);
-        expiry::put(trees, Kind::Revocation, &key, kept.expires_ms, &row);
+    if known.is_none_or(|(known, _)| known != merged) {
+        let row = encode(&merged, received_at_ms);
+        expiry::put(trees, TableKind::Revocation, &key, merged.expires_ms, &row);
     }
     for session in &ended {
-        trees.take(Kind::Session, session.id.as_bytes());
+        trees.remove(TableKind::Session, session.id.as_bytes());
     }
     Ok((ended, next))
 }
 
 /// Up to when sessions with this id and user are ended, if they are.
-pub(crate) fn ended_until(trees: &Trees, id: &str, user: &str) -> Result<Option<u64>, StoreError> {
+pub(crate) fn revoked_until(
+    trees: &Trees,
+    id: &str,
+    user: &str,
+) -> Result<Option<u64>, StoreError> {
     let mut until_ms = None;
-    for key in [key(OF_SESSION, id), key(OF_USER, user)] {
-        if let Some(row) = trees.table(Kind::Revocation).get(&key) {
+    for key in [key(SESSION_KEY_PREFIX, id), key(USER_KEY_PREFIX, user)] {
+        if let Some(row) = trees.table(TableKind::Revocation).get(&key) {
             until_ms = until_ms.max(Some(decode(&key, row)?.0.revoked_ms));
         }
     }
@@ -120,19 +124,28 @@ pub(crate) fn ended_until(trees: &Trees, id: &str, user: &str) -> Result<Option<
 }
 
 /// Returns a revocation that ends this session, after making it last at least as long as the session.
-pub(crate) fn outlast(
+pub(crate) fn extend_to_cover(
     trees: &mut Trees,
     session: &Session,
 ) -> Result<Option<Revocation>, StoreError> {
-    for key in [key(OF_SESSION, &session.id), key(OF_USER, &session.user)] {
-        let Some(row) = trees.table(Kind::Revocation).get(&key) else {
+    for key in [
+        key(SESSION_KEY_PREFIX, &session.id),
+        key(USER_KEY_PREFIX, &session.user),
+    ] {
+        let Some(row) = trees.table(TableKind::Revocation).get(&key) else {
             continue;
         };
-        let (mut revocation, heard_ms) = decode(&key, row)?;
+        let (mut revocation, received_at_ms) = decode(&key, row)?;
         if revocation.revoked_ms >= session.created_ms {
             revocation.expires_ms = revocation.expires_ms.max(session.expires_ms);
-            let row = encode(&revocation, heard_ms);
-            expiry::put(trees, Kind::Revocation, &key, revocation.expires_ms, &row);
+            let row = encode(&revocation, received_at_ms);
+            expiry::put(
+                trees,
+                TableKind::Revocation,
+                &key,
+                revocation.expires_ms,
+                &row,
+            );
             return Ok(Some(revocation));
         }
     }
@@ -141,8 +154,8 @@ pub(crate) fn outlast(
 
 /// Whether there is a revocation of the session with this id.
 pub(crate) fn exists(trees: &Trees, id: &str) -> bool {
-    let key = key(OF_SESSION, id);
-    trees.table(Kind::Revocation).get(&key).is_some()
+    let key = key(SESSION_KEY_PREFIX, id);
+    trees.table(TableKind::Revocation).get(&key).is_some()
 }
 
 /// Those of the next `limit` rows after a key that were heard of at `since_ms` or later.
@@ -153,13 +166,17 @@ pub(crate) fn page(
     limit: usize,
 ) -> Result<RevocationPage, StoreError> {
     let mut page = RevocationPage::default();
-    for (seen, (key, row)) in trees.table(Kind::Revocation).after(after).enumerate() {
-        if seen + 1 == limit {
+    for (index, (key, row)) in trees
+        .table(TableKind::Revocation)
+        .range_after(after)
+        .enumerate()
+    {
+        if index + 1 == limit {
             page.next = Some(key.to_vec());
         }
-        let (revocation, heard_ms) = decode(key, row)?;
-        if heard_ms >= since_ms {
-            page.found.push(revocation);
+        let (revocation, received_at_ms) = decode(key, row)?;
+        if received_at_ms >= since_ms {
+            page.revocations.push(revocation);
         }
         if page.next.is_some() {
             break;
@@ -172,22 +189,27 @@ fn key(kind: u8, name: &str) -> Vec<u8> {
     [&[kind], name.as_bytes()].concat()
 }
 
-fn encode(revocation: &Revocation, heard_ms: u64) -> Vec<u8> {
-    Writer::new()
+fn encode(revocation: &Revocation, received_at_ms: u64) -> Vec<u8> {
+    RowWriter::new()
         .u64(revocation.revoked_ms)
-        .u64(heard_ms)
+        .u64(received_at_ms)
         .rest(revocation.user.as_bytes())
 }
 
 pub(super) fn decode(key: &[u8], row: &[u8]) -> Result<(Revocation, u64), StoreError> {
-    let envelope = Envelope::decode(TREE, row)?;
-    let mut reader = Reader::new(TREE, envelope.body)?;
-    let (revoked_ms, heard_ms) = (reader.u64()?, reader.u64()?);
-    let user = text(TREE, reader.rest())?;
+    let envelope = Envelope::decode(TABLE_NAME, row)?;
+    let mut reader = RowReader::new(TABLE_NAME, envelope.body)?;
+    let (revoked_ms, received_at_ms) = (reader.u64()?, reader.u64()?);
+    let user = decode_string(TABLE_NAME, reader.rest())?;
     let session = match key.split_first() {
-        Some((&OF_SESSION, id)) => Some(text(TREE, id)?),
-        Some((&OF_USER, _)) => None,
-        _ => return Err(damaged(TREE, "its key is not one of ours".to_owned())),
+        Some((&SESSION_KEY_PREFIX, id)) => Some(decode_string(TABLE_NAME, id)?),
+        Some((&USER_KEY_PREFIX, _)) => None,
+        _ => {
+            return Err(corrupt_row(
+                TABLE_NAME,
+                "its key is not one of ours".to_owned(),
+            ));
+        }
     };
     let revocation = Revocation {
         session,
@@ -195,5 +217,5 @@ pub(super) fn decode(key: &[u8], row: &[u8]) -> Result<(Revocation, u64), StoreE
         revoked_ms,
         expires_ms: envelope.due_ms,
     };
-    Ok((revocation, heard_ms))
+    Ok((revocation, received_at_ms))
 }

@@ -3,11 +3,11 @@
 use std::fmt;
 
 use super::{
-    kinds::{Decode, Kind},
+    kinds::{Decode, TableKind},
     trees::Trees,
 };
 use crate::{
-    codec::{Reader, Writer, text},
+    codec::{RowReader, RowWriter, decode_string},
     error::StoreError,
 };
 
@@ -33,23 +33,23 @@ impl fmt::Debug for User {
 }
 
 /// Users and admins are lists of their own: nobody is in one for being in the other.
-pub(crate) fn put(trees: &mut Trees, list: Kind, user: &User) {
-    trees.put(list, user.name.as_bytes(), &encode(user));
+pub(crate) fn put(trees: &mut Trees, kind: TableKind, user: &User) {
+    trees.put(kind, user.name.as_bytes(), &encode(user));
 }
 
 fn encode(user: &User) -> Vec<u8> {
-    Writer::new()
+    RowWriter::new()
         .u64(user.created_ms)
         .rest(user.password_hash.as_bytes())
 }
 
 impl Decode for User {
-    fn decode(list: Kind, key: &[u8], row: &[u8]) -> Result<Self, StoreError> {
-        let mut reader = Reader::new(list.name(), row)?;
+    fn decode(kind: TableKind, key: &[u8], row: &[u8]) -> Result<Self, StoreError> {
+        let mut reader = RowReader::new(kind.name(), row)?;
         Ok(Self {
-            name: text(list.name(), key)?,
+            name: decode_string(kind.name(), key)?,
             created_ms: reader.u64()?,
-            password_hash: text(list.name(), reader.rest())?,
+            password_hash: decode_string(kind.name(), reader.rest())?,
         })
     }
 }

@@ -25,169 +25,172 @@ use std::time::{Duration, Instant};
 
 use sled::{Db, Tree};
 
-use super::{meta, row_chunks::Change};
+use super::{meta, row_chunks::ChunkWrite};
 use crate::{
-    error::{StoreError, guarded},
-    journal::syncer::{Synced, Syncer},
-    health::Pulse,
+    error::{StoreError, catch_panic},
+    health::StorageHealth,
+    journal::syncer::{SyncedFile, Syncer},
 };
 
 /// Between two flushes.
-const BOOKED: Duration = Duration::from_millis(1);
+const MIN_FLUSH_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Writes and their bytes that may be made without a flush. sled also writes some of what is beside a row.
-const WRITES: usize = 16;
-const BYTES: usize = 32 << 10;
+const MAX_WRITES_PER_FLUSH: usize = 16;
+const MAX_BYTES_PER_FLUSH: usize = 32 << 10;
 
 /// How often each row that was written is read: see [`super::persisted`]. What was written is not kept in
 /// memory a second time.
-const READS: usize = 16;
+const CACHE_EVICTION_READS: usize = 16;
 
 /// Tasks that may share a flush.
-const GROUP: usize = 64;
+const MAX_TASKS_PER_GROUP: usize = 64;
 
 /// How often an idle thread says that it is there.
-const TICK: Duration = Duration::from_secs(1);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Says that what was asked for is kept, or why not.
-pub(crate) type WhenWritten = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
+pub(crate) type CommitCallback = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
 
 /// What the thread is given. Done in order.
-pub(crate) enum Task {
-    Write(Vec<Change>),
+pub(crate) enum WriterTask {
+    Write(Vec<ChunkWrite>),
     /// All before it is kept: whoever waits is told.
-    Answer(Vec<WhenWritten>),
+    Notify(Vec<CommitCallback>),
     /// All is there: the store has its format from now on.
-    Format,
+    WriteFormat,
 }
 
 /// Who gives the thread its tasks.
-pub(crate) struct Writer {
-    tasks: Sender<Task>,
+pub(crate) struct SledWriter {
+    tasks: Sender<WriterTask>,
     /// Tasks that are not kept yet.
-    waiting: Arc<AtomicUsize>,
+    pending: Arc<AtomicUsize>,
     thread: JoinHandle<()>,
-    pulse: Arc<Pulse>,
+    health: Arc<StorageHealth>,
 }
 
-impl Writer {
+impl SledWriter {
     /// `rows` is the tree of runs, `log` the file that sled writes to.
     pub(crate) fn start(
         db: Db,
         rows: Tree,
         log: File,
-        pulse: Arc<Pulse>,
+        health: Arc<StorageHealth>,
         syncer: Syncer,
     ) -> io::Result<Self> {
         let (tasks, queue) = channel();
-        let waiting = Arc::new(AtomicUsize::new(0));
-        let (own_pulse, own_waiting) = (pulse.clone(), waiting.clone());
-        let log = Synced::new(log);
+        let pending = Arc::new(AtomicUsize::new(0));
+        let (thread_health, thread_pending) = (health.clone(), pending.clone());
+        let log = SyncedFile::new(log);
         let thread = Builder::new().name("tidings-store-keep".to_owned());
         let thread = thread.spawn(move || {
-            let mut sled = Sled {
+            let mut sled = SledHandle {
                 rows,
                 writes: 0,
                 bytes: 0,
-                flushed: Instant::now(),
+                flushed_at: Instant::now(),
                 db,
             };
             let work = || {
-                run(&mut sled, &queue, &own_pulse, &own_waiting, &|| {
+                run(&mut sled, &queue, &thread_health, &thread_pending, &|| {
                     syncer.sync(&log)
                 })
             };
-            if let Err(error) = guarded(work) {
-                own_pulse.fail(&error.reason());
+            if let Err(error) = catch_panic(work) {
+                thread_health.fail(&error.reason());
                 // sled may block for ever in its drop after a failure; the process is about to end.
                 std::mem::forget(sled);
             }
         })?;
         Ok(Self {
             tasks,
-            waiting,
+            pending,
             thread,
-            pulse,
+            health,
         })
     }
 
     /// If the thread is gone the store has failed, and whoever waits is told by that.
-    pub(crate) fn give(&self, task: Task) {
-        self.waiting.fetch_add(1, SeqCst);
+    pub(crate) fn submit(&self, task: WriterTask) {
+        self.pending.fetch_add(1, SeqCst);
         let _ = self.tasks.send(task);
     }
 
     /// Whether there is anything that is not kept yet.
     pub(crate) fn is_busy(&self) -> bool {
-        self.waiting.load(SeqCst) > 0
+        self.pending.load(SeqCst) > 0
     }
 
     /// Waits until sled is closed.
-    pub(crate) fn end(self) -> Result<(), StoreError> {
+    pub(crate) fn close(self) -> Result<(), StoreError> {
         drop(self.tasks);
         while !self.thread.is_finished() {
-            self.pulse.beat();
+            self.health.heartbeat();
             std::thread::sleep(Duration::from_micros(100));
         }
         // Its panics are caught.
         let _ = self.thread.join();
-        self.pulse.check()
+        self.health.check()
     }
 }
 
 fn run(
-    sled: &mut Sled,
-    queue: &Receiver<Task>,
-    pulse: &Pulse,
-    waiting: &AtomicUsize,
+    sled: &mut SledHandle,
+    queue: &Receiver<WriterTask>,
+    health: &StorageHealth,
+    pending: &AtomicUsize,
     sync: &dyn Fn(),
 ) -> Result<(), StoreError> {
     loop {
-        pulse.beat_writer();
-        let first = match queue.recv_timeout(TICK) {
+        health.writer_heartbeat();
+        let first = match queue.recv_timeout(HEARTBEAT_INTERVAL) {
             Ok(task) => task,
             Err(RecvTimeoutError::Timeout) => continue,
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
         };
-        let (mut answers, mut done) = (Vec::new(), 0);
+        let (mut callbacks, mut done) = (Vec::new(), 0);
         let work = || {
-            for task in std::iter::once(first).chain(queue.try_iter().take(GROUP - 1)) {
+            for task in std::iter::once(first).chain(queue.try_iter().take(MAX_TASKS_PER_GROUP - 1))
+            {
                 done += 1;
                 match task {
-                    Task::Write(changes) => {
+                    WriterTask::Write(changes) => {
                         for (start, run) in changes {
-                            pulse.beat_writer();
+                            health.writer_heartbeat();
                             sled.write(&start, run.as_deref())?;
                         }
                     }
-                    Task::Format => sled.put_format()?,
-                    Task::Answer(more) => answers.extend(more),
+                    WriterTask::WriteFormat => sled.put_format()?,
+                    WriterTask::Notify(more) => callbacks.extend(more),
                 }
             }
             sled.flush()
         };
-        let kept = work();
+        let result = work();
         sync();
-        waiting.fetch_sub(done, SeqCst);
-        answers.into_iter().for_each(|answer| answer(kept.clone()));
-        kept?;
+        pending.fetch_sub(done, SeqCst);
+        callbacks
+            .into_iter()
+            .for_each(|callback| callback(result.clone()));
+        result?;
     }
 }
 
-struct Sled {
+struct SledHandle {
     rows: Tree,
     /// Since the last flush.
     writes: usize,
     bytes: usize,
-    flushed: Instant,
+    flushed_at: Instant,
     /// Last, so that it is dropped after the tree: the drop flushes and frees sled's lock.
     db: Db,
 }
 
-impl Sled {
+impl SledHandle {
     fn write(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), StoreError> {
         let bytes = key.len() + value.map_or(0, <[u8]>::len);
-        if self.writes == WRITES || self.bytes + bytes > BYTES {
+        if self.writes == MAX_WRITES_PER_FLUSH || self.bytes + bytes > MAX_BYTES_PER_FLUSH {
             self.flush()?;
         }
         self.writes += 1;
@@ -196,7 +199,7 @@ impl Sled {
             Some(value) => self.rows.insert(key, value)?,
             None => self.rows.remove(key)?,
         };
-        for _ in 0..READS {
+        for _ in 0..CACHE_EVICTION_READS {
             self.rows.get(key)?;
         }
         Ok(())
@@ -213,9 +216,9 @@ impl Sled {
     fn flush(&mut self) -> Result<(), StoreError> {
         if std::mem::take(&mut self.writes) > 0 {
             self.bytes = 0;
-            std::thread::sleep(BOOKED.saturating_sub(self.flushed.elapsed()));
+            std::thread::sleep(MIN_FLUSH_INTERVAL.saturating_sub(self.flushed_at.elapsed()));
             self.db.flush()?;
-            self.flushed = Instant::now();
+            self.flushed_at = Instant::now();
         }
         Ok(())
     }
@@ -226,19 +229,19 @@ mod tests {
     use std::sync::atomic::AtomicBool;
 
     use super::*;
-    use crate::embedded::row_chunks::Start;
+    use crate::embedded::row_chunks::ChunkKey;
 
     /// Values of so many bytes are written and removed without the rest of the store, so nothing but the rule keeps
     /// sled from standing still; threads that do nothing take its workers their cores.
-    fn come_and_go(runs: u32, bytes: usize, rounds: u32) {
+    fn churn(chunks: u32, bytes: usize, rounds: u32) {
         let dir = tempfile::tempdir().unwrap();
         let config = sled::Config::new().path(dir.path()).flush_every_ms(None);
         let db = config.cache_capacity(1 << 20).open().unwrap();
         let log = File::open(dir.path().join("db")).unwrap();
-        let pulse = Arc::new(Pulse::new(0));
-        let (syncer, syncing) = Syncer::start(pulse.clone()).unwrap();
+        let health = Arc::new(StorageHealth::new(0));
+        let (syncer, sync_thread) = Syncer::start(health.clone()).unwrap();
         let tree = db.open_tree("rows").unwrap();
-        let writer = Writer::start(db, tree, log, pulse, syncer).unwrap();
+        let writer = SledWriter::start(db, tree, log, health, syncer).unwrap();
         let stop = Arc::new(AtomicBool::new(false));
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         for _ in 0..cores {
@@ -248,22 +251,23 @@ mod tests {
         let begun = Instant::now();
         for round in 1..=rounds {
             for value in [Some(vec![7; bytes]), None] {
-                for first in (0..runs).step_by(1000) {
-                    let numbers = first..runs.min(first + 1000);
+                for first in (0..chunks).step_by(1000) {
+                    let numbers = first..chunks.min(first + 1000);
                     let changes = numbers.map(|number| {
                         let key = number.wrapping_mul(0x9e37_79b9).to_be_bytes();
-                        (Start::from(&key[..]), value.clone())
+                        (ChunkKey::from(&key[..]), value.clone())
                     });
-                    writer.give(Task::Write(changes.collect()));
-                    let (kept, told) = channel();
-                    let answer: WhenWritten = Box::new(move |outcome| kept.send(outcome).unwrap());
-                    writer.give(Task::Answer(vec![answer]));
+                    writer.submit(WriterTask::Write(changes.collect()));
+                    let (tx, rx) = channel();
+                    let callback: CommitCallback =
+                        Box::new(move |outcome| tx.send(outcome).unwrap());
+                    writer.submit(WriterTask::Notify(vec![callback]));
                     let minute = Duration::from_secs(60);
-                    let outcome = told.recv_timeout(minute).or_else(|_| {
+                    let outcome = rx.recv_timeout(minute).or_else(|_| {
                         // The disk itself may hang. Once it has written something through, sled has to get on.
                         let probe = File::create(dir.path().join("probe")).unwrap();
                         probe.sync_all().unwrap();
-                        told.recv_timeout(minute)
+                        rx.recv_timeout(minute)
                     });
                     outcome.expect("sled does not stand still").unwrap();
                 }
@@ -271,19 +275,19 @@ mod tests {
             println!("round {round} of {rounds}: {:.0?}", begun.elapsed());
         }
         stop.store(true, SeqCst);
-        writer.end().unwrap();
-        syncing.end().unwrap();
+        writer.close().unwrap();
+        sync_thread.join().unwrap();
     }
 
     #[test]
-    fn sled_does_not_stand_still() {
-        come_and_go(10_000, 60, 1);
+    fn sled_does_not_deadlock() {
+        churn(10_000, 60, 1);
     }
 
     /// As many runs as hold a million sessions.
     #[test]
     #[ignore = "takes an hour"]
-    fn sled_does_not_stand_still_while_a_million_rows_come_and_go_a_hundred_times() {
-        come_and_go(40_000, 1_600, 100);
+    fn sled_does_not_deadlock_under_prolonged_churn() {
+        churn(40_000, 1_600, 100);
     }
 }

@@ -4,88 +4,97 @@
 use std::io;
 
 use super::record;
-use super::scan::{Found, Scan};
-use super::{FILE, Journal, Rows};
+use super::scan::{ScanResult, SegmentScanner};
+use super::{Journal, JournalIndex, MAX_SEGMENT_BYTES};
 
 /// Bytes that one step reads at least: about a millisecond.
-const STEP: u64 = FILE / 32;
+const MIN_STEP_BYTES: u64 = MAX_SEGMENT_BYTES / 32;
 
 /// Bytes that may be there beside twice of what counts.
-const SLACK: u64 = 2 * FILE;
+const GARBAGE_SLACK_BYTES: u64 = 2 * MAX_SEGMENT_BYTES;
 
 /// The oldest file, while it is read again.
-pub(super) struct Tidying {
-    scan: Scan,
+pub(super) struct Compaction {
+    scan: SegmentScanner,
     /// Damage in it is known, and passed over.
-    is_flawed: bool,
+    skips_corruption: bool,
 }
 
-impl<R: Rows> Journal<R> {
+impl<R: JournalIndex> Journal<R> {
     /// Tidies up a little, if there is anything to tidy; says whether there may be more. It reads twice
     /// as much as was written meanwhile, so that files cannot grow faster than they go.
-    pub(crate) fn tidy(&mut self) -> io::Result<bool> {
-        let most = STEP.max(2 * std::mem::take(&mut self.written));
-        let tidying = match self.tidying.take() {
-            Some(tidying) => tidying,
-            None if !self.is_wasteful() => return Ok(false),
-            None => self.oldest(false)?.ok_or_else(|| self.damaged())?,
+    pub(crate) fn compact(&mut self) -> io::Result<bool> {
+        let max_bytes = MIN_STEP_BYTES.max(2 * std::mem::take(&mut self.written_since_compaction));
+        let compaction = match self.compaction.take() {
+            Some(compaction) => compaction,
+            None if !self.needs_compaction() => return Ok(false),
+            None => self
+                .start_compaction(false)?
+                .ok_or_else(|| self.corruption_error())?,
         };
-        self.tidying = self.step(tidying, most)?;
+        self.compaction = self.compact_step(compaction, max_bytes)?;
         Ok(true)
     }
 
-    fn is_wasteful(&self) -> bool {
-        !self.older.is_empty() && self.length() > 2 * self.counted.bytes + SLACK
+    fn needs_compaction(&self) -> bool {
+        !self.sealed.is_empty() && self.length() > 2 * self.index.live_bytes + GARBAGE_SLACK_BYTES
     }
 
     /// Writes anew all that counts of the files that are complete, passing over what is damaged.
-    pub(super) fn renew(&mut self, moves: &dyn Fn()) -> io::Result<()> {
-        for _ in 0..self.older.len() {
-            let mut tidying = self.oldest(true)?;
-            if tidying.is_none() {
+    pub(super) fn compact_all(&mut self, on_progress: &dyn Fn()) -> io::Result<()> {
+        for _ in 0..self.sealed.len() {
+            let mut compaction = self.start_compaction(true)?;
+            if compaction.is_none() {
                 self.drop_oldest()?;
             }
-            while let Some(some) = tidying {
-                moves();
-                tidying = self.step(some, STEP)?;
+            while let Some(current) = compaction {
+                on_progress();
+                compaction = self.compact_step(current, MIN_STEP_BYTES)?;
             }
         }
         Ok(())
     }
 
-    fn oldest(&self, is_flawed: bool) -> io::Result<Option<Tidying>> {
-        let Some(oldest) = self.older.front() else {
+    fn start_compaction(&self, skips_corruption: bool) -> io::Result<Option<Compaction>> {
+        let Some(oldest_segment) = self.sealed.front() else {
             return Ok(None);
         };
-        let scan = Scan::open(&self.path(oldest.number))?;
-        Ok(scan.map(|scan| Tidying { scan, is_flawed }))
+        let scan = SegmentScanner::open(&self.path(oldest_segment.number))?;
+        Ok(scan.map(|scan| Compaction {
+            scan,
+            skips_corruption,
+        }))
     }
 
-    fn step(&mut self, mut tidying: Tidying, most: u64) -> io::Result<Option<Tidying>> {
-        let file = self.older.front().map_or(0, |oldest| oldest.number);
-        let scan = &mut tidying.scan;
-        let until = scan.begin() + most;
-        let start = self.begin()?;
-        let mut is_over = false;
-        while !is_over && scan.begin() < until {
+    fn compact_step(
+        &mut self,
+        mut compaction: Compaction,
+        max_bytes: u64,
+    ) -> io::Result<Option<Compaction>> {
+        let file = self.sealed.front().map_or(0, |oldest| oldest.number);
+        let scan = &mut compaction.scan;
+        let until = scan.record_start() + max_bytes;
+        let start = self.begin_record()?;
+        let mut is_done = false;
+        while !is_done && scan.record_start() < until {
             match scan.next()? {
-                Found::Record => {
-                    for (write, place) in scan.writes(file) {
-                        if write.value.is_some() && self.counted.rows.counts(write, place) {
-                            let place = self.put(write)?;
-                            self.counted.rows.moved(write, place);
+                ScanResult::Record => {
+                    for (write, position) in scan.writes(file) {
+                        if write.value.is_some() && self.index.rows.is_live(write, position) {
+                            let position = self.put(write)?;
+                            self.index.rows.relocate(write, position);
                         }
                     }
                 }
-                Found::End => is_over = true,
-                _ if !tidying.is_flawed => return Err(self.damaged()),
-                Found::Cut => is_over = true,
-                Found::Damaged => scan.skip(),
+                ScanResult::End => is_done = true,
+                _ if !compaction.skips_corruption => return Err(self.corruption_error()),
+                ScanResult::Truncated => is_done = true,
+                ScanResult::Corrupt => scan.skip(),
             }
         }
         record::end(&mut self.pending, start);
-        if !is_over {
-            return Ok(Some(tidying));
+        if !is_done {
+            return Ok(Some(compaction));
         }
         self.drop_oldest()?;
         Ok(None)
@@ -94,15 +103,15 @@ impl<R: Rows> Journal<R> {
     /// The oldest file goes once all is synced that was written so far.
     fn drop_oldest(&mut self) -> io::Result<()> {
         self.flush()?;
-        if let Some(oldest) = self.older.pop_front() {
+        if let Some(oldest) = self.sealed.pop_front() {
             self.syncer.remove(self.path(oldest.number));
         }
         Ok(())
     }
 
     /// What was whole when it was written or opened is not any more.
-    fn damaged(&self) -> io::Error {
-        let oldest = self.older.front().map(|oldest| self.path(oldest.number));
+    fn corruption_error(&self) -> io::Error {
+        let oldest = self.sealed.front().map(|oldest| self.path(oldest.number));
         io::Error::other(format!(
             "{} is damaged",
             oldest.unwrap_or_default().display()

@@ -4,86 +4,91 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
-use super::{Place, Rows, Write};
+use super::{JournalIndex, Position, RowWrite};
 
 /// The number of the table of entries, on the disk too. Its keys have nine bytes.
-pub(crate) const ENTRIES: u8 = 6;
+pub(crate) const ENTRIES_TABLE: u8 = 6;
 /// That of what goes with them.
-pub(crate) const STATE: u8 = 7;
+pub(crate) const STATE_TABLE: u8 = 7;
 
 /// The key of an entry.
 pub(crate) type EntryKey = [u8; 9];
 
 /// Where a value stands, and how long it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stored {
-    pub(crate) place: Place,
+pub(crate) struct ValueLocation {
+    pub(crate) position: Position,
     pub(crate) length: u32,
 }
 
 /// Both tables.
 #[derive(Default)]
 pub(crate) struct HistoryIndex {
-    entries: BTreeMap<EntryKey, Stored>,
-    state: BTreeMap<Box<[u8]>, Stored>,
+    entries: BTreeMap<EntryKey, ValueLocation>,
+    state: BTreeMap<Box<[u8]>, ValueLocation>,
 }
 
 impl HistoryIndex {
     /// The value of a row.
-    pub(crate) fn get(&self, table: u8, key: &[u8]) -> Option<Stored> {
+    pub(crate) fn get(&self, table: u8, key: &[u8]) -> Option<ValueLocation> {
         match table {
-            ENTRIES => self.entries.get(key).copied(),
+            ENTRIES_TABLE => self.entries.get(key).copied(),
             _ => self.state.get(key).copied(),
         }
     }
 
     /// The first row of a table after this key.
-    pub(crate) fn next(&self, table: u8, after: Option<&[u8]>) -> Option<(&[u8], Stored)> {
+    pub(crate) fn next(&self, table: u8, after: Option<&[u8]>) -> Option<(&[u8], ValueLocation)> {
         let range = (after.map_or(Unbounded, Excluded), Unbounded);
         match table {
-            ENTRIES => {
+            ENTRIES_TABLE => {
                 let mut rows = self.entries.range::<[u8], _>(range);
-                rows.next().map(|(key, stored)| (&key[..], *stored))
+                rows.next().map(|(key, location)| (&key[..], *location))
             }
             _ => {
                 let mut rows = self.state.range::<[u8], _>(range);
-                rows.next().map(|(key, stored)| (&key[..], *stored))
+                rows.next().map(|(key, location)| (&key[..], *location))
             }
         }
     }
 
-    fn put(&mut self, table: u8, key: &[u8], stored: Option<Stored>) -> Option<Stored> {
-        match (table, stored) {
-            (ENTRIES, stored) => {
+    fn put(
+        &mut self,
+        table: u8,
+        key: &[u8],
+        location: Option<ValueLocation>,
+    ) -> Option<ValueLocation> {
+        match (table, location) {
+            (ENTRIES_TABLE, location) => {
                 let key = key.try_into().ok()?;
-                match stored {
-                    Some(stored) => self.entries.insert(key, stored),
+                match location {
+                    Some(location) => self.entries.insert(key, location),
                     None => self.entries.remove(&key),
                 }
             }
-            (_, Some(stored)) => self.state.insert(key.into(), stored),
+            (_, Some(location)) => self.state.insert(key.into(), location),
             (_, None) => self.state.remove(key),
         }
     }
 }
 
-fn stored(write: Write<'_>, place: Place) -> Option<Stored> {
+fn location(write: RowWrite<'_>, position: Position) -> Option<ValueLocation> {
     let length = write.value?.len() as u32;
-    Some(Stored { place, length })
+    Some(ValueLocation { position, length })
 }
 
-impl Rows for HistoryIndex {
-    fn apply(&mut self, write: Write<'_>, place: Place) -> Option<usize> {
-        let old = self.put(write.table, write.key, stored(write, place));
+impl JournalIndex for HistoryIndex {
+    fn apply(&mut self, write: RowWrite<'_>, position: Position) -> Option<usize> {
+        let old = self.put(write.table, write.key, location(write, position));
         old.map(|old| old.length as usize)
     }
 
-    fn counts(&self, write: Write<'_>, place: Place) -> bool {
-        let here = stored(write, place);
-        here.is_some() && self.get(write.table, write.key) == here
+    fn is_live(&self, write: RowWrite<'_>, position: Position) -> bool {
+        let current = location(write, position);
+        current.is_some() && self.get(write.table, write.key) == current
     }
 
-    fn moved(&mut self, write: Write<'_>, place: Place) {
-        self.put(write.table, write.key, stored(write, place));
+    fn relocate(&mut self, write: RowWrite<'_>, position: Position) {
+        self.put(write.table, write.key, location(write, position));
     }
 }

@@ -12,131 +12,133 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::record::MAGIC;
-use super::scan::{Found, Scan};
-use super::syncer::{Synced, Syncer};
-use super::{Counted, Journal, Rows, Segment, path, start};
+use super::scan::{ScanResult, SegmentScanner};
+use super::syncer::{SyncedFile, Syncer};
+use super::{Journal, JournalIndex, Segment, SizedIndex, create_segment, path};
 use crate::error::StoreError;
-use crate::files::{make_folder, sync_folder_of};
+use crate::files::{create_private_dir, sync_parent_dir};
 
 /// The last files, which a power cut may have left unfinished.
-const UNSYNCED: usize = 2;
+const MAX_UNSYNCED_SEGMENTS: usize = 2;
 
 /// What is lived with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Leniency {
+pub(crate) enum RecoveryMode {
     /// A record that is cut short at the end.
-    Killed,
+    ProcessCrash,
     /// An end that never came to the disk.
-    PowerCut,
+    PowerLoss,
     /// Anything: what can be read is taken, and written anew.
-    Damage,
+    Salvage,
 }
 
 /// Why a journal was not opened.
 #[derive(Debug)]
-pub(crate) enum Flaw {
+pub(crate) enum LoadError {
     /// It is not as it was written; says how.
-    Damaged(String),
+    Corrupt(String),
     Io(io::Error),
 }
 
-impl From<Flaw> for StoreError {
-    fn from(flaw: Flaw) -> Self {
-        match flaw {
-            Flaw::Damaged(reason) => Self::Failed { reason },
-            Flaw::Io(error) => error.into(),
+impl From<LoadError> for StoreError {
+    fn from(error: LoadError) -> Self {
+        match error {
+            LoadError::Corrupt(reason) => Self::Failed { reason },
+            LoadError::Io(error) => error.into(),
         }
     }
 }
 
-impl From<io::Error> for Flaw {
+impl From<io::Error> for LoadError {
     fn from(error: io::Error) -> Self {
         Self::Io(error)
     }
 }
 
 /// A journal whose files are being read.
-struct Loading<'a, R> {
-    folder: &'a Path,
-    counted: Counted<R>,
-    files: VecDeque<Segment>,
-    leniency: Leniency,
+struct Replay<'a, R> {
+    dir: &'a Path,
+    index: SizedIndex<R>,
+    segments: VecDeque<Segment>,
+    mode: RecoveryMode,
     /// Called now and then as long as it gets on.
-    moves: &'a dyn Fn(),
+    on_progress: &'a dyn Fn(),
 }
 
-impl<R: Rows> Journal<R> {
+impl<R: JournalIndex> Journal<R> {
     /// Opens the journal in `folder`. `moves` is called now and then as long as it gets on.
     pub(crate) fn open(
-        folder: &Path,
+        dir: &Path,
         rows: R,
-        leniency: Leniency,
+        mode: RecoveryMode,
         syncer: Syncer,
-        moves: &dyn Fn(),
-    ) -> Result<Self, Flaw> {
-        let numbers = numbers(folder)?;
+        on_progress: &dyn Fn(),
+    ) -> Result<Self, LoadError> {
+        let numbers = numbers(dir)?;
         let are_all_there = numbers.windows(2).all(|pair| pair[0] + 1 == pair[1]);
-        if leniency != Leniency::Damage && (numbers.is_empty() || !are_all_there) {
-            let what = format!("files of {} are missing", folder.display());
-            return Err(Flaw::Damaged(what));
+        if mode != RecoveryMode::Salvage && (numbers.is_empty() || !are_all_there) {
+            let detail = format!("files of {} are missing", dir.display());
+            return Err(LoadError::Corrupt(detail));
         }
-        let mut loading = Loading {
-            folder,
-            counted: Counted::new(rows),
-            files: VecDeque::new(),
-            leniency,
-            moves,
+        let mut replay = Replay {
+            dir,
+            index: SizedIndex::new(rows),
+            segments: VecDeque::new(),
+            mode,
+            on_progress,
         };
-        let is_flawed = loading.all(&numbers)?;
-        let Loading {
-            counted, mut files, ..
-        } = loading;
+        let has_corruption = replay.replay_all(&numbers)?;
+        let Replay {
+            index,
+            mut segments,
+            ..
+        } = replay;
         let next = numbers.last().map_or(1, |last| last + 1);
         // What was passed over stays in its file, so all that is left is written anew behind it.
-        let last = match is_flawed {
+        let last = match has_corruption {
             true => None,
-            false => files.pop_back(),
+            false => segments.pop_back(),
         };
         let (last, file) = match last {
-            Some(last) => (last, go_on(&path(folder, last.number))?),
+            Some(last) => (last, open_for_append(&path(dir, last.number))?),
             None => {
                 // The folder itself may be what is missing.
-                make_folder(folder)?;
-                syncer.name(folder);
-                start(folder, next, &syncer)?
+                create_private_dir(dir)?;
+                syncer.sync_parent(dir);
+                create_segment(dir, next, &syncer)?
             }
         };
-        let mut journal = Self::new(folder, counted, files, last, file, syncer);
-        if is_flawed {
-            journal.renew(moves)?;
+        let mut journal = Self::new(dir, index, segments, last, file, syncer);
+        if has_corruption {
+            journal.compact_all(on_progress)?;
         }
         Ok(journal)
     }
 }
 
-impl<R: Rows> Journal<R> {
+impl<R: JournalIndex> Journal<R> {
     /// Reads all rows that count, in no order: their table, key and value.
-    pub(crate) fn each<E: From<io::Error>>(
+    pub(crate) fn for_each_live<E: From<io::Error>>(
         &mut self,
-        mut each: impl FnMut(u8, &[u8], &[u8]) -> Result<(), E>,
+        mut visit: impl FnMut(u8, &[u8], &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         self.flush()?;
-        for segment in self.older.iter().chain([&self.last]) {
+        for segment in self.sealed.iter().chain([&self.active]) {
             let path = self.path(segment.number);
-            let damaged = || io::Error::other(format!("{} is damaged", path.display()));
-            let mut scan = Scan::open(&path)?.ok_or_else(damaged)?;
+            let corrupt = || io::Error::other(format!("{} is damaged", path.display()));
+            let mut scan = SegmentScanner::open(&path)?.ok_or_else(corrupt)?;
             loop {
                 match scan.next()? {
-                    Found::Record => {}
-                    Found::End => break,
-                    _ => return Err(damaged().into()),
+                    ScanResult::Record => {}
+                    ScanResult::End => break,
+                    _ => return Err(corrupt().into()),
                 }
-                for (write, place) in scan.writes(segment.number) {
+                for (write, position) in scan.writes(segment.number) {
                     let value = write
                         .value
-                        .filter(|_| self.counted.rows.counts(write, place));
+                        .filter(|_| self.index.rows.is_live(write, position));
                     if let Some(value) = value {
-                        each(write.table, write.key, value)?;
+                        visit(write.table, write.key, value)?;
                     }
                 }
             }
@@ -145,57 +147,64 @@ impl<R: Rows> Journal<R> {
     }
 }
 
-impl<R: Rows> Loading<'_, R> {
+impl<R: JournalIndex> Replay<'_, R> {
     /// Reads these files. Says whether some of what they held was passed over.
-    fn all(&mut self, numbers: &[u32]) -> Result<bool, Flaw> {
-        let mut is_flawed = numbers.is_empty();
+    fn replay_all(&mut self, numbers: &[u32]) -> Result<bool, LoadError> {
+        let mut has_corruption = numbers.is_empty();
         for (index, number) in numbers.iter().enumerate() {
-            let Some((flaw, at)) = self.one(*number)? else {
+            let Some((problem, at)) = self.replay_segment(*number)? else {
                 continue;
             };
-            let behind = numbers.len() - index;
-            let is_lived_with = match self.leniency {
-                Leniency::Damage => {
-                    is_flawed = true;
+            let remaining = numbers.len() - index;
+            let is_tolerated = match self.mode {
+                RecoveryMode::Salvage => {
+                    has_corruption = true;
                     continue;
                 }
-                Leniency::PowerCut => behind <= UNSYNCED,
-                Leniency::Killed => behind == 1 && matches!(flaw, Found::Cut),
+                RecoveryMode::PowerLoss => remaining <= MAX_UNSYNCED_SEGMENTS,
+                RecoveryMode::ProcessCrash => {
+                    remaining == 1 && matches!(problem, ScanResult::Truncated)
+                }
             };
-            if !is_lived_with {
-                let path = path(self.folder, *number);
-                let what = format!("{} holds no record at byte {at}", path.display());
-                return Err(Flaw::Damaged(what));
+            if !is_tolerated {
+                let path = path(self.dir, *number);
+                let detail = format!("{} holds no record at byte {at}", path.display());
+                return Err(LoadError::Corrupt(detail));
             }
-            self.cut(&numbers[index..], at)?;
+            self.truncate(&numbers[index..], at)?;
             break;
         }
-        Ok(is_flawed)
+        Ok(has_corruption)
     }
 
     /// Applies what a file holds. Says what stands there that is no record, and where.
-    fn one(&mut self, number: u32) -> io::Result<Option<(Found, u64)>> {
-        let path = path(self.folder, number);
+    fn replay_segment(&mut self, number: u32) -> io::Result<Option<(ScanResult, u64)>> {
+        let path = path(self.dir, number);
         let length = fs::metadata(&path)?.len();
-        self.files.push_back(Segment { number, length });
-        let Some(mut scan) = Scan::open(&path)? else {
-            let is_begun = length < MAGIC.len() as u64;
-            let flaw = if is_begun { Found::Cut } else { Found::Damaged };
-            return Ok(Some((flaw, 0)));
+        self.segments.push_back(Segment { number, length });
+        let Some(mut scan) = SegmentScanner::open(&path)? else {
+            let is_torn_header = length < MAGIC.len() as u64;
+            let problem = if is_torn_header {
+                ScanResult::Truncated
+            } else {
+                ScanResult::Corrupt
+            };
+            return Ok(Some((problem, 0)));
         };
         let mut first = None;
         loop {
             match scan.next()? {
-                Found::End => return Ok(first),
-                Found::Record => {
-                    (self.moves)();
-                    for (write, place) in scan.writes(number) {
-                        self.counted.apply(write, place);
+                ScanResult::End => return Ok(first),
+                ScanResult::Record => {
+                    (self.on_progress)();
+                    for (write, position) in scan.writes(number) {
+                        self.index.apply(write, position);
                     }
                 }
-                flaw => {
-                    let ends = matches!(flaw, Found::Cut) || self.leniency != Leniency::Damage;
-                    first.get_or_insert((flaw, scan.begin()));
+                problem => {
+                    let ends = matches!(problem, ScanResult::Truncated)
+                        || self.mode != RecoveryMode::Salvage;
+                    first.get_or_insert((problem, scan.record_start()));
                     if ends {
                         return Ok(first);
                     }
@@ -206,38 +215,38 @@ impl<R: Rows> Loading<'_, R> {
     }
 
     /// Cuts the first of these files there, and removes the others.
-    fn cut(&mut self, numbers: &[u32], at: u64) -> io::Result<()> {
+    fn truncate(&mut self, numbers: &[u32], at: u64) -> io::Result<()> {
         let Some((first, others)) = numbers.split_first() else {
             return Ok(());
         };
         // The last one first: what is left has no gap at any moment.
         for number in others.iter().rev() {
-            fs::remove_file(path(self.folder, *number))?;
+            fs::remove_file(path(self.dir, *number))?;
         }
-        let first = path(self.folder, *first);
+        let first = path(self.dir, *first);
         tracing::warn!(file = %first.display(), at, "what was never written to its end goes");
         if at < MAGIC.len() as u64 {
             fs::remove_file(&first)?;
-            self.files.pop_back();
+            self.segments.pop_back();
         } else {
             let file = OpenOptions::new().write(true).open(&first)?;
             file.set_len(at)?;
             file.sync_all()?;
-            self.files.back_mut().expect("it was read").length = at;
+            self.segments.back_mut().expect("it was read").length = at;
         }
-        sync_folder_of(&first)
+        sync_parent_dir(&first)
     }
 }
 
 /// Opens a file to write behind what it holds.
-fn go_on(path: &Path) -> io::Result<Arc<Synced>> {
+fn open_for_append(path: &Path) -> io::Result<Arc<SyncedFile>> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
-    Ok(Synced::new(file))
+    Ok(SyncedFile::new(file))
 }
 
 /// The numbers of the files in a folder, in their order.
-fn numbers(folder: &Path) -> Result<Vec<u32>, Flaw> {
-    let entries = match fs::read_dir(folder) {
+fn numbers(dir: &Path) -> Result<Vec<u32>, LoadError> {
+    let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };

@@ -5,26 +5,26 @@
 //! all together or not at all. A write is its table (1 byte), the lengths of key (2 bytes) and value
 //! (4 bytes, [`REMOVED`] where the row is removed), the key, the value.
 
-use crate::codec::MAX_VALUE;
+use crate::codec::MAX_VALUE_BYTES;
 
 /// Begins every file, so that one of something else is not taken for a journal's.
 pub(crate) const MAGIC: &[u8; 8] = b"tdjrnl1\n";
 
 /// Length and checksum before the body of a record.
-pub(crate) const HEAD: usize = 8;
+pub(crate) const HEADER_LEN: usize = 8;
 
 /// What a write costs besides its key and value.
-const WRITE: usize = 7;
+const WRITE_HEADER_LEN: usize = 7;
 
 /// Stands for the length of the value of a row that is removed.
-const REMOVED: u32 = u32::MAX;
+const TOMBSTONE_LEN: u32 = u32::MAX;
 
 /// Keys are shorter: their length has two bytes.
-const MAX_KEY: usize = u16::MAX as usize;
+const MAX_KEY_BYTES: usize = u16::MAX as usize;
 
 /// One change of one row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Write<'a> {
+pub(crate) struct RowWrite<'a> {
     /// The number of its table.
     pub(crate) table: u8,
     pub(crate) key: &'a [u8],
@@ -33,24 +33,27 @@ pub(crate) struct Write<'a> {
 }
 
 /// Bytes that a row takes on the disk.
-pub(crate) fn cost(key: usize, value: usize) -> u64 {
-    (WRITE + key + value) as u64
+pub(crate) fn encoded_len(key: usize, value: usize) -> u64 {
+    (WRITE_HEADER_LEN + key + value) as u64
 }
 
 /// Begins a record behind what there is; says where.
 pub(crate) fn begin(to: &mut Vec<u8>) -> usize {
     let start = to.len();
-    to.extend_from_slice(&[0; HEAD]);
+    to.extend_from_slice(&[0; HEADER_LEN]);
     start
 }
 
 /// Adds a write to the record that was begun; says where its value stands.
-pub(crate) fn put(to: &mut Vec<u8>, write: Write<'_>) -> usize {
+pub(crate) fn put(to: &mut Vec<u8>, write: RowWrite<'_>) -> usize {
     debug_assert!(
-        write.key.len() <= MAX_KEY && write.value.is_none_or(|it| it.len() <= 2 * MAX_VALUE)
+        write.key.len() <= MAX_KEY_BYTES
+            && write.value.is_none_or(|it| it.len() <= 2 * MAX_VALUE_BYTES)
     );
     let value = write.value.unwrap_or_default();
-    let length = write.value.map_or(REMOVED, |value| value.len() as u32);
+    let length = write
+        .value
+        .map_or(TOMBSTONE_LEN, |value| value.len() as u32);
     to.push(write.table);
     to.extend_from_slice(&(write.key.len() as u16).to_be_bytes());
     to.extend_from_slice(&length.to_be_bytes());
@@ -62,25 +65,25 @@ pub(crate) fn put(to: &mut Vec<u8>, write: Write<'_>) -> usize {
 
 /// Ends the record that was begun at `start`. One without any write is none.
 pub(crate) fn end(to: &mut Vec<u8>, start: usize) {
-    if to.len() == start + HEAD {
+    if to.len() == start + HEADER_LEN {
         to.truncate(start);
         return;
     }
-    let length = ((to.len() - start - HEAD) as u32).to_be_bytes();
-    let sum = checksum(length, &to[start + HEAD..]).to_be_bytes();
+    let length = ((to.len() - start - HEADER_LEN) as u32).to_be_bytes();
+    let sum = checksum(length, &to[start + HEADER_LEN..]).to_be_bytes();
     to[start..start + 4].copy_from_slice(&length);
-    to[start + 4..start + HEAD].copy_from_slice(&sum);
+    to[start + 4..start + HEADER_LEN].copy_from_slice(&sum);
 }
 
 /// The length of the body that follows a head.
-pub(crate) fn body_length(head: [u8; HEAD]) -> usize {
-    let [a, b, c, d, ..] = head;
+pub(crate) fn body_length(header: [u8; HEADER_LEN]) -> usize {
+    let [a, b, c, d, ..] = header;
     u32::from_be_bytes([a, b, c, d]) as usize
 }
 
 /// Whether this body is what was written behind its head.
-pub(crate) fn is_whole(head: [u8; HEAD], body: &[u8]) -> bool {
-    let [a, b, c, d, sum @ ..] = head;
+pub(crate) fn is_checksum_valid(header: [u8; HEADER_LEN], body: &[u8]) -> bool {
+    let [a, b, c, d, sum @ ..] = header;
     checksum([a, b, c, d], body) == u32::from_be_bytes(sum)
 }
 
@@ -93,13 +96,13 @@ fn checksum(length: [u8; 4], body: &[u8]) -> u32 {
 
 /// The writes of a body that is whole, each with the place of its value in the body. It ends early
 /// where no write can be made out, which only a program with a fault writes.
-pub(crate) struct Writes<'a> {
+pub(crate) struct WriteIter<'a> {
     body: &'a [u8],
     at: usize,
 }
 
-impl<'a> Writes<'a> {
-    pub(crate) fn of(body: &'a [u8]) -> Self {
+impl<'a> WriteIter<'a> {
+    pub(crate) fn new(body: &'a [u8]) -> Self {
         Self { body, at: 0 }
     }
 
@@ -111,20 +114,20 @@ impl<'a> Writes<'a> {
     }
 }
 
-impl<'a> Iterator for Writes<'a> {
-    type Item = (Write<'a>, usize);
+impl<'a> Iterator for WriteIter<'a> {
+    type Item = (RowWrite<'a>, usize);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let &[table, a, b, c, d, e, f] = self.take(WRITE)? else {
+        let &[table, a, b, c, d, e, f] = self.take(WRITE_HEADER_LEN)? else {
             return None;
         };
         let key = self.take(usize::from(u16::from_be_bytes([a, b])))?;
         let at = self.at;
         let value = match u32::from_be_bytes([c, d, e, f]) {
-            REMOVED => None,
+            TOMBSTONE_LEN => None,
             length => Some(self.take(length as usize)?),
         };
-        Some((Write { table, key, value }, at))
+        Some((RowWrite { table, key, value }, at))
     }
 }
 
@@ -132,14 +135,14 @@ impl<'a> Iterator for Writes<'a> {
 mod tests {
     use proptest::collection::vec;
     use proptest::prelude::{Strategy, any, proptest};
-    use tidings_bounds::{spoilt, within_and};
+    use tidings_bounds::{assert_memory_bound_with_base, mutated};
 
-    use super::super::scan::{Found, Scan};
+    use super::super::scan::{ScanResult, SegmentScanner};
     use super::*;
 
     proptest! {
         #[test]
-        fn writes_come_back_from_where_they_are(
+        fn writes_round_trip_with_their_offsets(
             before: Vec<u8>,
             rows in vec((any::<u8>(), vec(any::<u8>(), 0..40), any::<Option<Vec<u8>>>()), 1..9),
         ) {
@@ -147,21 +150,21 @@ mod tests {
             let start = begin(&mut bytes);
             assert_eq!(start, before.len());
             let write = |(table, key, value): &'_ (u8, Vec<u8>, Option<Vec<u8>>)| (*table, key.clone(), value.clone());
-            let mut places = Vec::new();
+            let mut offsets = Vec::new();
             let mut length = 0;
             for (table, key, value) in &rows {
-                places.push(put(&mut bytes, Write { table: *table, key, value: value.as_deref() }));
-                length += cost(key.len(), value.as_ref().map_or(0, Vec::len));
+                offsets.push(put(&mut bytes, RowWrite { table: *table, key, value: value.as_deref() }));
+                length += encoded_len(key.len(), value.as_ref().map_or(0, Vec::len));
             }
             end(&mut bytes, start);
-            let head: [u8; HEAD] = bytes[start..start + HEAD].try_into().unwrap();
-            let body = &bytes[start + HEAD..];
-            assert_eq!((body_length(head) as u64, body.len() as u64), (length, length));
-            assert!(is_whole(head, body));
-            let back: Vec<_> = Writes::of(body).collect();
+            let header: [u8; HEADER_LEN] = bytes[start..start + HEADER_LEN].try_into().unwrap();
+            let body = &bytes[start + HEADER_LEN..];
+            assert_eq!((body_length(header) as u64, body.len() as u64), (length, length));
+            assert!(is_checksum_valid(header, body));
+            let back: Vec<_> = WriteIter::new(body).collect();
             assert_eq!(back.len(), rows.len());
-            for (((found, at), place), row) in back.into_iter().zip(places).zip(&rows) {
-                assert_eq!(start + HEAD + at, place);
+            for (((found, at), offset), row) in back.into_iter().zip(offsets).zip(&rows) {
+                assert_eq!(start + HEADER_LEN + at, offset);
                 assert_eq!((found.table, found.key.to_vec(), found.value.map(<[u8]>::to_vec)), write(row));
             }
         }
@@ -169,12 +172,12 @@ mod tests {
         /// A file with faults, as it is read at the start: no length in it takes memory that the file does
         /// not fill.
         #[test]
-        fn whatever_a_file_holds_takes_little_memory(
-            bytes in spoilt(vec((any::<u8>(), vec(any::<u8>(), 0..9)), 1..20).prop_map(|rows| {
+        fn scanning_corrupt_file_uses_bounded_memory(
+            bytes in mutated(vec((any::<u8>(), vec(any::<u8>(), 0..9)), 1..20).prop_map(|rows| {
                 let mut bytes = MAGIC.to_vec();
                 for (table, key) in rows {
                     let start = begin(&mut bytes);
-                    put(&mut bytes, Write { table, key: &key, value: Some(&key) });
+                    put(&mut bytes, RowWrite { table, key: &key, value: Some(&key) });
                     end(&mut bytes, start);
                 }
                 bytes
@@ -182,9 +185,9 @@ mod tests {
         ) {
             let mut file = tempfile::NamedTempFile::new().unwrap();
             std::io::Write::write_all(&mut file, &bytes).unwrap();
-            within_and(512 << 10, 4, &bytes, || {
-                let mut scan = Scan::open(file.path()).unwrap()?;
-                while let Ok(Found::Record) = scan.next() {
+            assert_memory_bound_with_base(512 << 10, 4, &bytes, || {
+                let mut scan = SegmentScanner::open(file.path()).unwrap()?;
+                while let Ok(ScanResult::Record) = scan.next() {
                     scan.writes(1).count();
                 }
                 Some(())
@@ -192,20 +195,20 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_it_panic(bytes in vec(any::<u8>(), 0..80)) {
-            assert!(Writes::of(&bytes).count() <= bytes.len());
+        fn arbitrary_bytes_never_panic(bytes in vec(any::<u8>(), 0..80)) {
+            assert!(WriteIter::new(&bytes).count() <= bytes.len());
         }
 
         #[test]
-        fn a_changed_bit_is_noticed(body in vec(any::<u8>(), 1..40), bit: proptest::sample::Index) {
+        fn bit_flip_fails_checksum(body in vec(any::<u8>(), 1..40), bit: proptest::sample::Index) {
             let mut bytes = Vec::new();
             let start = begin(&mut bytes);
             bytes.extend(&body);
             end(&mut bytes, start);
             let bit = bit.index(bytes.len() * 8);
             bytes[bit / 8] ^= 1 << (bit % 8);
-            let head = bytes[..HEAD].try_into().unwrap();
-            assert!(!is_whole(head, &bytes[HEAD..]));
+            let header = bytes[..HEADER_LEN].try_into().unwrap();
+            assert!(!is_checksum_valid(header, &bytes[HEADER_LEN..]));
         }
     }
 }

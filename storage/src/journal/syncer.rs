@@ -12,37 +12,40 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::{files::sync_folder_of, health::Pulse};
+use crate::{files::sync_parent_dir, health::StorageHealth};
 
 /// What a power cut can take.
-const EVERY: Duration = Duration::from_millis(250);
+const SYNC_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A file that is written to, and synced elsewhere.
-pub(crate) struct Synced {
+pub(crate) struct SyncedFile {
     file: File,
     /// The syncer was told since it last began to sync the file.
-    is_told: AtomicBool,
+    is_sync_queued: AtomicBool,
 }
 
-enum Task {
-    Sync(Arc<Synced>),
+enum SyncTask {
+    Sync(Arc<SyncedFile>),
     /// The names in this file's folder.
-    Names(PathBuf),
+    SyncParentDir(PathBuf),
     Remove(PathBuf),
 }
 
 /// Who is told what to sync; clones tell the same thread. What is told in some order is done in that
 /// order.
 #[derive(Clone)]
-pub(crate) struct Syncer(Sender<Task>);
+pub(crate) struct Syncer(Sender<SyncTask>);
 
 /// Ends the thread when it is waited for, once every [`Syncer`] is gone.
-pub(crate) struct Syncing(JoinHandle<io::Result<()>>);
+pub(crate) struct SyncThread(JoinHandle<io::Result<()>>);
 
-impl Synced {
+impl SyncedFile {
     pub(crate) fn new(file: File) -> Arc<Self> {
-        let is_told = AtomicBool::new(false);
-        Arc::new(Self { file, is_told })
+        let is_sync_queued = AtomicBool::new(false);
+        Arc::new(Self {
+            file,
+            is_sync_queued,
+        })
     }
 
     pub(crate) fn write(&self, bytes: &[u8], at: u64) -> io::Result<()> {
@@ -56,47 +59,47 @@ impl Synced {
 
 impl Syncer {
     /// Starts the thread. What it cannot sync fails the store: nobody could say what of it is there.
-    pub(crate) fn start(pulse: Arc<Pulse>) -> io::Result<(Self, Syncing)> {
+    pub(crate) fn start(health: Arc<StorageHealth>) -> io::Result<(Self, SyncThread)> {
         let (tasks, queue) = channel();
         let thread = Builder::new().name("tidings-store-sync".to_owned());
         let thread = thread.spawn(move || {
-            run(&queue).inspect_err(|error| pulse.fail(&format!("cannot sync: {error}")))
+            run(&queue).inspect_err(|error| health.fail(&format!("cannot sync: {error}")))
         })?;
-        Ok((Self(tasks), Syncing(thread)))
+        Ok((Self(tasks), SyncThread(thread)))
     }
 
     /// Has what was written to a file synced.
-    pub(crate) fn sync(&self, file: &Arc<Synced>) {
-        if !file.is_told.swap(true, SeqCst) {
-            self.tell(Task::Sync(file.clone()));
+    pub(crate) fn sync(&self, file: &Arc<SyncedFile>) {
+        if !file.is_sync_queued.swap(true, SeqCst) {
+            self.submit(SyncTask::Sync(file.clone()));
         }
     }
 
     /// Has it synced that a file is there.
-    pub(crate) fn name(&self, path: &Path) {
-        self.tell(Task::Names(path.to_owned()));
+    pub(crate) fn sync_parent(&self, path: &Path) {
+        self.submit(SyncTask::SyncParentDir(path.to_owned()));
     }
 
     /// Has a file removed once all is synced that was told before.
     pub(crate) fn remove(&self, path: PathBuf) {
-        self.tell(Task::Remove(path));
+        self.submit(SyncTask::Remove(path));
     }
 
     /// Its thread ends early only when it failed, and then the store has, too.
-    fn tell(&self, task: Task) {
+    fn submit(&self, task: SyncTask) {
         let _ = self.0.send(task);
     }
 }
 
-impl Syncing {
+impl SyncThread {
     /// Waits until all is done that was told.
-    pub(crate) fn end(self) -> io::Result<()> {
+    pub(crate) fn join(self) -> io::Result<()> {
         let ended = self.0.join();
         ended.unwrap_or_else(|_| Err(io::Error::other("the syncing thread panicked")))
     }
 }
 
-fn run(queue: &Receiver<Task>) -> io::Result<()> {
+fn run(queue: &Receiver<SyncTask>) -> io::Result<()> {
     let mut due = Instant::now();
     while let Ok(first) = queue.recv() {
         let mut tasks = vec![first];
@@ -104,24 +107,24 @@ fn run(queue: &Receiver<Task>) -> io::Result<()> {
         while let Ok(task) = queue.recv_timeout(due.saturating_duration_since(Instant::now())) {
             tasks.push(task);
         }
-        due = Instant::now() + EVERY;
-        tasks.into_iter().try_for_each(carry_out)?;
+        due = Instant::now() + SYNC_INTERVAL;
+        tasks.into_iter().try_for_each(execute)?;
     }
     Ok(())
 }
 
-fn carry_out(task: Task) -> io::Result<()> {
+fn execute(task: SyncTask) -> io::Result<()> {
     match task {
-        Task::Sync(file) => {
+        SyncTask::Sync(file) => {
             // Before the sync: what is written from now on is told again.
-            file.is_told.store(false, SeqCst);
+            file.is_sync_queued.store(false, SeqCst);
             file.file.sync_data()
         }
-        Task::Names(path) => sync_folder_of(&path),
-        Task::Remove(path) => {
+        SyncTask::SyncParentDir(path) => sync_parent_dir(&path),
+        SyncTask::Remove(path) => {
             fs::remove_file(&path)?;
             // Before the next one goes: what removes a row must not be gone before the row is.
-            sync_folder_of(&path)
+            sync_parent_dir(&path)
         }
     }
 }

@@ -10,11 +10,11 @@ use proptest::prelude::{Strategy, any, prop_oneof, proptest};
 use proptest::sample::Index;
 
 use super::{
-    FILE, Flaw, Journal, Leniency, Rows, Write,
-    index::{ENTRIES, HistoryIndex, STATE},
-    syncer::{Syncer, Syncing},
+    Journal, JournalIndex, LoadError, MAX_SEGMENT_BYTES, RecoveryMode, RowWrite,
+    index::{ENTRIES_TABLE, HistoryIndex, STATE_TABLE},
+    syncer::{SyncThread, Syncer},
 };
-use crate::health::Pulse;
+use crate::health::StorageHealth;
 
 type Map = BTreeMap<(u8, Vec<u8>), Vec<u8>>;
 
@@ -23,7 +23,10 @@ type Change = Vec<(u8, u8, Option<Vec<u8>>)>;
 
 fn change() -> impl Strategy<Value = Change> {
     let value = proptest::option::weighted(0.7, vec(any::<u8>(), 0..200));
-    vec((prop_oneof![ENTRIES..=STATE], 0..20_u8, value), 1..4)
+    vec(
+        (prop_oneof![ENTRIES_TABLE..=STATE_TABLE], 0..20_u8, value),
+        1..4,
+    )
 }
 
 fn key(key: u8) -> Vec<u8> {
@@ -31,10 +34,10 @@ fn key(key: u8) -> Vec<u8> {
     [vec![0; 8], vec![key]].concat()
 }
 
-fn commit<R: Rows>(journal: &mut Journal<R>, change: &Change) {
+fn commit<R: JournalIndex>(journal: &mut Journal<R>, change: &Change) {
     let keys: Vec<_> = change.iter().map(|(_, number, _)| key(*number)).collect();
     let writes = change.iter().zip(&keys);
-    let writes = writes.map(|((table, _, value), key)| Write {
+    let writes = writes.map(|((table, _, value), key)| RowWrite {
         table: *table,
         key,
         value: value.as_deref(),
@@ -53,22 +56,22 @@ fn apply(map: &mut Map, change: &Change) {
 }
 
 /// All rows, as they stand in the files.
-fn rows<R: Rows>(journal: &mut Journal<R>) -> Map {
+fn rows<R: JournalIndex>(journal: &mut Journal<R>) -> Map {
     let mut found = Map::new();
     let each = |table, key: &[u8], value: &[u8]| {
         found.insert((table, key.to_vec()), value.to_vec());
         Ok::<_, std::io::Error>(())
     };
-    journal.each(each).unwrap();
+    journal.for_each_live(each).unwrap();
     found
 }
 
 /// A journal, and the thread that is behind it.
-struct Opened<R>(Journal<R>, Syncing);
+struct TestJournal<R>(Journal<R>, SyncThread);
 
-impl<R: Rows> Opened<R> {
+impl<R: JournalIndex> TestJournal<R> {
     fn make<E>(make: impl FnOnce(Syncer) -> Result<Journal<R>, E>) -> Result<Self, E> {
-        let (syncer, syncing) = Syncer::start(Arc::new(Pulse::new(0))).unwrap();
+        let (syncer, syncing) = Syncer::start(Arc::new(StorageHealth::new(0))).unwrap();
         Ok(Self(make(syncer)?, syncing))
     }
 
@@ -76,11 +79,11 @@ impl<R: Rows> Opened<R> {
     fn close(mut self) {
         self.0.flush().unwrap();
         drop(self.0);
-        self.1.end().unwrap();
+        self.1.join().unwrap();
     }
 }
 
-impl<R> std::ops::Deref for Opened<R> {
+impl<R> std::ops::Deref for TestJournal<R> {
     type Target = Journal<R>;
 
     fn deref(&self) -> &Journal<R> {
@@ -88,22 +91,25 @@ impl<R> std::ops::Deref for Opened<R> {
     }
 }
 
-impl<R> std::ops::DerefMut for Opened<R> {
+impl<R> std::ops::DerefMut for TestJournal<R> {
     fn deref_mut(&mut self) -> &mut Journal<R> {
         &mut self.0
     }
 }
 
-fn new() -> (tempfile::TempDir, Opened<HistoryIndex>) {
+fn new_journal() -> (tempfile::TempDir, TestJournal<HistoryIndex>) {
     let dir = tempfile::tempdir().unwrap();
-    let folder = dir.path().join("j");
-    let journal = Opened::make(|syncer| Journal::create(&folder, HistoryIndex::default(), syncer));
+    let dir_path = dir.path().join("j");
+    let journal =
+        TestJournal::make(|syncer| Journal::create(&dir_path, HistoryIndex::default(), syncer));
     (dir, journal.unwrap())
 }
 
-fn open(dir: &Path, leniency: Leniency) -> Result<Opened<HistoryIndex>, Flaw> {
-    let folder = dir.join("j");
-    Opened::make(|syncer| Journal::open(&folder, HistoryIndex::default(), leniency, syncer, &|| {}))
+fn open(dir: &Path, mode: RecoveryMode) -> Result<TestJournal<HistoryIndex>, LoadError> {
+    let dir_path = dir.join("j");
+    TestJournal::make(|syncer| {
+        Journal::open(&dir_path, HistoryIndex::default(), mode, syncer, &|| {})
+    })
 }
 
 /// The files, oldest first.
@@ -116,25 +122,25 @@ fn files(dir: &Path) -> Vec<std::path::PathBuf> {
 
 proptest! {
     #[test]
-    fn rows_are_what_a_map_holds(
+    fn journal_matches_map_model(
         changes in vec((change(), any::<bool>()), 1..80),
         stop: Index,
     ) {
-        let (dir, mut listed) = new();
+        let (dir, mut journal) = new_journal();
         let mut map = Map::new();
         let stop = stop.index(changes.len());
-        for (number, (change, tidies)) in changes.into_iter().enumerate() {
+        for (number, (change, compacts)) in changes.into_iter().enumerate() {
             if number == stop {
-                listed.close();
-                listed = open(dir.path(), Leniency::Killed).unwrap();
+                journal.close();
+                journal = open(dir.path(), RecoveryMode::ProcessCrash).unwrap();
             }
-            commit(&mut listed, &change);
+            commit(&mut journal, &change);
             apply(&mut map, &change);
-            while tidies && listed.tidy().unwrap() {}
-            assert_eq!(rows(&mut listed), map);
+            while compacts && journal.compact().unwrap() {}
+            assert_eq!(rows(&mut journal), map);
             for (row, value) in &map {
-                let stored = listed.rows().get(row.0, &row.1).unwrap();
-                let found = listed.read(stored.place, stored.length as usize);
+                let stored = journal.rows().get(row.0, &row.1).unwrap();
+                let found = journal.read(stored.position, stored.length as usize);
                 assert_eq!(&found.unwrap(), value);
             }
         }
@@ -142,45 +148,45 @@ proptest! {
 
     /// Whatever of the last write comes to the disk: each record is there whole, or not at all.
     #[test]
-    fn a_kill_leaves_what_was_written_until_some_moment(
+    fn crash_leaves_a_prefix_of_records(
         changes in vec(change(), 1..30),
         at: Index,
     ) {
-        let (dir, _journal, states) = written(&changes);
+        let (dir, _journal, states) = journal_with(&changes);
         let last = files(dir.path()).pop().unwrap();
         let length = fs::metadata(&last).unwrap().len();
-        cut(&last, at.index(length as usize + 1) as u64);
-        let found = rows(&mut open(dir.path(), Leniency::Killed).unwrap());
+        truncate(&last, at.index(length as usize + 1) as u64);
+        let found = rows(&mut open(dir.path(), RecoveryMode::ProcessCrash).unwrap());
         assert!(states.contains(&found));
-        assert_eq!(rows(&mut open(dir.path(), Leniency::Killed).unwrap()), found);
+        assert_eq!(rows(&mut open(dir.path(), RecoveryMode::ProcessCrash).unwrap()), found);
     }
 
     /// What a power cut leaves of the last two files is some earlier state, too.
     #[test]
-    fn a_power_cut_takes_the_end_and_nothing_else(
+    fn power_loss_drops_only_the_tail(
         changes in vec(change(), 30..80),
         at: Index,
     ) {
-        let (dir, _journal, states) = written(&changes);
+        let (dir, _journal, states) = journal_with(&changes);
         let files = files(dir.path());
         let file = &files[files.len().saturating_sub(2)];
         let mut bytes = fs::read(file).unwrap();
         let at = at.index(bytes.len());
         bytes[at..].fill(0);
         fs::write(file, bytes).unwrap();
-        let found = rows(&mut open(dir.path(), Leniency::PowerCut).unwrap());
+        let found = rows(&mut open(dir.path(), RecoveryMode::PowerLoss).unwrap());
         assert!(states.contains(&found));
     }
 }
 
-fn cut(path: &Path, length: u64) {
+fn truncate(path: &Path, length: u64) {
     let file = fs::OpenOptions::new().write(true).open(path).unwrap();
     file.set_len(length).unwrap();
 }
 
 /// A journal that these changes were written to, and its rows after each of them.
-fn written(changes: &[Change]) -> (tempfile::TempDir, Opened<HistoryIndex>, Vec<Map>) {
-    let (dir, mut journal) = new();
+fn journal_with(changes: &[Change]) -> (tempfile::TempDir, TestJournal<HistoryIndex>, Vec<Map>) {
+    let (dir, mut journal) = new_journal();
     let mut states = vec![Map::new()];
     for change in changes {
         commit(&mut journal, change);
@@ -193,72 +199,86 @@ fn written(changes: &[Change]) -> (tempfile::TempDir, Opened<HistoryIndex>, Vec<
 }
 
 /// A journal with rows that last from its begin on, among many that do not.
-fn long() -> (tempfile::TempDir, Opened<HistoryIndex>, Map) {
+fn journal_with_garbage() -> (tempfile::TempDir, TestJournal<HistoryIndex>, Map) {
     let changes = (0..400_u32).map(|round| {
         let key = if round < 5 { 50 + round } else { round % 5 };
-        vec![(ENTRIES, key as u8, Some(round.to_be_bytes().repeat(20)))]
+        vec![(
+            ENTRIES_TABLE,
+            key as u8,
+            Some(round.to_be_bytes().repeat(20)),
+        )]
     });
-    let (dir, journal, mut states) = written(&changes.collect::<Vec<_>>());
+    let (dir, journal, mut states) = journal_with(&changes.collect::<Vec<_>>());
     (dir, journal, states.pop().unwrap())
 }
 
 #[test]
-fn files_go_when_little_of_them_counts() {
-    let (dir, mut journal, mut map) = long();
+fn compaction_removes_mostly_dead_segments() {
+    let (dir, mut journal, mut map) = journal_with_garbage();
     assert!(files(dir.path()).len() > 10);
-    while journal.tidy().unwrap() {}
-    assert!(journal.length() < 4 * FILE, "{}", journal.length());
+    while journal.compact().unwrap() {}
+    assert!(
+        journal.length() < 4 * MAX_SEGMENT_BYTES,
+        "{}",
+        journal.length()
+    );
     // What removes a row goes no earlier than the row.
-    let removes = vec![(ENTRIES, 50, None)];
+    let removes = vec![(ENTRIES_TABLE, 50, None)];
     commit(&mut journal, &removes);
     apply(&mut map, &removes);
     for round in 0..400_u32 {
-        let change = vec![(STATE, 1, Some(round.to_be_bytes().repeat(20)))];
+        let change = vec![(STATE_TABLE, 1, Some(round.to_be_bytes().repeat(20)))];
         commit(&mut journal, &change);
         apply(&mut map, &change);
         journal.flush().unwrap();
-        journal.tidy().unwrap();
+        journal.compact().unwrap();
     }
     journal.close();
     assert!(files(dir.path()).len() <= 5, "{:?}", files(dir.path()));
-    assert_eq!(rows(&mut open(dir.path(), Leniency::Killed).unwrap()), map);
+    assert_eq!(
+        rows(&mut open(dir.path(), RecoveryMode::ProcessCrash).unwrap()),
+        map
+    );
 }
 
 #[test]
-fn damage_is_told_and_what_is_left_is_written_anew() {
-    let (dir, journal, map) = long();
+fn corruption_is_reported_and_salvaged() {
+    let (dir, journal, map) = journal_with_garbage();
     journal.close();
     let all = files(dir.path());
     // Amid the first row that lasts.
     let mut bytes = fs::read(&all[0]).unwrap();
     bytes[40] ^= 1;
     fs::write(&all[0], bytes).unwrap();
-    for leniency in [Leniency::Killed, Leniency::PowerCut] {
-        let Err(Flaw::Damaged(said)) = open(dir.path(), leniency) else {
+    for mode in [RecoveryMode::ProcessCrash, RecoveryMode::PowerLoss] {
+        let Err(LoadError::Corrupt(detail)) = open(dir.path(), mode) else {
             panic!("not noticed")
         };
         assert!(
-            said.ends_with("0000000001 holds no record at byte 8"),
-            "{said}"
+            detail.ends_with("0000000001 holds no record at byte 8"),
+            "{detail}"
         );
     }
-    let mut journal = open(dir.path(), Leniency::Damage).unwrap();
+    let mut journal = open(dir.path(), RecoveryMode::Salvage).unwrap();
     let mut left = map;
-    left.remove(&(ENTRIES, key(50))).unwrap();
+    left.remove(&(ENTRIES_TABLE, key(50))).unwrap();
     assert_eq!(rows(&mut journal), left);
     journal.close();
-    assert_eq!(rows(&mut open(dir.path(), Leniency::Killed).unwrap()), left);
+    assert_eq!(
+        rows(&mut open(dir.path(), RecoveryMode::ProcessCrash).unwrap()),
+        left
+    );
 }
 
 #[test]
-fn a_file_that_is_missing_is_damage() {
-    let (dir, journal, _) = long();
+fn missing_segment_is_corruption() {
+    let (dir, journal, _) = journal_with_garbage();
     journal.close();
     let all = files(dir.path());
     let check = || {
-        let opened = open(dir.path(), Leniency::PowerCut);
-        assert!(matches!(opened, Err(Flaw::Damaged(_))));
-        open(dir.path(), Leniency::Damage).unwrap();
+        let opened = open(dir.path(), RecoveryMode::PowerLoss);
+        assert!(matches!(opened, Err(LoadError::Corrupt(_))));
+        open(dir.path(), RecoveryMode::Salvage).unwrap();
     };
     fs::remove_file(&all[3]).unwrap();
     check();

@@ -10,75 +10,76 @@ use mongodb::change_stream::event::{ChangeStreamEvent, OperationType};
 use mongodb::options::FullDocumentType;
 
 use super::{
-    Change, ChangesError, Mongo, MongoError, READING_CHANGES, Reply, Step, Token, Watch, filter,
-    to_json, primary, within,
+    ChangeEvent, ChangeStep, ChangeStreamError, Mongo, MongoError, READ_CHANGES_OPERATION, Reply,
+    ResumePoint, WatchSpec, filter, primary, to_json, with_timeout,
 };
 
 /// How long the server waits for a change before it says that there is none.
-const AWAIT: Duration = Duration::from_millis(500);
+const MAX_AWAIT_TIME: Duration = Duration::from_millis(500);
 
 /// The changes after a token are not there any more, it is none of this server's, or the next one is
 /// larger than MongoDB can tell: it would be so for ever.
-const GONE: [i32; 5] = [136, 260, 280, 286, 10334];
+const HISTORY_LOST_CODES: [i32; 5] = [136, 260, 280, 286, 10334];
 
 /// The server cannot tell of changes: it is no replica set.
-const NO_REPLICA_SET: i32 = 40573;
+const NO_REPLICA_SET_CODE: i32 = 40573;
 
 /// The stream does not have the token's own change.
-const TOKEN_NOT_FOUND: i32 = 280;
+const TOKEN_NOT_FOUND_CODE: i32 = 280;
 
 /// Changes in one response. While a backlog is read, the position advances after each.
 const BATCH_SIZE: u32 = 1000;
 
 /// With the default timeout, a retry waits for about three minutes at most.
-const MAX_DOUBLINGS: u32 = 6;
+const MAX_BACKOFF_DOUBLINGS: u32 = 6;
 
 type Cursor = ChangeStream<ChangeStreamEvent<RawDocumentBuf>>;
 
 /// An open stream of changes.
-pub struct Changes {
+pub struct ChangeReader {
     cursor: Cursor,
-    source: Source,
+    source: StreamSource,
     /// The time of the token that it was opened with, until it has passed that.
     resumed_at: Option<Timestamp>,
 }
 
 /// The parameters for opening and reopening a change stream.
-struct Source {
+struct StreamSource {
     mongo: Mongo,
-    watch: Watch,
+    watch: WatchSpec,
     /// Earlier attempts at the same resume token; 0 once the stream has advanced.
     retries: u32,
 }
 
-enum Start {
+enum StartPosition {
     Now,
-    After(Token),
+    After(ResumePoint),
     At(Timestamp),
 }
 
 /// A document.
 #[derive(Debug)]
-pub struct Row(RawDocumentBuf);
+pub struct ChangedDocument(RawDocumentBuf);
 
-impl Watch {
+impl WatchSpec {
     /// The filter is not in it: MongoDB cannot resume after a change whose document has ceased to
     /// match (SERVER-67677).
     fn pipeline(&self) -> [Document; 2] {
         // The end of a stream must be seen in any case.
         let operations = [&self.operations[..], &["invalidate".to_owned()]].concat();
-        let wanted = doc! { "$match": { "operationType": { "$in": operations } } };
+        let operation_filter = doc! { "$match": { "operationType": { "$in": operations } } };
         // What an update changed is in the document already: twice, a large one would be too large.
         let fields = doc! { "$project": { "updateDescription": 0 } };
-        [wanted, fields]
+        [operation_filter, fields]
     }
 
     /// A document that was deleted passes only where there is no filter.
-    fn passes(&self, document: Option<&RawDocumentBuf>) -> bool {
+    fn matches_filter(&self, document: Option<&RawDocumentBuf>) -> bool {
         self.filter.iter().all(|(path, value)| {
-            let has = |wanted: &Bson| {
-                document
-                    .is_some_and(|it| filter::matches(RawBsonRef::Document(it), Some(path), wanted))
+            let has = |expected: &Bson| {
+                document.is_some_and(|it| {
+                    filter::matches(RawBsonRef::Document(it), Some(path), expected)
+                })
             };
             value.alternatives().iter().any(has)
         })
@@ -88,26 +89,28 @@ impl Watch {
 impl Mongo {
     /// Opens a stream after a place, or from now on. With each retry at the same place it waits twice
     /// as long, so that a response which is slow to arrive cannot stop it for good.
-    pub fn changes<'a>(
+    pub fn open_change_stream<'a>(
         &'a self,
-        watch: &'a Watch,
-        after: Option<Token>,
+        watch: &'a WatchSpec,
+        after: Option<ResumePoint>,
         retries: u32,
-    ) -> Reply<'a, Changes, ChangesError> {
+    ) -> Reply<'a, ChangeReader, ChangeStreamError> {
         Box::pin(async move {
-            let source = Source {
+            let source = StreamSource {
                 mongo: self.clone(),
                 watch: watch.clone(),
                 retries,
             };
-            let mut resumed_at = after.as_ref().and_then(Token::cluster_time);
-            let mut opened = source.open(after.map_or(Start::Now, Start::After)).await;
+            let mut resumed_at = after.as_ref().and_then(ResumePoint::cluster_time);
+            let mut opened = source
+                .open(after.map_or(StartPosition::Now, StartPosition::After))
+                .await;
             if let Some(time) = resumed_at.take_if(|_| is_token_not_found(&opened)) {
-                opened = source.open(Start::At(time)).await;
+                opened = source.open(StartPosition::At(time)).await;
             }
-            self.note(READING_CHANGES, opened.as_ref().map(|_| ()));
-            Ok(Changes {
-                cursor: opened.map_err(changes_error)?,
+            self.record_outcome(READ_CHANGES_OPERATION, opened.as_ref().map(|_| ()));
+            Ok(ChangeReader {
+                cursor: opened.map_err(to_stream_error)?,
                 source,
                 resumed_at,
             })
@@ -121,25 +124,25 @@ impl Mongo {
 fn is_token_not_found<T>(outcome: &Result<T, MongoError>) -> bool {
     outcome
         .as_ref()
-        .is_err_and(|error| error.code() == Some(TOKEN_NOT_FOUND))
+        .is_err_and(|error| error.code() == Some(TOKEN_NOT_FOUND_CODE))
 }
 
-impl Source {
-    async fn open(&self, start: Start) -> Result<Cursor, MongoError> {
-        self.while_searching(async {
+impl StreamSource {
+    async fn open(&self, start: StartPosition) -> Result<Cursor, MongoError> {
+        self.wait_while_running(async {
             let database = self.mongo.database().await?;
             let collection = database.collection::<RawDocumentBuf>(&self.watch.collection);
             let watching = collection
                 .watch()
                 .pipeline(self.watch.pipeline())
                 .full_document(FullDocumentType::UpdateLookup)
-                .max_await_time(AWAIT)
+                .max_await_time(MAX_AWAIT_TIME)
                 .batch_size(BATCH_SIZE)
                 .selection_criteria(primary());
             let watching = match start {
-                Start::Now => watching,
-                Start::After(Token(token)) => watching.start_after(token),
-                Start::At(time) => watching.start_at_operation_time(time),
+                StartPosition::Now => watching,
+                StartPosition::After(ResumePoint(token)) => watching.start_after(token),
+                StartPosition::At(time) => watching.start_at_operation_time(time),
             };
             Ok(watching.await?)
         })
@@ -148,7 +151,7 @@ impl Source {
 
     /// Waits for a request as long as the primary works on it. MongoDB responds only once it has
     /// found a change or the end of the oplog, however many other writes come first.
-    async fn while_searching<T>(
+    async fn wait_while_running<T>(
         &self,
         request: impl Future<Output = Result<T, MongoError>>,
     ) -> Result<T, MongoError> {
@@ -156,19 +159,19 @@ impl Source {
         let abandoned = async {
             let mut misses = 0;
             loop {
-                tokio::time::sleep(AWAIT + timeout / 2).await;
-                let error = match within(timeout, self.is_running()).await {
+                tokio::time::sleep(MAX_AWAIT_TIME + timeout / 2).await;
+                let error = match with_timeout(timeout, self.is_running()).await {
                     // With these errors the server is there, but does not list operations.
-                    Ok(true) | Err(MongoError::Refused(_) | MongoError::Failed(_)) => {
+                    Ok(true) | Err(MongoError::AccessDenied(_) | MongoError::Failed(_)) => {
                         misses = 0;
                         continue;
                     }
-                    Ok(false) => MongoError::Deadline(timeout),
+                    Ok(false) => MongoError::Timeout(timeout),
                     Err(error) => error,
                 };
                 // After one miss, the response may be on its way.
                 misses += 1;
-                if misses >= 2 << self.retries.min(MAX_DOUBLINGS) {
+                if misses >= 2 << self.retries.min(MAX_BACKOFF_DOUBLINGS) {
                     return error;
                 }
             }
@@ -187,7 +190,7 @@ impl Source {
         let own = doc! { "$match": {
             "$or": [{ "command.aggregate": name }, { "command.collection": name }],
             // The field is missing while the operation waits to begin.
-            "microsecs_running": { "$not": { "$lte": AWAIT.as_micros() as i64 * 3 / 2 } },
+            "microsecs_running": { "$not": { "$lte": MAX_AWAIT_TIME.as_micros() as i64 * 3 / 2 } },
         } };
         let listing = admin.aggregate([doc! { "$currentOp": {} }, own]);
         Ok(listing
@@ -198,25 +201,33 @@ impl Source {
     }
 }
 
-impl Changes {
+impl ChangeReader {
     /// The next step. If it is dropped before it is done, so must the stream be.
-    pub fn next<'a>(&'a mut self) -> Reply<'a, Step, ChangesError> {
+    pub fn next<'a>(&'a mut self) -> Reply<'a, ChangeStep, ChangeStreamError> {
         Box::pin(async move {
             let next = self.next_event().await;
             self.source
                 .mongo
-                .note(READING_CHANGES, next.as_ref().map(|_| ()));
-            let Some(event) = next.map_err(changes_error)? else {
+                .record_outcome(READ_CHANGES_OPERATION, next.as_ref().map(|_| ()));
+            let Some(event) = next.map_err(to_stream_error)? else {
                 let token = self.cursor.resume_token();
-                return Ok(token.map_or(Step::Nothing, |token| Step::Passed(Token(token))));
+                return Ok(token.map_or(ChangeStep::Idle, |token| {
+                    ChangeStep::Advanced(ResumePoint(token))
+                }));
             };
-            let token = Token(event.id);
+            let token = ResumePoint(event.id);
             Ok(match event.operation_type {
-                OperationType::Invalidate => Step::Ended(token),
-                _ if !self.source.watch.passes(event.full_document.as_ref()) => Step::Passed(token),
-                _ => Step::Change(Change {
+                OperationType::Invalidate => ChangeStep::Invalidated(token),
+                _ if !self
+                    .source
+                    .watch
+                    .matches_filter(event.full_document.as_ref()) =>
+                {
+                    ChangeStep::Advanced(token)
+                }
+                _ => ChangeStep::Change(ChangeEvent {
                     token,
-                    document: event.full_document.map(Row),
+                    document: event.full_document.map(ChangedDocument),
                 }),
             })
         })
@@ -226,9 +237,9 @@ impl Changes {
         &mut self,
     ) -> Result<Option<ChangeStreamEvent<RawDocumentBuf>>, MongoError> {
         let next = async { Ok(self.cursor.next_if_any().await?) };
-        let next = self.source.while_searching(next).await;
+        let next = self.source.wait_while_running(next).await;
         if let Some(time) = self.resumed_at.take_if(|_| is_token_not_found(&next)) {
-            self.cursor = self.source.open(Start::At(time)).await?;
+            self.cursor = self.source.open(StartPosition::At(time)).await?;
             return Ok(None);
         }
         if let Ok(event) = &next {
@@ -239,7 +250,7 @@ impl Changes {
     }
 }
 
-impl Token {
+impl ResumePoint {
     /// A text that is the same wherever and whenever the change is read.
     pub fn text(&self) -> String {
         let token = mongodb::bson::serialize_to_document(&self.0).unwrap_or_default();
@@ -259,15 +270,15 @@ impl Token {
     fn cluster_time(&self) -> Option<Timestamp> {
         let text = self.text();
         let digits = text.strip_prefix("82")?;
-        let word = |at: usize| u32::from_str_radix(digits.get(at..at + 8)?, 16).ok();
+        let hex_u32 = |at: usize| u32::from_str_radix(digits.get(at..at + 8)?, 16).ok();
         Some(Timestamp {
-            time: word(0)?,
-            increment: word(8)?,
+            time: hex_u32(0)?,
+            increment: hex_u32(8)?,
         })
     }
 }
 
-impl Row {
+impl ChangedDocument {
     /// The document as JSON, or these fields of it.
     pub fn json(&self, fields: &[String]) -> Option<String> {
         let mut text = String::new();
@@ -302,11 +313,11 @@ impl Row {
     }
 }
 
-fn changes_error(error: MongoError) -> ChangesError {
+fn to_stream_error(error: MongoError) -> ChangeStreamError {
     match error.code() {
-        Some(code) if GONE.contains(&code) => ChangesError::Gone,
-        Some(NO_REPLICA_SET) => ChangesError::Unsupported,
-        _ => ChangesError::Mongo(error),
+        Some(code) if HISTORY_LOST_CODES.contains(&code) => ChangeStreamError::HistoryLost,
+        Some(NO_REPLICA_SET_CODE) => ChangeStreamError::Unsupported,
+        _ => ChangeStreamError::Mongo(error),
     }
 }
 
@@ -314,12 +325,12 @@ fn changes_error(error: MongoError) -> ChangesError {
 mod tests {
     use super::*;
 
-    fn row(document: Document) -> Row {
-        Row(RawDocumentBuf::try_from(&document).unwrap())
+    fn row(document: Document) -> ChangedDocument {
+        ChangedDocument(RawDocumentBuf::try_from(&document).unwrap())
     }
 
     #[test]
-    fn fields_are_chosen_and_named_by_their_paths() {
+    fn projects_fields_and_resolves_paths() {
         let trade = row(doc! { "userId": "alice", "at": { "desk": 7 }, "price": 190.5, "x": "" });
         assert_eq!(
             trade.json(&["price".into(), "userId".into()]).unwrap(),

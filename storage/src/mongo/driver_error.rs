@@ -2,28 +2,28 @@
 
 use mongodb::error::{Error, ErrorKind, WriteFailure};
 
-use super::error::{MongoError, Said};
+use super::error::{ErrorDetail, MongoError};
 
 /// The server is going away or coming up.
-const RECOVERING: [i32; 5] = [91, 189, 11600, 11602, 13436];
+const RECOVERING_CODES: [i32; 5] = [91, 189, 11600, 11602, 13436];
 
 /// The server is no primary, or no longer.
-const NOT_PRIMARY: [i32; 3] = [10058, 10107, 13435];
+const NOT_PRIMARY_CODES: [i32; 3] = [10058, 10107, 13435];
 
 /// The user may not do it, or is not known.
-const UNAUTHORISED: [i32; 2] = [13, 18];
+const UNAUTHORIZED_CODES: [i32; 2] = [13, 18];
 
 /// A unique index has such a value already.
-const DUPLICATE: i32 = 11000;
+const DUPLICATE_KEY_CODE: i32 = 11000;
 
 impl From<Error> for MongoError {
     fn from(error: Error) -> Self {
-        let make = match (&*error.kind, code(&error)) {
-            (_, Some(code)) if UNAUTHORISED.contains(&code) => Self::Refused,
-            (_, Some(code)) if RECOVERING.contains(&code) => Self::Unreachable,
-            (_, Some(code)) if NOT_PRIMARY.contains(&code) => Self::Unreachable,
-            (_, Some(DUPLICATE)) => Self::Duplicate,
-            (ErrorKind::Authentication { .. }, _) => Self::Refused,
+        let variant = match (&*error.kind, code(&error)) {
+            (_, Some(code)) if UNAUTHORIZED_CODES.contains(&code) => Self::AccessDenied,
+            (_, Some(code)) if RECOVERING_CODES.contains(&code) => Self::Unreachable,
+            (_, Some(code)) if NOT_PRIMARY_CODES.contains(&code) => Self::Unreachable,
+            (_, Some(DUPLICATE_KEY_CODE)) => Self::Duplicate,
+            (ErrorKind::Authentication { .. }, _) => Self::AccessDenied,
             (
                 ErrorKind::Io(_)
                 | ErrorKind::ServerSelection { .. }
@@ -35,23 +35,23 @@ impl From<Error> for MongoError {
             (ErrorKind::Bson(_), _) => Self::Malformed,
             _ => Self::Failed,
         };
-        make(Said {
-            text: short(&error),
+        variant(ErrorDetail {
+            message: short_message(&error),
             code: code(&error),
         })
     }
 }
 
 /// What the driver says, without the servers' whole answers that it may quote at length.
-fn short(error: &Error) -> String {
-    const LONGEST: usize = 200;
+fn short_message(error: &Error) -> String {
+    const MAX_CHARS: usize = 200;
     if matches!(*error.kind, ErrorKind::InvalidTlsConfig { .. }) {
         // The parser's message may quote a private key.
         return "tlsCAFile or tlsCertificateKeyFile cannot be used; `tidings check` says more"
             .into();
     }
     let text = error.kind.to_string();
-    match text.char_indices().nth(LONGEST) {
+    match text.char_indices().nth(MAX_CHARS) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text,
     }

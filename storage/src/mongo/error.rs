@@ -9,57 +9,57 @@ use std::time::Duration;
 pub enum MongoError {
     /// No answer within the deadline.
     #[error("no answer within {0:?}")]
-    Deadline(Duration),
+    Timeout(Duration),
     /// Too many operations are under way, or were until the deadline. Nothing was done.
     #[error("too many operations are under way")]
     Busy,
     /// No server that could do it can be reached: it is away, or there is no primary just now.
     #[error("cannot be reached: {0}")]
-    Unreachable(Said),
+    Unreachable(ErrorDetail),
     /// The user is unknown, the password wrong, or a right is missing. Nothing was done.
     #[error("access was refused: {0}")]
-    Refused(Said),
+    AccessDenied(ErrorDetail),
     /// A document is not as it was expected. Nothing is wrong with MongoDB.
     #[error("a document cannot be read: {0}")]
-    Malformed(Said),
+    Malformed(ErrorDetail),
     /// A unique index has such a value already. Nothing is wrong with MongoDB.
     #[error("there is such a document already")]
-    Duplicate(Said),
+    Duplicate(ErrorDetail),
     /// Anything else that the server or the driver said.
     #[error("the operation failed: {0}")]
-    Failed(Said),
+    Failed(ErrorDetail),
 }
 
 /// What the server or the driver said.
 #[derive(Clone, Debug)]
-pub struct Said {
+pub struct ErrorDetail {
     /// The kind of error alone, and shortened: what the server answered may quote documents.
-    pub(super) text: String,
+    pub(super) message: String,
     /// The server's code, if it answered.
     pub(super) code: Option<i32>,
 }
 
-impl fmt::Display for Said {
+impl fmt::Display for ErrorDetail {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
+        f.write_str(&self.message)
     }
 }
 
 impl MongoError {
     /// Whether it says that MongoDB does not do its work, and trying again later is worth it.
-    pub fn is_trouble(&self) -> bool {
+    pub fn is_unhealthy(&self) -> bool {
         !matches!(self, Self::Busy | Self::Malformed(_) | Self::Duplicate(_))
     }
 
     /// The server's code for it, if it answered.
     pub fn code(&self) -> Option<i32> {
         match self {
-            Self::Deadline(_) | Self::Busy => None,
-            Self::Unreachable(said)
-            | Self::Refused(said)
-            | Self::Malformed(said)
-            | Self::Duplicate(said)
-            | Self::Failed(said) => said.code,
+            Self::Timeout(_) | Self::Busy => None,
+            Self::Unreachable(detail)
+            | Self::AccessDenied(detail)
+            | Self::Malformed(detail)
+            | Self::Duplicate(detail)
+            | Self::Failed(detail) => detail.code,
         }
     }
 }

@@ -3,14 +3,14 @@
 use mongodb::bson::oid::ObjectId;
 use mongodb::bson::{Bson, RawBsonRef};
 
-use super::FindValue;
+use super::FieldValue;
 
-impl FindValue {
+impl FieldValue {
     /// The values of which a field must equal one. Empty if no document can match.
     pub(super) fn alternatives(&self) -> Vec<Bson> {
         match self {
-            FindValue::Text(text) => vec![text.into()],
-            FindValue::Untyped(text) => {
+            FieldValue::String(text) => vec![text.into()],
+            FieldValue::Untyped(text) => {
                 // Only the text that the value itself is written as: `007` is not user 7.
                 let id = ObjectId::parse_str(text).ok();
                 let id = id.filter(|id| id.to_hex() == *text).map(Bson::from);
@@ -21,20 +21,20 @@ impl FindValue {
                     .flatten()
                     .collect()
             }
-            FindValue::ObjectId(text) => Vec::from_iter(ObjectId::parse_str(text).map(Bson::from)),
-            FindValue::Int(number) => vec![number.into()],
-            FindValue::Bool(truth) => vec![truth.into()],
+            FieldValue::ObjectId(text) => Vec::from_iter(ObjectId::parse_str(text).map(Bson::from)),
+            FieldValue::Int(number) => vec![number.into()],
+            FieldValue::Bool(flag) => vec![flag.into()],
         }
     }
 }
 
 /// Whether `value` has `wanted` at a path, as MongoDB's equality has it: an array matches by any
 /// item, a step may be an index, and numbers are compared whatever their types.
-pub(super) fn matches(value: RawBsonRef<'_>, path: Option<&str>, wanted: &Bson) -> bool {
+pub(super) fn matches(value: RawBsonRef<'_>, path: Option<&str>, expected: &Bson) -> bool {
     let Some(path) = path else {
         return match value {
-            RawBsonRef::Array(items) => items.into_iter().flatten().any(|it| equals(it, wanted)),
-            value => equals(value, wanted),
+            RawBsonRef::Array(items) => items.into_iter().flatten().any(|it| equals(it, expected)),
+            value => equals(value, expected),
         };
     };
     let (step, rest) = match path.split_once('.') {
@@ -44,7 +44,7 @@ pub(super) fn matches(value: RawBsonRef<'_>, path: Option<&str>, wanted: &Bson) 
     match value {
         RawBsonRef::Document(document) => {
             let field = document.get(step).ok().flatten();
-            field.is_some_and(|field| matches(field, rest, wanted))
+            field.is_some_and(|field| matches(field, rest, expected))
         }
         RawBsonRef::Array(items) => items
             .into_iter()
@@ -52,29 +52,30 @@ pub(super) fn matches(value: RawBsonRef<'_>, path: Option<&str>, wanted: &Bson) 
             .enumerate()
             .any(|(index, item)| {
                 let is_indexed = step == index.to_string()
-                    && rest.map_or_else(|| equals(item, wanted), |_| matches(item, rest, wanted));
-                is_indexed || item.as_document().is_some() && matches(item, Some(path), wanted)
+                    && rest
+                        .map_or_else(|| equals(item, expected), |_| matches(item, rest, expected));
+                is_indexed || item.as_document().is_some() && matches(item, Some(path), expected)
             }),
         _ => false,
     }
 }
 
-fn equals(value: RawBsonRef<'_>, wanted: &Bson) -> bool {
-    match (value, wanted) {
-        (RawBsonRef::String(text) | RawBsonRef::Symbol(text), Bson::String(wanted)) => {
-            text == wanted
+fn equals(value: RawBsonRef<'_>, expected: &Bson) -> bool {
+    match (value, expected) {
+        (RawBsonRef::String(text) | RawBsonRef::Symbol(text), Bson::String(expected)) => {
+            text == expected
         }
-        (RawBsonRef::ObjectId(id), Bson::ObjectId(wanted)) => id == *wanted,
-        (RawBsonRef::Boolean(truth), Bson::Boolean(wanted)) => truth == *wanted,
-        (RawBsonRef::Int32(number), Bson::Int64(wanted)) => i64::from(number) == *wanted,
-        (RawBsonRef::Int64(number), Bson::Int64(wanted)) => number == *wanted,
-        (RawBsonRef::Double(number), Bson::Int64(wanted)) => {
-            number.fract() == 0.0 && number as i128 == i128::from(*wanted)
+        (RawBsonRef::ObjectId(id), Bson::ObjectId(expected)) => id == *expected,
+        (RawBsonRef::Boolean(flag), Bson::Boolean(expected)) => flag == *expected,
+        (RawBsonRef::Int32(number), Bson::Int64(expected)) => i64::from(number) == *expected,
+        (RawBsonRef::Int64(number), Bson::Int64(expected)) => number == *expected,
+        (RawBsonRef::Double(number), Bson::Int64(expected)) => {
+            number.fract() == 0.0 && number as i128 == i128::from(*expected)
         }
-        (RawBsonRef::Decimal128(number), Bson::Int64(wanted)) => {
+        (RawBsonRef::Decimal128(number), Bson::Int64(expected)) => {
             let text = number.to_string();
             let (whole, fraction) = text.split_once('.').unwrap_or((&text, ""));
-            whole.parse() == Ok(*wanted) && fraction.bytes().all(|digit| digit == b'0')
+            whole.parse() == Ok(*expected) && fraction.bytes().all(|digit| digit == b'0')
         }
         _ => false,
     }
@@ -85,8 +86,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_untyped_value_is_also_the_id_or_number_that_it_spells() {
-        let count = |text: &str| FindValue::Untyped(text.into()).alternatives().len();
+    fn untyped_value_also_matches_object_id_and_integer() {
+        let count = |text: &str| FieldValue::Untyped(text.into()).alternatives().len();
         assert_eq!(["alice", "42", "042", "+42"].map(count), [1, 2, 1, 1]);
         let ids = ["65f0c0ffee65f0c0ffee65f0", "65F0C0FFEE65F0C0FFEE65F0"];
         assert_eq!(ids.map(count), [2, 1]);

@@ -6,12 +6,12 @@ use futures_util::TryStreamExt;
 use mongodb::bson::{Bson, Document, RawBsonRef, RawDocumentBuf, doc};
 use mongodb::options::ReadConcern;
 
-use super::{Find, FindError, Mongo, MongoError, Reply, to_json, primary};
+use super::{FindError, FindQuery, Mongo, MongoError, Reply, primary, to_json};
 
 /// The newest documents, which are looked at for a field. Older ones may be of another form.
-const SAMPLE: i64 = 100;
+const SAMPLE_SIZE: i64 = 100;
 
-impl Find {
+impl FindQuery {
     /// The filter as MongoDB takes it; none if no document can match.
     fn query(&self) -> Option<Document> {
         let mut query = Document::new();
@@ -40,11 +40,11 @@ impl Find {
 }
 
 /// Fields in the order that they are given, each with whether it descends, as MongoDB takes them.
-pub(super) fn order(fields: &[(String, bool)]) -> Document {
-    let order = |descends: bool| Bson::Int32(if descends { -1 } else { 1 });
+pub(super) fn sort_document(fields: &[(String, bool)]) -> Document {
+    let sort_order = |descends: bool| Bson::Int32(if descends { -1 } else { 1 });
     let fields = fields.iter();
     fields
-        .map(|(field, descends)| (field.clone(), order(*descends)))
+        .map(|(field, descends)| (field.clone(), sort_order(*descends)))
         .collect()
 }
 
@@ -53,12 +53,12 @@ impl Mongo {
     /// among them.
     pub fn find<'a>(
         &'a self,
-        what: &'static str,
-        find: &'a Find,
+        operation: &'static str,
+        find: &'a FindQuery,
     ) -> Reply<'a, Vec<String>, FindError> {
         Box::pin(async move {
-            let found = self.find_raw(what, find).await?;
-            let mut texts = Vec::with_capacity(found.len());
+            let found = self.find_raw(operation, find).await?;
+            let mut strings = Vec::with_capacity(found.len());
             let mut bytes = 0;
             for document in &found {
                 let mut text = String::new();
@@ -68,28 +68,28 @@ impl Mongo {
                 if bytes > find.max_bytes {
                     return Err(FindError::TooLarge(find.max_bytes));
                 }
-                texts.push(text);
+                strings.push(text);
             }
-            Ok(texts)
+            Ok(strings)
         })
     }
 
     /// Reads the texts that stand in a field of documents, each once, in order: of the field itself,
     /// or of the items of a list, at any step of its path.
-    pub fn texts<'a>(
+    pub fn find_strings<'a>(
         &'a self,
-        what: &'static str,
-        find: &'a Find,
+        operation: &'static str,
+        find: &'a FindQuery,
         path: &'a str,
     ) -> Reply<'a, Vec<String>, FindError> {
         Box::pin(async move {
-            let mut texts = Vec::new();
-            for document in self.find_raw(what, find).await? {
-                to_json::collect_texts(RawBsonRef::Document(&document), path, &mut texts);
+            let mut strings = Vec::new();
+            for document in self.find_raw(operation, find).await? {
+                to_json::collect_strings(RawBsonRef::Document(&document), path, &mut strings);
             }
             let mut seen = HashSet::new();
-            texts.retain(|text| seen.insert(text.clone()));
-            Ok(texts)
+            strings.retain(|text| seen.insert(text.clone()));
+            Ok(strings)
         })
     }
 
@@ -101,38 +101,38 @@ impl Mongo {
         field: &'a str,
         types: &[&str],
     ) -> Reply<'a, bool> {
-        let wanted = match types {
+        let condition = match types {
             [] => doc! { "$exists": true },
             types => doc! { "$type": types },
         };
-        let doing = self.run("look at a few documents", move |database| async move {
-            let steps = [
+        let operation = self.run("look at a few documents", move |database| async move {
+            let pipeline = [
                 doc! { "$sort": { "_id": -1 } },
-                doc! { "$limit": SAMPLE },
-                doc! { "$match": { field: wanted } },
+                doc! { "$limit": SAMPLE_SIZE },
+                doc! { "$match": { field: condition } },
                 doc! { "$limit": 1 },
             ];
             let documents = database.collection::<Document>(collection);
-            documents.aggregate(steps).await?.advance().await
+            documents.aggregate(pipeline).await?.advance().await
         });
-        Box::pin(doing)
+        Box::pin(operation)
     }
 
     async fn find_raw(
         &self,
-        what: &'static str,
-        find: &Find,
+        operation: &'static str,
+        find: &FindQuery,
     ) -> Result<Vec<RawDocumentBuf>, FindError> {
         let Some(query) = find.query() else {
             return Ok(Vec::new());
         };
         // JSON is rarely shorter than half of what it is made of.
         let raw_limit = find.max_bytes.saturating_mul(4);
-        let found = self.run(what, |database| async move {
+        let found = self.run(operation, |database| async move {
             let collection = database.collection::<RawDocumentBuf>(&find.collection);
             let mut cursor = collection
                 .find(query)
-                .sort(order(&find.sort))
+                .sort(sort_document(&find.sort))
                 .limit(i64::from(find.limit))
                 .selection_criteria(primary())
                 .read_concern(ReadConcern::local())
@@ -157,16 +157,19 @@ impl Mongo {
 
 #[cfg(test)]
 mod tests {
-    use super::super::FindValue;
+    use super::super::FieldValue;
     use super::*;
 
     #[test]
-    fn what_is_asked_for_are_values_and_nothing_else() {
-        let mut find = Find {
+    fn filter_values_are_never_operators() {
+        let mut find = FindQuery {
             collection: "trades".into(),
             filter: vec![
-                ("userId".into(), FindValue::Text(r#"{"$ne": null}"#.into())),
-                ("open".into(), FindValue::Bool(true)),
+                (
+                    "userId".into(),
+                    FieldValue::String(r#"{"$ne": null}"#.into()),
+                ),
+                ("open".into(), FieldValue::Bool(true)),
             ],
             fields: vec!["symbol".into()],
             sort: vec![("at".into(), true), ("_id".into(), false)],
@@ -176,10 +179,10 @@ mod tests {
         let expected = doc! { "userId": "{\"$ne\": null}", "open": true };
         assert_eq!(find.query().unwrap(), expected);
         assert_eq!(find.projection().unwrap(), doc! { "symbol": 1, "_id": 0 });
-        assert_eq!(order(&find.sort), doc! { "at": -1, "_id": 1 });
+        assert_eq!(sort_document(&find.sort), doc! { "at": -1, "_id": 1 });
         find.fields = vec!["_id".into()];
         assert_eq!(find.projection().unwrap(), doc! { "_id": 1 });
-        find.filter = vec![("owner".into(), FindValue::ObjectId("no id".into()))];
+        find.filter = vec![("owner".into(), FieldValue::ObjectId("no id".into()))];
         assert_eq!(find.query(), None, "it can be nobody's");
     }
 }

@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 
 /// A kind of operation that failed and was not tried again for so long says nothing any more, once
 /// MongoDB answers otherwise.
-const STALE_MS: u64 = 15_000;
+const FAILURE_TTL_MS: u64 = 15_000;
 
 /// What is known of MongoDB.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MongoHealth {
     /// Nothing yet.
-    Untried,
+    Unknown,
     /// What was tried last worked.
     Up,
     /// Something does not work.
@@ -21,60 +21,65 @@ pub enum MongoHealth {
         /// Since when, unix milliseconds.
         since_ms: u64,
         /// What, and what was said; no secrets.
-        why: String,
+        reason: String,
     },
 }
 
 /// The kinds of operation that fail.
 #[derive(Default)]
-pub(super) struct Ledger {
-    failing: BTreeMap<&'static str, Failing>,
+pub(super) struct HealthTracker {
+    failing: BTreeMap<&'static str, Failure>,
     tried: bool,
 }
 
-struct Failing {
+struct Failure {
     since_ms: u64,
     last_ms: u64,
-    why: String,
+    reason: String,
 }
 
-impl Ledger {
+impl HealthTracker {
     /// Something worked. Says whether that makes all well, or is the first to be known.
-    pub(super) fn worked(&mut self, what: &str) -> bool {
+    pub(super) fn record_success(&mut self, operation: &str) -> bool {
         let first = !std::mem::replace(&mut self.tried, true);
-        let was_last = self.failing.remove(what).is_some() && self.failing.is_empty();
+        let was_last = self.failing.remove(operation).is_some() && self.failing.is_empty();
         first || was_last
     }
 
     /// Something failed. Says whether all was well before.
-    pub(super) fn failed(&mut self, what: &'static str, why: &str, now_ms: u64) -> bool {
+    pub(super) fn record_failure(
+        &mut self,
+        operation: &'static str,
+        reason: &str,
+        now_ms: u64,
+    ) -> bool {
         self.tried = true;
-        let was_well = self.failing.is_empty();
-        let failing = self.failing.entry(what).or_insert(Failing {
+        let was_healthy = self.failing.is_empty();
+        let failing = self.failing.entry(operation).or_insert(Failure {
             since_ms: now_ms,
             last_ms: now_ms,
-            why: String::new(),
+            reason: String::new(),
         });
         failing.last_ms = now_ms;
-        why.clone_into(&mut failing.why);
-        was_well
+        reason.clone_into(&mut failing.reason);
+        was_healthy
     }
 
     /// MongoDB answers: what failed long ago may work too.
-    pub(super) fn is_there(&mut self, now_ms: u64) {
+    pub(super) fn expire_stale_failures(&mut self, now_ms: u64) {
         self.failing
-            .retain(|_, failing| now_ms.saturating_sub(failing.last_ms) < STALE_MS);
+            .retain(|_, failing| now_ms.saturating_sub(failing.last_ms) < FAILURE_TTL_MS);
     }
 
     pub(super) fn health(&self) -> MongoHealth {
         let oldest = self.failing.iter().min_by_key(|(_, it)| it.since_ms);
         match oldest {
-            Some((what, failing)) => MongoHealth::Degraded {
+            Some((operation, failing)) => MongoHealth::Degraded {
                 since_ms: failing.since_ms,
-                why: format!("{what}: {}", failing.why),
+                reason: format!("{operation}: {}", failing.reason),
             },
             None if self.tried => MongoHealth::Up,
-            None => MongoHealth::Untried,
+            None => MongoHealth::Unknown,
         }
     }
 }
@@ -83,35 +88,38 @@ impl Ledger {
 mod tests {
     use super::*;
 
-    fn degraded(since_ms: u64, why: &str) -> MongoHealth {
-        let why = why.to_owned();
-        MongoHealth::Degraded { since_ms, why }
+    fn degraded(since_ms: u64, reason: &str) -> MongoHealth {
+        let reason = reason.to_owned();
+        MongoHealth::Degraded { since_ms, reason }
     }
 
     #[test]
-    fn is_degraded_since_the_first_of_what_still_fails() {
-        let mut ledger = Ledger::default();
-        assert_eq!(ledger.health(), MongoHealth::Untried);
-        assert!(ledger.worked("ping"), "it is the first to be known");
-        assert!(ledger.failed("find", "gone", 5));
-        assert!(!ledger.failed("find", "still gone", 9));
-        assert!(!ledger.failed("ping", "gone", 7));
-        assert_eq!(ledger.health(), degraded(5, "find: still gone"));
-        assert!(!ledger.worked("find"), "pings still fail");
-        assert_eq!(ledger.health(), degraded(7, "ping: gone"));
-        assert!(ledger.worked("ping"));
-        assert_eq!(ledger.health(), MongoHealth::Up);
-        assert!(!ledger.worked("ping"));
+    fn degraded_since_oldest_ongoing_failure() {
+        let mut tracker = HealthTracker::default();
+        assert_eq!(tracker.health(), MongoHealth::Unknown);
+        assert!(
+            tracker.record_success("ping"),
+            "it is the first to be known"
+        );
+        assert!(tracker.record_failure("find", "gone", 5));
+        assert!(!tracker.record_failure("find", "still gone", 9));
+        assert!(!tracker.record_failure("ping", "gone", 7));
+        assert_eq!(tracker.health(), degraded(5, "find: still gone"));
+        assert!(!tracker.record_success("find"), "pings still fail");
+        assert_eq!(tracker.health(), degraded(7, "ping: gone"));
+        assert!(tracker.record_success("ping"));
+        assert_eq!(tracker.health(), MongoHealth::Up);
+        assert!(!tracker.record_success("ping"));
     }
 
     #[test]
-    fn what_is_not_tried_again_is_forgotten_once_pings_are_answered() {
-        let mut ledger = Ledger::default();
-        ledger.failed("find", "gone", 1000);
-        ledger.worked("ping");
-        ledger.is_there(1000 + STALE_MS - 1);
-        assert_eq!(ledger.health(), degraded(1000, "find: gone"));
-        ledger.is_there(1000 + STALE_MS);
-        assert_eq!(ledger.health(), MongoHealth::Up);
+    fn stale_failures_expire_once_pings_succeed() {
+        let mut tracker = HealthTracker::default();
+        tracker.record_failure("find", "gone", 1000);
+        tracker.record_success("ping");
+        tracker.expire_stale_failures(1000 + FAILURE_TTL_MS - 1);
+        assert_eq!(tracker.health(), degraded(1000, "find: gone"));
+        tracker.expire_stale_failures(1000 + FAILURE_TTL_MS);
+        assert_eq!(tracker.health(), MongoHealth::Up);
     }
 }

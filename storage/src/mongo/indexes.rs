@@ -7,16 +7,16 @@ use mongodb::IndexModel;
 use mongodb::bson::{Bson, Document, doc};
 use mongodb::options::WriteConcern;
 
-use super::{Index, Mongo, Reply, find::order, within};
+use super::{Index, Mongo, Reply, find::sort_document, with_timeout};
 
 /// The collection that says what was done.
-const MIGRATIONS: &str = "tidings_migrations";
+const MIGRATIONS_COLLECTION: &str = "tidings_migrations";
 
 /// How long an index of a large collection may take.
-const BUILDING: Duration = Duration::from_secs(60 * 60);
+const INDEX_BUILD_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 /// There is no such collection.
-const NO_COLLECTION: i32 = 26;
+const NAMESPACE_NOT_FOUND_CODE: i32 = 26;
 
 impl Mongo {
     /// The indexes of a collection; none if it is not there.
@@ -28,43 +28,45 @@ impl Mongo {
                 models.try_collect::<Vec<_>>().await
             });
             match listed.await {
-                Ok(models) => Ok(models.into_iter().map(read).collect()),
-                Err(error) if error.code() == Some(NO_COLLECTION) => Ok(Vec::new()),
+                Ok(models) => Ok(models.into_iter().map(index_from_model).collect()),
+                Err(error) if error.code() == Some(NAMESPACE_NOT_FOUND_CODE) => Ok(Vec::new()),
                 Err(error) => Err(error),
             }
         })
     }
 
     /// Makes an index, and the collection if need be. Waits as long as it takes, within an hour.
-    pub fn make_index<'a>(&'a self, collection: &'a str, wish: &'a Index) -> Reply<'a, ()> {
+    pub fn create_index<'a>(&'a self, collection: &'a str, index: &'a Index) -> Reply<'a, ()> {
         Box::pin(async move {
-            let model = IndexModel::builder().keys(order(&wish.keys)).build();
+            let model = IndexModel::builder()
+                .keys(sort_document(&index.keys))
+                .build();
             let database = self.database().await?;
-            let making = async {
+            let build = async {
                 let collection = database.collection::<Document>(collection);
-                let made = collection
+                let created = collection
                     .create_index(model)
                     .write_concern(WriteConcern::majority());
-                Ok(made.await.map(drop)?)
+                Ok(created.await.map(drop)?)
             };
-            within(BUILDING, making).await
+            with_timeout(INDEX_BUILD_TIMEOUT, build).await
         })
     }
 
     /// The version up to which a database was seen to; 0 if it never was.
-    pub fn migrated(&self) -> Reply<'_, i64> {
-        let doing = self.run("read what was migrated", |database| async move {
-            let rows = database.collection::<Document>(MIGRATIONS);
+    pub fn schema_version(&self) -> Reply<'_, i64> {
+        let operation = self.run("read what was migrated", |database| async move {
+            let rows = database.collection::<Document>(MIGRATIONS_COLLECTION);
             let row = rows.find_one(doc! { "_id": "schema" }).await?;
             Ok(row.map_or(0, |row| row.get_i64("version").unwrap_or(0)))
         });
-        Box::pin(doing)
+        Box::pin(operation)
     }
 
     /// Writes that version down.
-    pub fn set_migrated<'a>(&'a self, version: i64, by: &'a str) -> Reply<'a, ()> {
-        let doing = self.run("write what was migrated", move |database| async move {
-            let rows = database.collection::<Document>(MIGRATIONS);
+    pub fn set_schema_version<'a>(&'a self, version: i64, by: &'a str) -> Reply<'a, ()> {
+        let operation = self.run("write what was migrated", move |database| async move {
+            let rows = database.collection::<Document>(MIGRATIONS_COLLECTION);
             let change = doc! {
                 "$max": { "version": version }, "$set": { "by": by }, "$currentDate": { "at": true },
             };
@@ -74,11 +76,11 @@ impl Mongo {
                 .write_concern(WriteConcern::majority());
             written.await.map(drop)
         });
-        Box::pin(doing)
+        Box::pin(operation)
     }
 }
 
-fn read(model: IndexModel) -> Index {
+fn index_from_model(model: IndexModel) -> Index {
     let descends = |order: &Bson| {
         let number = order.as_i32().map(f64::from).or(order.as_f64());
         number

@@ -6,17 +6,17 @@ use mongodb::change_stream::event::ResumeToken;
 use mongodb::options::{ReturnDocument, WriteConcern};
 use serde::{Deserialize, Serialize};
 
-use super::{LEASES, LeaseKeep, LeaseRow, Mongo, Reply, primary};
+use super::{LEASES_COLLECTION, LeaseDocument, LeaseUpdate, Mongo, Reply, primary};
 
 /// A place in a stream of changes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Token(pub(super) ResumeToken);
+pub struct ResumePoint(pub(super) ResumeToken);
 
 impl Mongo {
     /// Reads a stream's document; makes it if there is none.
-    pub fn lease<'a>(&'a self, stream: &'a str) -> Reply<'a, LeaseRow> {
-        let doing = self.run_first("look who reads a stream", move |database| async move {
-            let rows = database.collection::<LeaseRow>(LEASES);
+    pub fn read_lease<'a>(&'a self, stream: &'a str) -> Reply<'a, LeaseDocument> {
+        let operation = self.run_priority("look who reads a stream", move |database| async move {
+            let rows = database.collection::<LeaseDocument>(LEASES_COLLECTION);
             let find = rows.find_one(doc! { "_id": stream });
             if let Some(row) = find.selection_criteria(primary()).await? {
                 return Ok(row);
@@ -24,55 +24,56 @@ impl Mongo {
             let new = doc! {
                 "fence": 0_i64, "beat": 0_i64, "holder": "", "free": true, "done": 0_i64, "lost": 0_i64,
             };
-            let made = rows
+            let created = rows
                 .find_one_and_update(doc! { "_id": stream }, doc! { "$setOnInsert": new })
                 .upsert(true)
                 .return_document(ReturnDocument::After)
                 .write_concern(WriteConcern::majority());
-            made.await?
+            created.await?
                 .ok_or_else(|| mongodb::error::Error::custom("an upsert gave no document"))
         });
-        Box::pin(doing)
+        Box::pin(operation)
     }
 
     /// Takes a stream if its document has this fence and beat; nothing if it has not.
     pub fn claim_lease<'a>(
         &'a self,
         stream: &'a str,
-        (fence, beat): (i64, i64),
+        (fence, renewals): (i64, i64),
         holder: &'a str,
-    ) -> Reply<'a, Option<LeaseRow>> {
-        let doing = self.run_first("take a stream", move |database| async move {
-            let rows = database.collection::<LeaseRow>(LEASES);
-            let was = doc! { "_id": stream, "fence": fence, "beat": beat };
-            let taken = doc! {
+    ) -> Reply<'a, Option<LeaseDocument>> {
+        let operation = self.run_priority("take a stream", move |database| async move {
+            let rows = database.collection::<LeaseDocument>(LEASES_COLLECTION);
+            let expected = doc! { "_id": stream, "fence": fence, "beat": renewals };
+            let update = doc! {
                 "$inc": { "fence": 1_i64, "beat": 1_i64 },
                 "$set": { "holder": holder, "free": false },
                 "$currentDate": { "takenAt": true },
             };
-            rows.find_one_and_update(was, taken)
+            rows.find_one_and_update(expected, update)
                 .return_document(ReturnDocument::After)
                 .write_concern(WriteConcern::majority())
                 .await
         });
-        Box::pin(doing)
+        Box::pin(operation)
     }
 
     /// Writes a stream's document, if it was not taken since; false if it was.
-    pub fn keep_lease<'a>(&'a self, stream: &'a str, keep: LeaseKeep) -> Reply<'a, bool> {
-        let doing = self.run_first("keep a stream", move |database| async move {
-            let rows = database.collection::<Document>(LEASES);
-            let own = doc! { "_id": stream, "fence": keep.fence, "done": { "$lte": keep.done } };
-            let mut set = doc! { "done": keep.done, "free": keep.free };
-            if let Some(token) = &keep.token {
+    pub fn renew_lease<'a>(&'a self, stream: &'a str, renewal: LeaseUpdate) -> Reply<'a, bool> {
+        let operation = self.run_priority("keep a stream", move |database| async move {
+            let rows = database.collection::<Document>(LEASES_COLLECTION);
+            let own =
+                doc! { "_id": stream, "fence": renewal.fence, "done": { "$lte": renewal.done } };
+            let mut set = doc! { "done": renewal.done, "free": renewal.free };
+            if let Some(token) = &renewal.token {
                 set.insert("token", mongodb::bson::serialize_to_bson(token)?);
             }
             let mut now = doc! { "at": true };
-            if keep.lost > 0 {
+            if renewal.lost > 0 {
                 now.insert("lostAt", true);
             }
             let change = doc! {
-                "$inc": { "beat": 1_i64, "lost": keep.lost },
+                "$inc": { "beat": 1_i64, "lost": renewal.lost },
                 "$set": set,
                 "$currentDate": now,
             };
@@ -81,6 +82,6 @@ impl Mongo {
                 .write_concern(WriteConcern::majority());
             Ok(written.await?.matched_count == 1)
         });
-        Box::pin(doing)
+        Box::pin(operation)
     }
 }

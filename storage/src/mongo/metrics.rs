@@ -4,11 +4,11 @@ use super::MongoError;
 
 /// Operations by how they ended, and how many have not.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct MongoFigures {
+pub struct MongoMetrics {
     /// Answered, also where a document could not be read or was there already.
     pub answered: u64,
     /// Not answered within the deadline.
-    pub late: u64,
+    pub timed_out: u64,
     /// No server could be reached.
     pub unreachable: u64,
     /// Access was refused.
@@ -18,16 +18,16 @@ pub struct MongoFigures {
     /// Not begun, as too many were under way.
     pub busy: u64,
     /// Under way now.
-    pub under_way: usize,
+    pub in_flight: usize,
 }
 
-impl MongoFigures {
+impl MongoMetrics {
     pub(super) fn count(&mut self, outcome: Result<(), &MongoError>) {
         *match outcome {
             Ok(()) | Err(MongoError::Malformed(_) | MongoError::Duplicate(_)) => &mut self.answered,
-            Err(MongoError::Deadline(_)) => &mut self.late,
+            Err(MongoError::Timeout(_)) => &mut self.timed_out,
             Err(MongoError::Unreachable(_)) => &mut self.unreachable,
-            Err(MongoError::Refused(_)) => &mut self.refused,
+            Err(MongoError::AccessDenied(_)) => &mut self.refused,
             Err(MongoError::Failed(_)) => &mut self.failed,
             Err(MongoError::Busy) => &mut self.busy,
         } += 1;

@@ -17,26 +17,29 @@ use crate::json;
 
 pub use cipher::Cipher;
 pub use format::{
-    DocumentId, FieldPath, FormError, Glimpse, Malformed, SessionFormat, StoredSession,
+    DocumentIdTemplate, FieldPath, FormatError, MalformedSession, SessionFormat, SessionSummary,
+    StoredSession,
 };
 
-impl Glimpse {
+impl SessionSummary {
     /// Looks at a session's document.
-    pub(super) fn of(document: &RawDocument) -> Self {
+    pub(super) fn from_document(document: &RawDocument) -> Self {
         Self {
-            content: content(document).ok(),
+            content_hash: content_hash(document).ok(),
             expires_ms: expires_ms(document).ok(),
         }
     }
 }
 
 /// Tells one content of a session from another: a digest of the stored field `session`.
-fn content(document: &RawDocument) -> Result<u64, Malformed> {
-    let session = document.get("session").map_err(|_| Malformed::Bson)?;
+fn content_hash(document: &RawDocument) -> Result<u64, MalformedSession> {
+    let session = document
+        .get("session")
+        .map_err(|_| MalformedSession::Bson)?;
     let bytes = match session {
         Some(RawBsonRef::String(text)) => text.as_bytes(),
         Some(RawBsonRef::Document(session)) => session.as_bytes(),
-        _ => return Err(Malformed::Session),
+        _ => return Err(MalformedSession::Session),
     };
     let hash = Sha256::digest(bytes);
     let first = hash.first_chunk().expect("a SHA-256 digest has 32 bytes");
@@ -44,11 +47,14 @@ fn content(document: &RawDocument) -> Result<u64, Malformed> {
 }
 
 /// From when on a session is no longer valid.
-fn expires_ms(document: &RawDocument) -> Result<u64, Malformed> {
-    match document.get("expires").map_err(|_| Malformed::Bson)? {
+fn expires_ms(document: &RawDocument) -> Result<u64, MalformedSession> {
+    match document
+        .get("expires")
+        .map_err(|_| MalformedSession::Bson)?
+    {
         Some(RawBsonRef::DateTime(at)) => Ok(at.timestamp_millis().max(0).unsigned_abs()),
         None | Some(RawBsonRef::Null) => Ok(u64::MAX),
-        Some(_) => Err(Malformed::Expires),
+        Some(_) => Err(MalformedSession::Expires),
     }
 }
 
@@ -59,92 +65,104 @@ impl SessionFormat {
     }
 
     /// Takes a session's document apart.
-    pub fn read(&self, document: &RawDocument) -> Result<StoredSession, Malformed> {
+    pub fn parse(&self, document: &RawDocument) -> Result<StoredSession, MalformedSession> {
         let expires_ms = expires_ms(document)?;
-        let content = content(document)?;
-        let user = match document.get("session").map_err(|_| Malformed::Bson)? {
+        let content_hash = content_hash(document)?;
+        let user = match document
+            .get("session")
+            .map_err(|_| MalformedSession::Bson)?
+        {
             Some(RawBsonRef::String(text)) => self.user_in_text(text)?,
             Some(RawBsonRef::Document(session)) => user_in_bson(session, &self.user_field)?,
-            _ => return Err(Malformed::Session),
+            _ => return Err(MalformedSession::Session),
         };
         Ok(StoredSession {
             user,
             expires_ms,
-            content,
+            content_hash,
         })
     }
 
-    fn user_in_text(&self, text: &str) -> Result<Option<String>, Malformed> {
+    fn user_in_text(&self, text: &str) -> Result<Option<String>, MalformedSession> {
         let user = |session: &str| user_in_json(session, &self.user_field);
         let is_json = serde_json::from_str::<IgnoredAny>(text).is_ok();
         match (is_json, &self.cipher) {
             // Sessions that were stored before an application began to encrypt are still about.
             (true, _) if text.trim_ascii_start().starts_with('{') => user(text),
-            (_, None) => Err(Malformed::Json),
+            (_, None) => Err(MalformedSession::Json),
             // JSON of an encrypted text, as connect-mongo 3 wrote it.
-            (true, Some(_)) => Err(Malformed::Cipher),
+            (true, Some(_)) => Err(MalformedSession::Cipher),
             (false, Some(cipher)) => {
-                let clear = cipher.open(text).ok_or(Malformed::Cipher)?;
+                let plaintext = cipher.decrypt(text).ok_or(MalformedSession::Cipher)?;
                 // The older form writes JSON of the JSON; since kruptein 3.4 with its type beside it.
-                let [of, value] = json::members(&clear, ["type", "value"])
-                    .map_err(|_| Malformed::Json)?
-                    .map(|member| member.and_then(inner));
+                let [of, value] = json::members(&plaintext, ["type", "value"])
+                    .map_err(|_| MalformedSession::Json)?
+                    .map(|member| member.and_then(string_member));
                 let value = value.filter(|_| of.as_deref() == Some("string"));
-                user(&value.or_else(|| inner_text(&clear)).unwrap_or(clear))
+                user(
+                    &value
+                        .or_else(|| parse_json_string(&plaintext))
+                        .unwrap_or(plaintext),
+                )
             }
         }
     }
 }
 
 /// Only the id itself has to be text that can be held here.
-fn user_in_json(session: &str, path: &FieldPath) -> Result<Option<String>, Malformed> {
+fn user_in_json(session: &str, path: &FieldPath) -> Result<Option<String>, MalformedSession> {
     let mut at = session;
     for name in &path.0 {
-        let [found] = json::members(at, [name.as_str()]).map_err(|_| Malformed::Json)?;
+        let [found] = json::members(at, [name.as_str()]).map_err(|_| MalformedSession::Json)?;
         let Some(found) = found else {
             return Ok(None);
         };
         at = found.get();
     }
-    let id = match serde_json::from_str(at).map_err(|_| Malformed::User)? {
+    let id = match serde_json::from_str(at).map_err(|_| MalformedSession::User)? {
         Value::Null => return Ok(None),
         Value::String(id) => id,
         Value::Number(id) if !id.is_f64() => id.to_string(),
         // An ObjectId in MongoDB's extended JSON.
         Value::Object(id) if id.len() == 1 => match id.get("$oid") {
             Some(Value::String(id)) => id.clone(),
-            _ => return Err(Malformed::User),
+            _ => return Err(MalformedSession::User),
         },
-        _ => return Err(Malformed::User),
+        _ => return Err(MalformedSession::User),
     };
     Ok(Some(id).filter(|id| !id.is_empty()))
 }
 
-fn user_in_bson(session: &RawDocument, path: &FieldPath) -> Result<Option<String>, Malformed> {
+fn user_in_bson(
+    session: &RawDocument,
+    path: &FieldPath,
+) -> Result<Option<String>, MalformedSession> {
     let mut at = Some(RawBsonRef::Document(session));
     for name in &path.0 {
         at = match at {
-            Some(RawBsonRef::Document(inner)) => inner.get(name).map_err(|_| Malformed::Bson)?,
+            Some(RawBsonRef::Document(inner)) => {
+                inner.get(name).map_err(|_| MalformedSession::Bson)?
+            }
             _ => None,
         };
     }
     let id = match at {
         None | Some(RawBsonRef::Null) => return Ok(None),
-        Some(RawBsonRef::Boolean(_) | RawBsonRef::Binary(_)) => return Err(Malformed::User),
+        Some(RawBsonRef::Boolean(_) | RawBsonRef::Binary(_)) => return Err(MalformedSession::User),
         // Beyond this, two users could have one number.
-        Some(RawBsonRef::Double(id)) if id.abs() >= 9e15 => return Err(Malformed::User),
+        Some(RawBsonRef::Double(id)) if id.abs() >= 9e15 => return Err(MalformedSession::User),
         // Doubles too: JavaScript has no other numbers, and its drivers store large ones so.
-        Some(id) => to_json::text(id).ok_or(Malformed::User)?,
+        Some(id) => to_json::text(id).ok_or(MalformedSession::User)?,
     };
     Ok(Some(id).filter(|id| !id.is_empty()))
 }
 
 /// What a member says if it is a text.
-fn inner(member: &RawValue) -> Option<String> {
-    inner_text(member.get())
+fn string_member(member: &RawValue) -> Option<String> {
+    parse_json_string(member.get())
 }
 
-fn inner_text(json: &str) -> Option<String> {
+fn parse_json_string(json: &str) -> Option<String> {
     serde_json::from_str(json).ok()
 }
 

@@ -9,23 +9,24 @@ use mongodb::bson::{Bson, Document, doc};
 use mongodb::change_stream::ChangeStream;
 use mongodb::change_stream::event::{ChangeStreamEvent, OperationType, UpdateDescription};
 
-use super::session::{Glimpse, Malformed, SessionFormat, StoredSession};
+use super::session::{MalformedSession, SessionFormat, SessionSummary, StoredSession};
 use super::{
-    Mongo, MongoError, ReadError, Reply, SessionChange, Token, WatchError, primary, within,
+    Mongo, MongoError, MongoSessionError, Reply, ResumePoint, SessionChange, SessionWatchError,
+    primary, with_timeout,
 };
 
 /// What reading one session is called in health.
-const READ: &str = "read a session";
+const READ_SESSION_OPERATION: &str = "read a session";
 
 /// How long the server keeps a question for changes open while there are none.
-const AWAIT: Duration = Duration::from_secs(1);
+const MAX_AWAIT_TIME: Duration = Duration::from_secs(1);
 
 /// The server cannot tell of changes: it is no replica set.
-const NO_REPLICA_SET: i32 = 40573;
+const NO_REPLICA_SET_CODE: i32 = 40573;
 
 /// The place to go on from is not known any more, is no place, or the change after it is larger than
 /// MongoDB can tell.
-const LOST: [i32; 5] = [260, 280, 286, 10334, 50811];
+const HISTORY_LOST_CODES: [i32; 5] = [260, 280, 286, 10334, 50811];
 
 /// An application's sessions; a cheap handle.
 #[derive(Clone)]
@@ -56,58 +57,64 @@ impl MongoSessions {
     }
 
     /// The session whose document has this `_id`: one read by the index that every collection has.
-    pub fn one<'a>(&'a self, id: &'a str) -> Reply<'a, Option<StoredSession>, ReadError> {
+    pub fn read_session<'a>(
+        &'a self,
+        id: &'a str,
+    ) -> Reply<'a, Option<StoredSession>, MongoSessionError> {
         Box::pin(async move {
-            let found = self.mongo.run(READ, |database| async move {
-                let sessions = database.collection::<RawDocumentBuf>(&self.collection);
-                let find = sessions.find_one(doc! { "_id": id });
-                find.selection_criteria(primary()).await
-            });
+            let found = self
+                .mongo
+                .run(READ_SESSION_OPERATION, |database| async move {
+                    let sessions = database.collection::<RawDocumentBuf>(&self.collection);
+                    let find = sessions.find_one(doc! { "_id": id });
+                    find.selection_criteria(primary()).await
+                });
             let Some(document) = found.await? else {
                 return Ok(None);
             };
-            let read = self.read(document).await;
-            if let Err(malformed) = &read {
+            let parsed = self.parse(document).await;
+            if let Err(malformed) = &parsed {
                 // Not of MongoDB, but whoever looks after it is who can help.
-                self.mongo.trouble("sessions", &malformed.to_string());
+                self.mongo
+                    .record_failure("sessions", &malformed.to_string());
             } else {
-                self.mongo.works("sessions");
+                self.mongo.record_success("sessions");
             }
-            Ok(Some(read?))
+            Ok(Some(parsed?))
         })
     }
 
-    async fn read(&self, document: RawDocumentBuf) -> Result<StoredSession, Malformed> {
+    async fn parse(&self, document: RawDocumentBuf) -> Result<StoredSession, MalformedSession> {
         if !self.format.is_slow() {
-            return self.format.read(&document);
+            return self.format.parse(&document);
         }
         let format = self.format.clone();
-        let read = tokio::task::spawn_blocking(move || format.read(&document)).await;
+        let parsed = tokio::task::spawn_blocking(move || format.parse(&document)).await;
         // It does not panic, and is not aborted but with the whole program.
-        read.unwrap_or(Err(Malformed::Cipher))
+        parsed.unwrap_or(Err(MalformedSession::Cipher))
     }
 
     /// What is seen of the documents with these `_id`s, those that there are.
-    pub fn many(&self, ids: Vec<String>) -> Reply<'_, HashMap<String, Glimpse>> {
+    pub fn read_summaries(&self, ids: Vec<String>) -> Reply<'_, HashMap<String, SessionSummary>> {
         Box::pin(async move {
-            let read = self.mongo.run("look at sessions", |database| async move {
+            let parsed = self.mongo.run("look at sessions", |database| async move {
                 let sessions = database.collection::<RawDocumentBuf>(&self.collection);
                 let find = sessions.find(doc! { "_id": { "$in": ids } });
                 let found = find.selection_criteria(primary()).await?;
                 found.try_collect::<Vec<_>>().await
             });
-            let named = read.await?.into_iter().filter_map(|document| {
+            let named = parsed.await?.into_iter().filter_map(|document| {
                 let id = document.get_str("_id").ok()?.to_owned();
-                Some((id, Glimpse::of(&document)))
+                Some((id, SessionSummary::from_document(&document)))
             });
             Ok(named.collect())
         })
     }
 
     /// What changes from now on, or from the place that a stream before it came to.
-    pub fn watch(&self, after: Option<Token>) -> Reply<'_, SessionStream, WatchError> {
+    pub fn watch(&self, after: Option<ResumePoint>) -> Reply<'_, SessionStream, SessionWatchError> {
         Box::pin(async move {
-            let patience = self.mongo.timeout();
+            let timeout = self.mongo.timeout();
             let open = async {
                 let database = self.mongo.database().await?;
                 let sessions = database.collection::<Document>(&self.collection);
@@ -116,34 +123,34 @@ impl MongoSessions {
                 let watch = sessions
                     .watch()
                     .pipeline([fields])
-                    .max_await_time(AWAIT)
+                    .max_await_time(MAX_AWAIT_TIME)
                     .selection_criteria(primary());
                 let opened = match after.clone() {
-                    Some(Token(token)) => watch.resume_after(token).await,
+                    Some(ResumePoint(token)) => watch.resume_after(token).await,
                     None => watch.await,
                 };
                 Ok(opened?)
             };
-            let stream = within(patience, open).await?;
+            let stream = with_timeout(timeout, open).await?;
             Ok(SessionStream {
-                token: stream.resume_token().map(Token).or(after),
+                token: stream.resume_token().map(ResumePoint).or(after),
                 stream,
-                patience: AWAIT + patience,
+                timeout: MAX_AWAIT_TIME + timeout,
             })
         })
     }
 }
 
-impl From<MongoError> for WatchError {
+impl From<MongoError> for SessionWatchError {
     fn from(error: MongoError) -> Self {
         match error.code() {
-            Some(NO_REPLICA_SET) => Self::Unsupported(
+            Some(NO_REPLICA_SET_CODE) => Self::Unsupported(
                 "this MongoDB is no replica set, so it has no change streams".into(),
             ),
-            Some(code) if LOST.contains(&code) => Self::Lost,
+            Some(code) if HISTORY_LOST_CODES.contains(&code) => Self::HistoryLost,
             // Whatever the server has against it, such as Atlas' small tiers with a code of their own:
             // meanwhile sessions are looked at again.
-            _ if matches!(error, MongoError::Refused(_) | MongoError::Failed(_)) => {
+            _ if matches!(error, MongoError::AccessDenied(_) | MongoError::Failed(_)) => {
                 Self::Unsupported(error.to_string())
             }
             _ => Self::Mongo(error),
@@ -154,58 +161,62 @@ impl From<MongoError> for WatchError {
 /// Changes as they come.
 pub struct SessionStream {
     stream: ChangeStream<ChangeStreamEvent<Document>>,
-    token: Option<Token>,
-    patience: Duration,
+    token: Option<ResumePoint>,
+    timeout: Duration,
 }
 
 impl SessionStream {
     /// The next change; nothing if there was none for a second. After an error, a new stream goes on
     /// from [`SessionStream::token`]. Not cancel-safe.
-    pub fn next<'a>(&'a mut self) -> Reply<'a, Option<SessionChange>, WatchError> {
+    pub fn next<'a>(&'a mut self) -> Reply<'a, Option<SessionChange>, SessionWatchError> {
         Box::pin(async move {
             let next = async { Ok(self.stream.next_if_any().await?) };
-            let event = within(self.patience, next).await?;
-            self.token = self.stream.resume_token().map(Token).or(self.token.take());
+            let event = with_timeout(self.timeout, next).await?;
+            self.token = self
+                .stream
+                .resume_token()
+                .map(ResumePoint)
+                .or(self.token.take());
             let Some(event) = event else {
                 // A stream whose collection is gone ends; a new one would not go on from there.
                 return match self.stream.is_alive() {
                     true => Ok(None),
-                    false => Err(WatchError::Lost),
+                    false => Err(SessionWatchError::HistoryLost),
                 };
             };
-            Ok(change(event))
+            Ok(to_session_change(event))
         })
     }
 
     /// The place that it has come to.
-    pub fn token(&self) -> Option<Token> {
+    pub fn token(&self) -> Option<ResumePoint> {
         self.token.clone()
     }
 }
 
 /// What an event says; nothing if it does not matter.
-fn change(event: ChangeStreamEvent<Document>) -> Option<SessionChange> {
+fn to_session_change(event: ChangeStreamEvent<Document>) -> Option<SessionChange> {
     use OperationType::{Delete, Drop, DropDatabase, Insert, Invalidate, Rename, Replace, Update};
     let key = event.document_key.as_ref().and_then(|key| key.get("_id"));
     let id = key.and_then(Bson::as_str).map(str::to_owned);
     match event.operation_type {
-        Delete => id.map(SessionChange::Gone),
+        Delete => id.map(SessionChange::Deleted),
         Insert | Replace => id.map(SessionChange::Changed),
         Update => {
             let update = event.update_description;
-            let moved = update.and_then(|update| only_the_end(&update));
-            id.map(|id| match moved {
-                Some(expires_ms) => SessionChange::Ends(id, expires_ms),
+            let new_expiry = update.and_then(|update| touched_expiry(&update));
+            id.map(|id| match new_expiry {
+                Some(expires_ms) => SessionChange::ExpiryChanged(id, expires_ms),
                 None => SessionChange::Changed(id),
             })
         }
-        Drop | DropDatabase | Rename | Invalidate => Some(SessionChange::AllGone),
+        Drop | DropDatabase | Rename | Invalidate => Some(SessionChange::AllDeleted),
         _ => None,
     }
 }
 
 /// The new end, if an update changed nothing else that matters: what `touch` of connect-mongo does.
-fn only_the_end(update: &UpdateDescription) -> Option<u64> {
+fn touched_expiry(update: &UpdateDescription) -> Option<u64> {
     let truncated = update.truncated_arrays.as_deref().unwrap_or_default();
     if !update.removed_fields.is_empty() || !truncated.is_empty() {
         return None;
@@ -230,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_touch_is_told_from_a_change() {
+    fn touch_is_distinguished_from_change() {
         let at = DateTime::from_millis(5);
         for (fields, expected) in [
             (doc! { "expires": at }, Some(5)),
@@ -244,7 +255,7 @@ mod tests {
             (doc! {}, None),
         ] {
             let update = update(doc! { "updatedFields": fields, "removedFields": [] });
-            assert_eq!(only_the_end(&update), expected, "{update:?}");
+            assert_eq!(touched_expiry(&update), expected, "{update:?}");
         }
         for also in [
             doc! { "updatedFields": { "expires": at }, "removedFields": ["session.userId"] },
@@ -253,7 +264,7 @@ mod tests {
                 "truncatedArrays": [{ "field": "session.roles", "newSize": 1 }],
             },
         ] {
-            assert_eq!(only_the_end(&update(also)), None);
+            assert_eq!(touched_expiry(&update(also)), None);
         }
     }
 }

@@ -4,12 +4,12 @@
 // All of it is explained and named where it does something.
 #![expect(missing_docs, clippy::should_implement_trait)]
 
-mod asked;
 mod error;
 #[expect(dead_code)]
-mod figures;
-#[expect(dead_code)]
 mod health;
+#[expect(dead_code)]
+mod metrics;
+mod types;
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -18,21 +18,23 @@ use serde::Deserialize;
 
 use crate::BoxFuture;
 
-pub use types::{
-    About, Change, ChangesError, Find, FindError, FindValue, Index, LEASES, LeaseKeep, LeaseRow,
-    MongoConfig, READING_CHANGES, ReadError, SessionChange, Step, Watch, WatchError,
-};
 pub use error::MongoError;
-pub use metrics::MongoFigures;
 pub use health::MongoHealth;
+pub use metrics::MongoMetrics;
+pub use types::{
+    ChangeEvent, ChangeStep, ChangeStreamError, FieldValue, FindError, FindQuery, Index,
+    LEASES_COLLECTION, LeaseDocument, LeaseUpdate, MongoConfig, MongoSessionError,
+    READ_CHANGES_OPERATION, ServerInfo, SessionChange, SessionWatchError, WatchSpec,
+};
 
-use session::{Glimpse, SessionFormat, StoredSession};
+use session::{SessionFormat, SessionSummary, StoredSession};
 
 pub mod session {
-    mod form;
+    mod format;
 
     pub use format::{
-        DocumentId, FieldPath, FormError, Glimpse, Malformed, SessionFormat, StoredSession,
+        DocumentIdTemplate, FieldPath, FormatError, MalformedSession, SessionFormat,
+        SessionSummary, StoredSession,
     };
 
     #[derive(Clone, Debug)]
@@ -47,11 +49,11 @@ pub mod session {
 
 pub type UriError = &'static str;
 
-const WHY: UriError = "this program was built without MongoDB (cargo's feature `mongodb`)";
+const NO_DRIVER: UriError = "this program was built without MongoDB (cargo's feature `mongodb`)";
 
-pub const MISSING: Option<UriError> = Some(WHY);
+pub const UNAVAILABLE_REASON: Option<UriError> = Some(NO_DRIVER);
 
-pub fn read_uri(_: &str) -> Result<Option<String>, UriError> {
+pub fn parse_uri(_: &str) -> Result<Option<String>, UriError> {
     // Whatever it says, there is only one thing to be told.
     Ok(None)
 }
@@ -86,45 +88,45 @@ macro_rules! never {
 
 never! {
     impl Mongo {
-        fn about(&self) -> Reply<About>;
-        fn changes(&self, _: &Watch, _: Option<Token>, _: u32) -> Reply<Changes, ChangesError>;
-        fn claim_lease(&self, _: &str, _: (i64, i64), _: &str) -> Reply<Option<LeaseRow>>;
+        fn server_info(&self) -> Reply<ServerInfo>;
+        fn open_change_stream(&self, _: &WatchSpec, _: Option<ResumePoint>, _: u32) -> Reply<ChangeReader, ChangeStreamError>;
+        fn claim_lease(&self, _: &str, _: (i64, i64), _: &str) -> Reply<Option<LeaseDocument>>;
         fn close(self) -> BoxFuture<'static, ()>;
         fn database_name(&self) -> &str;
-        fn figures(&self) -> MongoFigures;
-        fn find(&self, _: &str, _: &Find) -> Reply<Vec<String>, FindError>;
+        fn metrics(&self) -> MongoMetrics;
+        fn find(&self, _: &str, _: &FindQuery) -> Reply<Vec<String>, FindError>;
         fn has_field(&self, _: &str, _: &str, _: &[&str]) -> Reply<bool>;
         fn health(&self) -> MongoHealth;
         fn indexes(&self, _: &str) -> Reply<Vec<Index>>;
         fn is_lagging(&self) -> bool;
-        fn keep_lease(&self, _: &str, _: LeaseKeep) -> Reply<bool>;
-        fn lease(&self, _: &str) -> Reply<LeaseRow>;
-        fn make_index(&self, _: &str, _: &Index) -> Reply<()>;
-        fn may_read(&self, _: &str) -> Reply<()>;
-        fn migrated(&self) -> Reply<i64>;
-        fn rights(&self) -> Reply<Rights>;
-        fn set_migrated(&self, _: i64, _: &str) -> Reply<()>;
-        fn texts(&self, _: &str, _: &Find, _: &str) -> Reply<Vec<String>, FindError>;
+        fn renew_lease(&self, _: &str, _: LeaseUpdate) -> Reply<bool>;
+        fn read_lease(&self, _: &str) -> Reply<LeaseDocument>;
+        fn create_index(&self, _: &str, _: &Index) -> Reply<()>;
+        fn check_readable(&self, _: &str) -> Reply<()>;
+        fn schema_version(&self) -> Reply<i64>;
+        fn privileges(&self) -> Reply<Privileges>;
+        fn set_schema_version(&self, _: i64, _: &str) -> Reply<()>;
+        fn find_strings(&self, _: &str, _: &FindQuery, _: &str) -> Reply<Vec<String>, FindError>;
         fn timeout(&self) -> Duration;
-        fn trouble(&self, _: &str, _: &str) -> ();
+        fn record_failure(&self, _: &str, _: &str) -> ();
         fn watch_health(&self) -> BoxFuture<'static, ()>;
     }
 
-    impl Changes {
-        fn next(&mut self) -> Reply<Step, ChangesError>;
+    impl ChangeReader {
+        fn next(&mut self) -> Reply<ChangeStep, ChangeStreamError>;
     }
 
-    impl Rights {
-        fn allow(&self, _: &str, _: &str, _: &str) -> bool;
+    impl Privileges {
+        fn allows(&self, _: &str, _: &str, _: &str) -> bool;
         fn is_known(&self) -> bool;
     }
 
-    impl Row {
+    impl ChangedDocument {
         fn json(&self, _: &[String]) -> Option<String>;
         fn text(&self, _: &str) -> Option<String>;
     }
 
-    impl Token {
+    impl ResumePoint {
         fn text(&self) -> String;
         fn unix_seconds(&self) -> Option<u32>;
     }
@@ -132,20 +134,20 @@ never! {
     impl MongoSessions {
         fn new(_: Mongo, _: &str, _: SessionFormat) -> MongoSessions;
         fn format(&self) -> &SessionFormat;
-        fn many(&self, _: Vec<String>) -> Reply<HashMap<String, Glimpse>>;
+        fn read_summaries(&self, _: Vec<String>) -> Reply<HashMap<String, SessionSummary>>;
         fn mongo(&self) -> &Mongo;
-        fn one(&self, _: &str) -> Reply<Option<StoredSession>, ReadError>;
-        fn watch(&self, _: Option<Token>) -> Reply<SessionStream, WatchError>;
+        fn read_session(&self, _: &str) -> Reply<Option<StoredSession>, MongoSessionError>;
+        fn watch(&self, _: Option<ResumePoint>) -> Reply<SessionStream, SessionWatchError>;
     }
 
     impl SessionStream {
-        fn next(&mut self) -> Reply<Option<SessionChange>, WatchError>;
-        fn token(&self) -> Option<Token>;
+        fn next(&mut self) -> Reply<Option<SessionChange>, SessionWatchError>;
+        fn token(&self) -> Option<ResumePoint>;
     }
 }
 
 impl Mongo {
     pub fn open(_: MongoConfig) -> Result<Mongo, UriError> {
-        Err(WHY)
+        Err(NO_DRIVER)
     }
 }

@@ -22,29 +22,29 @@ use mongodb::bson::spec::BinarySubtype;
 use mongodb::bson::{Binary, RawArray, RawBsonRef, RawDocument, error::Result};
 
 /// Levels of nesting; MongoDB allows no more than 100.
-const DEEPEST: usize = 120;
+const MAX_DEPTH: usize = 120;
 
 /// The years 0 to 9999 in Unix milliseconds.
-const DATES: RangeInclusive<i64> = -62_167_219_200_000..=253_402_300_799_999;
+const RFC3339_RANGE_MS: RangeInclusive<i64> = -62_167_219_200_000..=253_402_300_799_999;
 
 /// Writes a document as JSON behind what there is.
 pub(super) fn write_document(document: &RawDocument, out: &mut String) -> Result<()> {
-    object(document, out, 0)
+    write_object(document, out, 0)
 }
 
 /// Adds the texts that stand at a path; a list stands for its items. What cannot be read or is no
 /// text is passed over.
-pub(super) fn collect_texts(value: RawBsonRef<'_>, path: &str, out: &mut Vec<String>) {
+pub(super) fn collect_strings(value: RawBsonRef<'_>, path: &str, out: &mut Vec<String>) {
     if let RawBsonRef::Array(items) = value {
         let items = items.into_iter().flatten();
-        return items.for_each(|item| collect_texts(item, path, out));
+        return items.for_each(|item| collect_strings(item, path, out));
     }
     let (step, rest) = path.split_once('.').unwrap_or((path, ""));
     match value {
         _ if step.is_empty() => out.extend(text(value)),
         RawBsonRef::Document(document) => {
             if let Ok(Some(value)) = document.get(step) {
-                collect_texts(value, rest, out);
+                collect_strings(value, rest, out);
             }
         }
         _ => {}
@@ -59,8 +59,8 @@ pub(super) fn text(value: RawBsonRef<'_>) -> Option<String> {
         RawBsonRef::ObjectId(id) => Some(id.to_hex()),
         RawBsonRef::Int32(number) => Some(number.to_string()),
         RawBsonRef::Int64(number) => Some(number.to_string()),
-        RawBsonRef::Boolean(truth) => Some(truth.to_string()),
-        RawBsonRef::Double(number) if is_whole(number) => Some(format!("{number:.0}")),
+        RawBsonRef::Boolean(flag) => Some(flag.to_string()),
+        RawBsonRef::Double(number) if is_safe_integer(number) => Some(format!("{number:.0}")),
         RawBsonRef::Binary(binary) => {
             let binary = Binary {
                 subtype: binary.subtype,
@@ -72,14 +72,14 @@ pub(super) fn text(value: RawBsonRef<'_>) -> Option<String> {
     }
 }
 
-fn object(document: &RawDocument, out: &mut String, depth: usize) -> Result<()> {
+fn write_object(document: &RawDocument, out: &mut String, depth: usize) -> Result<()> {
     out.push('{');
     for (at, field) in document.iter_elements().enumerate() {
         let field = field?;
         if at > 0 {
             out.push(',');
         }
-        string(field.key().as_str(), out);
+        write_string(field.key().as_str(), out);
         out.push(':');
         element(&field, out, depth + 1)?;
     }
@@ -87,7 +87,7 @@ fn object(document: &RawDocument, out: &mut String, depth: usize) -> Result<()> 
     Ok(())
 }
 
-fn array(items: &RawArray, out: &mut String, depth: usize) -> Result<()> {
+fn write_array(items: &RawArray, out: &mut String, depth: usize) -> Result<()> {
     out.push('[');
     for (at, item) in items.iter_elements().enumerate() {
         if at > 0 {
@@ -103,44 +103,44 @@ fn array(items: &RawArray, out: &mut String, depth: usize) -> Result<()> {
 /// reason to keep back the others.
 fn element(element: &RawElement<'_>, out: &mut String, depth: usize) -> Result<()> {
     match element.value() {
-        Ok(value) => any(value, out, depth),
-        Err(_) => any(element.value_utf8_lossy()?.as_raw_bson_ref(), out, depth),
+        Ok(value) => write_value(value, out, depth),
+        Err(_) => write_value(element.value_utf8_lossy()?.as_raw_bson_ref(), out, depth),
     }
 }
 
-fn any(value: RawBsonRef<'_>, out: &mut String, depth: usize) -> Result<()> {
+fn write_value(value: RawBsonRef<'_>, out: &mut String, depth: usize) -> Result<()> {
     match value {
-        RawBsonRef::Document(_) | RawBsonRef::Array(_) if depth > DEEPEST => out.push_str("null"),
-        RawBsonRef::Document(document) => object(document, out, depth)?,
-        RawBsonRef::Array(items) => array(items, out, depth)?,
-        RawBsonRef::String(text) | RawBsonRef::Symbol(text) => string(text, out),
-        RawBsonRef::JavaScriptCode(code) => string(code, out),
-        RawBsonRef::JavaScriptCodeWithScope(code) => string(code.code, out),
-        RawBsonRef::Boolean(truth) => put(out, truth),
-        RawBsonRef::Int32(number) => put(out, number),
-        RawBsonRef::Int64(number) => put(out, number),
-        RawBsonRef::Double(number) if is_whole(number) => put(out, number as i64),
+        RawBsonRef::Document(_) | RawBsonRef::Array(_) if depth > MAX_DEPTH => out.push_str("null"),
+        RawBsonRef::Document(document) => write_object(document, out, depth)?,
+        RawBsonRef::Array(items) => write_array(items, out, depth)?,
+        RawBsonRef::String(text) | RawBsonRef::Symbol(text) => write_string(text, out),
+        RawBsonRef::JavaScriptCode(code) => write_string(code, out),
+        RawBsonRef::JavaScriptCodeWithScope(code) => write_string(code.code, out),
+        RawBsonRef::Boolean(flag) => write_display(out, flag),
+        RawBsonRef::Int32(number) => write_display(out, number),
+        RawBsonRef::Int64(number) => write_display(out, number),
+        RawBsonRef::Double(number) if is_safe_integer(number) => write_display(out, number as i64),
         RawBsonRef::Double(number) => {
             // Not a number, and the infinities, become null.
             out.push_str(&serde_json::Value::from(number).to_string());
         }
-        RawBsonRef::ObjectId(id) => string(&id.to_hex(), out),
+        RawBsonRef::ObjectId(id) => write_string(&id.to_hex(), out),
         // Further dates have no such text; the driver would give the furthest that has one.
-        RawBsonRef::DateTime(date) if !DATES.contains(&date.timestamp_millis()) => {
+        RawBsonRef::DateTime(date) if !RFC3339_RANGE_MS.contains(&date.timestamp_millis()) => {
             out.push_str("null");
         }
         RawBsonRef::DateTime(date) => match date.try_to_rfc3339_string() {
-            Ok(text) => string(&with_milliseconds(&text), out),
+            Ok(text) => write_string(&with_milliseconds(&text), out),
             Err(_) => out.push_str("null"),
         },
-        RawBsonRef::Decimal128(decimal) => string(&decimal.to_string(), out),
+        RawBsonRef::Decimal128(decimal) => write_string(&decimal.to_string(), out),
         RawBsonRef::Binary(binary) => match text(value) {
-            Some(uuid) if binary.subtype == BinarySubtype::Uuid => string(&uuid, out),
-            _ => string(&base64(binary.bytes), out),
+            Some(uuid) if binary.subtype == BinarySubtype::Uuid => write_string(&uuid, out),
+            _ => write_string(&base64(binary.bytes), out),
         },
-        RawBsonRef::Timestamp(timestamp) => put(out, timestamp.time),
+        RawBsonRef::Timestamp(timestamp) => write_display(out, timestamp.time),
         RawBsonRef::RegularExpression(regex) => {
-            string(&format!("/{}/{}", regex.pattern, regex.options), out);
+            write_string(&format!("/{}/{}", regex.pattern, regex.options), out);
         }
         RawBsonRef::Null
         | RawBsonRef::Undefined
@@ -152,9 +152,9 @@ fn any(value: RawBsonRef<'_>, out: &mut String, depth: usize) -> Result<()> {
 }
 
 /// Whether a double is a whole number that it can tell from its neighbours.
-fn is_whole(number: f64) -> bool {
-    const EXACT: f64 = 9_007_199_254_740_992.0;
-    number.fract() == 0.0 && number.abs() <= EXACT
+fn is_safe_integer(number: f64) -> bool {
+    const MAX_SAFE_INTEGER: f64 = 9_007_199_254_740_992.0;
+    number.fract() == 0.0 && number.abs() <= MAX_SAFE_INTEGER
 }
 
 /// `…:07Z` and `…:07.5Z` as JavaScript writes them.
@@ -164,12 +164,12 @@ fn with_milliseconds(text: &str) -> String {
     format!("{seconds}.{fraction:0<3}Z")
 }
 
-fn put(out: &mut String, value: impl std::fmt::Display) {
+fn write_display(out: &mut String, value: impl std::fmt::Display) {
     // A text takes everything.
     let _ = write!(out, "{value}");
 }
 
-fn string(text: &str, out: &mut String) {
+fn write_string(text: &str, out: &mut String) {
     out.push_str(&serde_json::Value::from(text).to_string());
 }
 
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_value_has_its_form() {
+    fn converts_every_bson_type() {
         let id = ObjectId::parse_str("65f0c0ffee0123456789abcd").unwrap();
         let uuid = Uuid::parse_str("936da01f-9abd-4d9d-80c7-02af85c822a8").unwrap();
         let date = |ms| Bson::DateTime(DateTime::from_millis(ms));
@@ -217,10 +217,16 @@ mod tests {
             (Bson::ObjectId(id), r#""65f0c0ffee0123456789abcd""#),
             (date(1_700_000_000_500), r#""2023-11-14T22:13:20.500Z""#),
             (date(1_700_000_000_000), r#""2023-11-14T22:13:20.000Z""#),
-            (date(*DATES.start()), r#""0000-01-01T00:00:00.000Z""#),
-            (date(*DATES.end()), r#""9999-12-31T23:59:59.999Z""#),
-            (date(*DATES.start() - 1), "null"),
-            (date(*DATES.end() + 1), "null"),
+            (
+                date(*RFC3339_RANGE_MS.start()),
+                r#""0000-01-01T00:00:00.000Z""#,
+            ),
+            (
+                date(*RFC3339_RANGE_MS.end()),
+                r#""9999-12-31T23:59:59.999Z""#,
+            ),
+            (date(*RFC3339_RANGE_MS.start() - 1), "null"),
+            (date(*RFC3339_RANGE_MS.end() + 1), "null"),
             (date(i64::MAX), "null"),
             (Bson::Decimal128(decimal), r#""12.50""#),
             (
@@ -243,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_rooms_are_made_of_what_is_one_word() {
+    fn only_scalars_form_room_names() {
         let text_of = |value: Bson| {
             let raw = RawDocumentBuf::try_from(&doc! { "v": value }).unwrap();
             text(raw.get("v").unwrap().unwrap())
@@ -257,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_found_through_documents_and_lists() {
+    fn collects_strings_through_documents_and_arrays() {
         let list = doc! {
             "symbols": ["A", 5, ["B"], { "C": 1 }, Bson::Null, 1.5],
             "one": "D",
@@ -273,7 +279,7 @@ mod tests {
             ("none", vec![]),
         ] {
             let mut found = Vec::new();
-            collect_texts(RawBsonRef::Document(&list), path, &mut found);
+            collect_strings(RawBsonRef::Document(&list), path, &mut found);
             assert_eq!(found, expected, "{path}");
         }
     }

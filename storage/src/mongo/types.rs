@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use super::session::Malformed;
-use super::{MongoError, Row, Token};
+use super::session::MalformedSession;
+use super::{ChangedDocument, MongoError, ResumePoint};
 
 /// What health calls the reading of changes.
-pub const READING_CHANGES: &str = "read changes";
+pub const READ_CHANGES_OPERATION: &str = "read changes";
 
 /// The collection of the documents that say who reads a stream of changes.
-pub const LEASES: &str = "tidings_leases";
+pub const LEASES_COLLECTION: &str = "tidings_leases";
 
 /// What a [`Mongo`](super::Mongo) needs to know.
 #[derive(Clone)]
@@ -26,12 +26,12 @@ pub struct MongoConfig {
 
 /// Which documents to read.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Find {
+pub struct FindQuery {
     /// Where.
     pub collection: String,
     /// Fields and the values that they must have. Values are values: none is ever taken for an
     /// operator.
-    pub filter: Vec<(String, FindValue)>,
+    pub filter: Vec<(String, FieldValue)>,
     /// The fields that are given; all if there are none.
     pub fields: Vec<String>,
     /// By which fields, each with whether it descends.
@@ -44,9 +44,9 @@ pub struct Find {
 
 /// A value that a field must have.
 #[derive(Clone, Debug, PartialEq)]
-pub enum FindValue {
+pub enum FieldValue {
     /// A text.
-    Text(String),
+    String(String),
     /// A text, or the ObjectId or whole number that is written so.
     Untyped(String),
     /// The id of these 24 hexadecimal digits; no document has one of any other text.
@@ -70,43 +70,43 @@ pub enum FindError {
 
 /// Which changes to read.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Watch {
+pub struct WatchSpec {
     /// The collection.
     pub collection: String,
     /// The kinds of change: `insert`, `update`, `replace`.
     pub operations: Vec<String>,
     /// Fields of the document as it is after the change, and the values that they must have.
-    pub filter: Vec<(String, FindValue)>,
+    pub filter: Vec<(String, FieldValue)>,
 }
 
 /// One step of a stream of changes.
 #[derive(Debug)]
-pub enum Step {
+pub enum ChangeStep {
     /// A change.
-    Change(Change),
+    Change(ChangeEvent),
     /// None that passes the filter until here, from where a stream may go on.
-    Passed(Token),
+    Advanced(ResumePoint),
     /// None until now.
-    Nothing,
+    Idle,
     /// The collection is gone. The stream ends, and may be opened again from here.
-    Ended(Token),
+    Invalidated(ResumePoint),
 }
 
 /// A change.
 #[derive(Debug)]
-pub struct Change {
+pub struct ChangeEvent {
     /// The place after it.
-    pub token: Token,
+    pub token: ResumePoint,
     /// The document as it is after the change; none if it was deleted meanwhile.
-    pub document: Option<Row>,
+    pub document: Option<ChangedDocument>,
 }
 
 /// Why a stream of changes broke off.
 #[derive(Debug, thiserror::Error)]
-pub enum ChangesError {
+pub enum ChangeStreamError {
     /// MongoDB does not have the changes any more, or cannot tell the next one.
     #[error("MongoDB does not tell the changes after this place any more")]
-    Gone,
+    HistoryLost,
     /// This MongoDB has no change streams. Trying again soon is useless.
     #[error("this MongoDB is no replica set, so it has no change streams")]
     Unsupported,
@@ -130,7 +130,7 @@ pub struct Index {
 
 impl Index {
     /// An index that is wished for.
-    pub fn wish(keys: Vec<(String, bool)>) -> Self {
+    pub fn required(keys: Vec<(String, bool)>) -> Self {
         Self {
             keys,
             name: String::new(),
@@ -141,28 +141,29 @@ impl Index {
 
     /// Whether this index does what a wish is for, whose first `equal` fields are compared and whose
     /// others sort: those may all be turned round.
-    pub fn serves(&self, wish: &Index, equal: usize) -> bool {
-        let Some(mine) = self.keys.get(..wish.keys.len()) else {
+    pub fn satisfies(&self, required: &Index, equality_fields: usize) -> bool {
+        let Some(own) = self.keys.get(..required.keys.len()) else {
             return false;
         };
-        let pairs = || mine.iter().zip(&wish.keys);
-        let turned = |same: bool| {
-            let mut sorting = pairs().skip(equal);
-            sorting.all(|(mine, wish)| (mine.1 == wish.1) == same)
+        let pairs = || own.iter().zip(&required.keys);
+        let sort_matches = |same: bool| {
+            let mut sorting = pairs().skip(equality_fields);
+            sorting.all(|(own, required)| (own.1 == required.1) == same)
         };
         !self.is_partial
-            && pairs().all(|(mine, wish)| mine.0 == wish.0)
-            && (turned(true) || turned(false))
+            && pairs().all(|(own, required)| own.0 == required.0)
+            && (sort_matches(true) || sort_matches(false))
     }
 }
 
 /// A document that says who reads a stream of changes, and how far it has come.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
-pub struct LeaseRow {
+pub struct LeaseDocument {
     /// How often the stream was taken.
     pub fence: i64,
     /// How often the document was written.
-    pub beat: i64,
+    #[serde(rename = "beat")]
+    pub renewals: i64,
     /// Who took it.
     pub holder: String,
     /// Whether it was let go.
@@ -173,12 +174,12 @@ pub struct LeaseRow {
     pub lost: i64,
     /// Where to go on.
     #[serde(default)]
-    pub token: Option<Token>,
+    pub token: Option<ResumePoint>,
 }
 
 /// What the holder writes there.
 #[derive(Clone, Debug)]
-pub struct LeaseKeep {
+pub struct LeaseUpdate {
     /// The condition: it was not taken since.
     pub fence: i64,
     /// Changes that were dealt with; never fewer than were written before.
@@ -188,38 +189,38 @@ pub struct LeaseKeep {
     /// Whether it is let go.
     pub free: bool,
     /// Where to go on, if that is another place.
-    pub token: Option<Token>,
+    pub token: Option<ResumePoint>,
 }
 
 /// A server, as it describes itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct About {
+pub struct ServerInfo {
     /// Its clock, Unix milliseconds.
     pub now_ms: i64,
     /// Whether it has change streams: it is of a replica set, or a router to some.
-    pub has_streams: bool,
+    pub has_change_streams: bool,
 }
 
 /// Why a session was not read.
 #[derive(Clone, Debug, thiserror::Error)]
-pub enum ReadError {
+pub enum MongoSessionError {
     /// MongoDB did not answer as it should.
     #[error(transparent)]
     Mongo(#[from] MongoError),
     /// The session's document is not one that is understood.
     #[error("a session's document cannot be read: {0}")]
-    Malformed(#[from] Malformed),
+    Malformed(#[from] MalformedSession),
 }
 
 /// Why changes of sessions cannot be told.
 #[derive(Clone, Debug, thiserror::Error)]
-pub enum WatchError {
+pub enum SessionWatchError {
     /// The server has no change streams, or the user no right to one. Trying again soon is useless.
     #[error("{0}")]
     Unsupported(String),
     /// What changed since the place to go on from is not known any more.
     #[error("what changed meanwhile is not known any more")]
-    Lost,
+    HistoryLost,
     /// MongoDB is in trouble; worth trying again.
     #[error(transparent)]
     Mongo(MongoError),
@@ -229,13 +230,13 @@ pub enum WatchError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionChange {
     /// The document with this `_id` was deleted.
-    Gone(String),
+    Deleted(String),
     /// Only its end was moved, to these unix milliseconds.
-    Ends(String, u64),
+    ExpiryChanged(String, u64),
     /// Something else of it changed.
     Changed(String),
     /// The collection was dropped or renamed: all are gone.
-    AllGone,
+    AllDeleted,
 }
 
 #[cfg(test)]
@@ -247,13 +248,13 @@ mod tests {
             let field = key.trim_start_matches('-');
             (field.to_owned(), field != *key)
         };
-        Index::wish(keys.iter().map(key).collect())
+        Index::required(keys.iter().map(key).collect())
     }
 
     #[test]
-    fn an_index_serves_what_is_its_beginning_also_read_backwards() {
-        let wish = index(&["userId", "-at"]);
-        for (keys, serves) in [
+    fn index_satisfies_its_prefix_in_either_direction() {
+        let required = index(&["userId", "-at"]);
+        for (keys, expected) in [
             (vec!["userId", "-at"], true),
             (vec!["userId", "at"], true),
             (vec!["-userId", "at", "x"], true),
@@ -261,15 +262,15 @@ mod tests {
             (vec!["userId", "x", "-at"], false),
             (vec!["at", "userId"], false),
         ] {
-            assert_eq!(index(&keys).serves(&wish, 1), serves, "{keys:?}");
+            assert_eq!(index(&keys).satisfies(&required, 1), expected, "{keys:?}");
         }
         let two = index(&["userId", "-at", "n"]);
-        assert!(index(&["userId", "at", "-n"]).serves(&two, 1));
-        assert!(!index(&["userId", "at", "n"]).serves(&two, 1));
+        assert!(index(&["userId", "at", "-n"]).satisfies(&two, 1));
+        assert!(!index(&["userId", "at", "n"]).satisfies(&two, 1));
         let partial = Index {
             is_partial: true,
-            ..wish.clone()
+            ..required.clone()
         };
-        assert!(!partial.serves(&wish, 1));
+        assert!(!partial.satisfies(&required, 1));
     }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use mongodb::error::ErrorKind;
 use mongodb::options::{ConnectionString, Tls};
 
-use super::uri_options::{Sanitized, sanitize};
+use super::uri_options::{SanitizedUri, sanitize};
 
 /// Why a connection string is none. Does not quote it: it may hold a password.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -22,20 +22,20 @@ pub enum UriError {
 }
 
 /// Reads a connection string; gives the database that it names, if it names one.
-pub fn read_uri(uri: &str) -> Result<Option<String>, UriError> {
-    let read = ConnectionString::parse(sanitize(uri)?.uri.as_str()).map_err(|error| {
+pub fn parse_uri(uri: &str) -> Result<Option<String>, UriError> {
+    let parsed = ConnectionString::parse(sanitize(uri)?.uri.as_str()).map_err(|error| {
         let detail = match *error.kind {
             ErrorKind::InvalidArgument { message, .. } => message,
             other => other.to_string(),
         };
         UriError::Malformed(without_secrets(uri, detail))
     })?;
-    Ok(read.default_database)
+    Ok(parsed.default_database)
 }
 
 /// The files that `tlsCAFile` and `tlsCertificateKeyFile` name.
 pub fn tls_files(uri: &str) -> [Option<PathBuf>; 2] {
-    let parse = |sanitized: Sanitized| ConnectionString::parse(sanitized.uri.as_str()).ok();
+    let parse = |sanitized: SanitizedUri| ConnectionString::parse(sanitized.uri.as_str()).ok();
     match sanitize(uri).ok().and_then(parse).and_then(|it| it.tls) {
         Some(Tls::Enabled(options)) => [options.ca_file_path, options.cert_key_file_path],
         _ => [None, None],
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gives_the_database_that_is_named() {
+    fn returns_named_database() {
         for (uri, database) in [
             ("mongodb://localhost/app", Some("app")),
             (
@@ -74,12 +74,12 @@ mod tests {
             ("mongodb://localhost", None),
             ("mongodb://localhost/?tls=true", None),
         ] {
-            assert_eq!(read_uri(uri).unwrap().as_deref(), database, "{uri}");
+            assert_eq!(parse_uri(uri).unwrap().as_deref(), database, "{uri}");
         }
     }
 
     #[test]
-    fn says_what_is_wrong_and_no_password() {
+    fn errors_never_leak_password() {
         for uri in [
             "",
             "localhost",
@@ -93,7 +93,7 @@ mod tests {
             "mongodb+srv://user:hunter2@localhost:27017/app",
             "mongodb://user:hunter2@localhost/app?maxPoolSize=many",
         ] {
-            let error = read_uri(uri).expect_err(uri).to_string();
+            let error = parse_uri(uri).expect_err(uri).to_string();
             assert!(!error.is_empty(), "{uri}");
             assert!(
                 !error.contains("hunter2") && !error.contains("ter2"),

@@ -10,15 +10,15 @@ use super::UriError;
 const MIN_POOL_SIZE: u64 = 10;
 /// The range of `heartbeatFrequencyMS`: from the specification's minimum to its default. After an
 /// election, the new primary may be unknown for so long.
-const HEARTBEAT_MS: (u64, u64) = (500, 10_000);
+const HEARTBEAT_RANGE_MS: (u64, u64) = (500, 10_000);
 
 /// A connection string as the driver gets it.
-pub(super) struct Sanitized {
+pub(super) struct SanitizedUri {
     pub(super) uri: String,
     pub(super) warnings: Vec<String>,
 }
 
-enum Verdict {
+enum OptionPolicy {
     Use,
     /// The node does what it says without it.
     Redundant,
@@ -28,7 +28,7 @@ enum Verdict {
     Unknown,
 }
 
-pub(super) fn sanitize(uri: &str) -> Result<Sanitized, UriError> {
+pub(super) fn sanitize(uri: &str) -> Result<SanitizedUri, UriError> {
     let (base, query) = uri.split_once('?').unwrap_or((uri, ""));
     let (mut used, mut warnings) = (Vec::<(&str, String)>::new(), Vec::new());
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
@@ -42,28 +42,29 @@ pub(super) fn sanitize(uri: &str) -> Result<Sanitized, UriError> {
             UriError::Malformed(detail.to_owned())
         };
         let (name, value) = pair.ok_or_else(malformed)?;
-        let refused = |why| UriError::Malformed(format!("the option {name} is refused: {why}"));
+        let refused =
+            |reason| UriError::Malformed(format!("the option {name} is refused: {reason}"));
         let key = name.to_ascii_lowercase();
-        let value = match judge(&key, value) {
-            Verdict::Use => value.to_owned(),
-            Verdict::Redundant => continue,
-            Verdict::Ignore(why) => {
-                warnings.push(format!("the option {name} is ignored: {why}"));
+        let value = match policy_for(&key, value) {
+            OptionPolicy::Use => value.to_owned(),
+            OptionPolicy::Redundant => continue,
+            OptionPolicy::Ignore(reason) => {
+                warnings.push(format!("the option {name} is ignored: {reason}"));
                 continue;
             }
-            Verdict::Clamp(value) => {
+            OptionPolicy::Clamp(value) => {
                 warnings.push(format!(
                     "the option {name} counts as {value}: streams and logout need that"
                 ));
                 value.to_string()
             }
-            Verdict::Refuse(why) => return Err(refused(why)),
+            OptionPolicy::Refuse(reason) => return Err(refused(reason)),
             // It may be what follows a ? in a password, and must not be quoted.
-            Verdict::Unknown if query.contains('@') => return Err(malformed()),
-            Verdict::Unknown if concerns_security(&key) => {
+            OptionPolicy::Unknown if query.contains('@') => return Err(malformed()),
+            OptionPolicy::Unknown if concerns_security(&key) => {
                 return Err(refused("it is not supported, and concerns security"));
             }
-            Verdict::Unknown => {
+            OptionPolicy::Unknown => {
                 warnings.push(format!("the option {name} is ignored: it is not supported"));
                 continue;
             }
@@ -91,12 +92,12 @@ pub(super) fn sanitize(uri: &str) -> Result<Sanitized, UriError> {
         true => base.to_owned(),
         false => format!("{base}?{}", pairs.join("&")),
     };
-    Ok(Sanitized { uri, warnings })
+    Ok(SanitizedUri { uri, warnings })
 }
 
 /// `key` is in lower case.
-fn judge(key: &str, value: &str) -> Verdict {
-    use Verdict::{Clamp, Ignore, Redundant, Refuse, Use};
+fn policy_for(key: &str, value: &str) -> OptionPolicy {
+    use OptionPolicy::{Clamp, Ignore, Redundant, Refuse, Use};
     match (key, value, value.parse::<u64>()) {
         ("authmechanism", "DEFAULT", _)
         | ("readpreference", "primary", _)
@@ -130,8 +131,10 @@ fn judge(key: &str, value: &str) -> Verdict {
             ..,
         ) => Refuse("revocation is not checked"),
         ("maxpoolsize", _, Ok(1..MIN_POOL_SIZE)) => Clamp(MIN_POOL_SIZE),
-        ("heartbeatfrequencyms", _, Ok(ms)) if !(HEARTBEAT_MS.0..=HEARTBEAT_MS.1).contains(&ms) => {
-            Clamp(ms.clamp(HEARTBEAT_MS.0, HEARTBEAT_MS.1))
+        ("heartbeatfrequencyms", _, Ok(ms))
+            if !(HEARTBEAT_RANGE_MS.0..=HEARTBEAT_RANGE_MS.1).contains(&ms) =>
+        {
+            Clamp(ms.clamp(HEARTBEAT_RANGE_MS.0, HEARTBEAT_RANGE_MS.1))
         }
         (
             "timeoutms" | "sockettimeoutms" | "waitqueuetimeoutms" | "wtimeoutms" | "maxtimems",
@@ -177,7 +180,7 @@ fn judge(key: &str, value: &str) -> Verdict {
             | "tlsinsecure",
             ..,
         ) => Use,
-        _ => Verdict::Unknown,
+        _ => OptionPolicy::Unknown,
     }
 }
 
@@ -188,18 +191,18 @@ fn concerns_security(key: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::read_uri;
+    use super::super::parse_uri;
     use super::*;
 
     fn outcome(options: &str) -> String {
         let uri = format!("mongodb://user:password@db/app?{options}");
-        let sanitized = read_uri(&uri).and_then(|_| sanitize(&uri));
+        let sanitized = parse_uri(&uri).and_then(|_| sanitize(&uri));
         sanitized.map_or_else(|error| error.to_string(), |it| it.warnings.join("; "))
     }
 
     /// Each option in the table of MongoDB's specification of URI options.
     #[test]
-    fn every_option_is_used_or_named() {
+    fn every_option_is_used_or_reported() {
         let used = "appname=a@b authMechanism=SCRAM-SHA-256 authMechanism=DEFAULT authSource=admin \
             connectTimeoutMS=5000 directConnection=true heartbeatFrequencyMS=10000 loadBalanced=true \
             localThresholdMS=15 maxIdleTimeMS=0 maxPoolSize=0 maxConnecting=2 minPoolSize=100 replicaSet=rs0 \
@@ -235,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn the_driver_gets_only_what_is_used() {
+    fn ignored_options_are_not_passed_to_driver() {
         let uri = "mongodb://db/app?w=0&maxPoolSize=1&appName=a&timeoutMS=1&appname=b";
         assert_eq!(
             sanitize(uri).unwrap().uri,

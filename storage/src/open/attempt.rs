@@ -10,55 +10,55 @@ use std::time::Instant;
 
 use super::{
     StoreConfig, io_error,
-    lock::{LINGER, Lock, PAUSE},
-    patiently,
-    upgrade::{self, Failed},
+    lock::{LOCK_RETRY_DELAY, SLED_LOCK_TIMEOUT, StoreLock},
+    recv_while_progressing,
+    upgrade::{self, UpgradeError},
 };
 use crate::{
     embedded::{
-        meta::{self, FORMAT, OLDEST_IN_PLACE},
-        persisted::flaw,
+        meta::{self, FORMAT_VERSION, OLDEST_IN_PLACE_FORMAT},
+        persisted::classify_sled_error,
         trees::Trees,
     },
-    error::{OpenError, StoreError, guarded},
-    files::Files,
-    journal::{Flaw, Leniency},
-    health::Pulse,
+    error::{OpenError, StoreError, catch_panic},
+    files::StorePaths,
+    health::StorageHealth,
+    journal::{LoadError, RecoveryMode},
 };
 
 /// What sled may keep in memory: rows are kept there already.
-const CACHE: u64 = 1 << 20;
+const SLED_CACHE_BYTES: u64 = 1 << 20;
 
 /// How an attempt failed.
 #[derive(Debug)]
-pub(crate) enum Fault {
+pub(crate) enum AttemptError {
     /// The data is not what it was.
-    Damaged(Damage),
+    Corrupt(Corruption),
     /// Something that says nothing about the data.
-    Refused(OpenError),
+    Other(OpenError),
 }
 
 /// What was found.
 #[derive(Debug)]
-pub(crate) struct Damage {
+pub(crate) struct Corruption {
     pub(crate) detail: String,
     /// sled never came back from a read, and still has the store open.
     pub(crate) hung: bool,
 }
 
-impl From<Damage> for Fault {
-    fn from(damage: Damage) -> Self {
-        Fault::Damaged(damage)
+impl From<Corruption> for AttemptError {
+    fn from(corruption: Corruption) -> Self {
+        AttemptError::Corrupt(corruption)
     }
 }
 
-impl From<OpenError> for Fault {
+impl From<OpenError> for AttemptError {
     fn from(error: OpenError) -> Self {
-        Fault::Refused(error)
+        AttemptError::Other(error)
     }
 }
 
-impl Damage {
+impl Corruption {
     pub(crate) fn new(detail: impl ToString) -> Self {
         Self {
             detail: detail.to_string(),
@@ -67,176 +67,188 @@ impl Damage {
     }
 }
 
-impl From<StoreError> for Damage {
+impl From<StoreError> for Corruption {
     fn from(error: StoreError) -> Self {
-        Damage::new(error.reason())
+        Corruption::new(error.reason())
     }
 }
 
-impl From<StoreError> for Fault {
+impl From<StoreError> for AttemptError {
     fn from(error: StoreError) -> Self {
-        Damage::from(error).into()
+        Corruption::from(error).into()
     }
 }
 
 /// A store that came up, all of which was read.
-pub(crate) struct CameUp {
+pub(crate) struct LoadedStore {
     pub(crate) trees: Trees,
     /// It held nothing.
     pub(crate) fresh: bool,
 }
 
-enum Step {
+enum OpenProgress {
     Opened,
-    Done(Box<Result<CameUp, Fault>>),
+    Done(Box<Result<LoadedStore, AttemptError>>),
 }
 
 /// What is known before.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Expected {
+pub(crate) struct Expectations {
     /// The store had rows before, so one without any is damaged.
     pub(crate) has_rows: bool,
     /// What of its files is lived with.
-    pub(crate) leniency: Leniency,
+    pub(crate) recovery_mode: RecoveryMode,
 }
 
 pub(crate) fn attempt(
     config: &StoreConfig,
-    files: &Files,
-    lock: &Arc<Lock>,
-    known: Expected,
-) -> Result<CameUp, Fault> {
-    let (steps, taken) = sync_channel(2);
-    let moves = Arc::new(AtomicU64::new(0));
-    let (own_config, own_files, lock) = (config.clone(), files.clone(), lock.clone());
-    let own_moves = moves.clone();
+    files: &StorePaths,
+    lock: &Arc<StoreLock>,
+    expected: Expectations,
+) -> Result<LoadedStore, AttemptError> {
+    let (progress_tx, progress_rx) = sync_channel(2);
+    let progress = Arc::new(AtomicU64::new(0));
+    let (thread_config, thread_files, lock) = (config.clone(), files.clone(), lock.clone());
+    let thread_progress = progress.clone();
     let thread = Builder::new().name("tidings-store-open".to_owned());
-    let climbing = thread.spawn(move || {
-        let moves = || {
-            own_moves.fetch_add(1, Relaxed);
+    let spawned = thread.spawn(move || {
+        let progress = || {
+            thread_progress.fetch_add(1, Relaxed);
         };
-        let outcome = guarded(|| climb(&own_config, &own_files, known, &steps, &moves));
+        let outcome = catch_panic(|| {
+            open_and_load(
+                &thread_config,
+                &thread_files,
+                expected,
+                &progress_tx,
+                &progress,
+            )
+        });
         // Before the answer, so that whoever is told of a failure can try again at once.
         drop(lock);
         // Nobody listens after a deadline; then the store is dropped here.
-        let _ = steps.send(Step::Done(Box::new(outcome)));
+        let _ = progress_tx.send(OpenProgress::Done(Box::new(outcome)));
     });
-    climbing.map_err(io_error("start a thread for", &files.root))?;
-    wait(config, &taken, &moves)
+    spawned.map_err(io_error("start a thread for", &files.root))?;
+    wait(config, &progress_rx, &progress)
 }
 
 /// Waits until sled is open, and then as long as it gets on.
-fn wait(config: &StoreConfig, taken: &Receiver<Step>, moves: &AtomicU64) -> Result<CameUp, Fault> {
-    match taken.recv_timeout(config.open_deadline) {
-        Ok(Step::Opened) => {}
-        Ok(Step::Done(outcome)) => return *outcome,
+fn wait(
+    config: &StoreConfig,
+    progress_rx: &Receiver<OpenProgress>,
+    progress: &AtomicU64,
+) -> Result<LoadedStore, AttemptError> {
+    match progress_rx.recv_timeout(config.open_deadline) {
+        Ok(OpenProgress::Opened) => {}
+        Ok(OpenProgress::Done(outcome)) => return *outcome,
         Err(_) => {
             let (path, after) = (config.path.clone(), config.open_deadline);
             return Err(OpenError::TimedOut { path, after }.into());
         }
     }
-    match patiently(taken, config.check_deadline, moves) {
-        Ok(Step::Done(outcome)) => *outcome,
+    match recv_while_progressing(progress_rx, config.check_deadline, progress) {
+        Ok(OpenProgress::Done(outcome)) => *outcome,
         _ => {
             let detail = format!("a read did not return within {:?}", config.check_deadline);
-            Err(Damage { detail, hung: true }.into())
+            Err(Corruption { detail, hung: true }.into())
         }
     }
 }
 
-fn climb(
+fn open_and_load(
     config: &StoreConfig,
-    files: &Files,
-    known: Expected,
-    steps: &SyncSender<Step>,
-    moves: &dyn Fn(),
-) -> Result<CameUp, Fault> {
-    let pulse = Arc::new(Pulse::new(config.min_free_bytes));
+    files: &StorePaths,
+    expected: Expectations,
+    progress_tx: &SyncSender<OpenProgress>,
+    progress: &dyn Fn(),
+) -> Result<LoadedStore, AttemptError> {
+    let health = Arc::new(StorageHealth::new(config.min_free_bytes));
     let mut db = open_sled(files)?;
     // The receiver is there until a deadline has passed, and then nobody needs to know.
-    let _ = steps.send(Step::Opened);
-    let format = meta::format(&db)?;
-    if let Some(newer) = format.filter(|format| *format > u64::from(FORMAT)) {
-        return Err(version(files, newer.to_string()));
+    let _ = progress_tx.send(OpenProgress::Opened);
+    let format = meta::read_format(&db)?;
+    if let Some(newer) = format.filter(|format| *format > u64::from(FORMAT_VERSION)) {
+        return Err(unsupported_format(files, newer.to_string()));
     }
     let fresh = format.is_none();
-    if fresh && known.has_rows {
-        return Err(Damage::new("the rows that it had are gone").into());
+    if fresh && expected.has_rows {
+        return Err(Corruption::new("the rows that it had are gone").into());
     }
-    match format.filter(|format| *format < OLDEST_IN_PLACE) {
+    match format.filter(|format| *format < OLDEST_IN_PLACE_FORMAT) {
         Some(earlier) => {
-            let (min_free, leniency) = (config.min_free_bytes, known.leniency);
-            upgrade::upgrade(db, earlier, files, min_free, leniency, moves)
-                .map_err(|failed| not_upgraded(files, failed))?;
+            let (min_free, recovery_mode) = (config.min_free_bytes, expected.recovery_mode);
+            upgrade::upgrade(db, earlier, files, min_free, recovery_mode, progress)
+                .map_err(|error| upgrade_error(files, error))?;
             db = open_sled(files)?;
         }
         None if fresh => {}
-        None => upgrade::clear(files).map_err(io_error("clear up", &files.root))?,
+        None => upgrade::remove_old_journals(files).map_err(io_error("clear up", &files.root))?,
     }
-    let history = (!fresh).then_some(known.leniency);
-    let trees = Trees::open(db, files, history, pulse, moves);
-    let mut trees = trees.map_err(|flaw| flawed(files, flaw))?;
-    if format != Some(u64::from(FORMAT)) {
-        let begun = trees.put_format(moves);
+    let history = (!fresh).then_some(expected.recovery_mode);
+    let trees = Trees::open(db, files, history, health, progress);
+    let mut trees = trees.map_err(|error| load_error(files, error))?;
+    if format != Some(u64::from(FORMAT_VERSION)) {
+        let begun = trees.put_format(progress);
         begun.map_err(|error| io_error("begin", &files.root)(io::Error::other(error)))?;
     }
-    Ok(CameUp { trees, fresh })
+    Ok(LoadedStore { trees, fresh })
 }
 
-fn not_upgraded(files: &Files, failed: Failed) -> Fault {
-    match failed {
-        Failed::Old(flaw) => flawed(files, flaw),
-        Failed::New(error) => {
+fn upgrade_error(files: &StorePaths, error: UpgradeError) -> AttemptError {
+    match error {
+        UpgradeError::ReadOld(error) => load_error(files, error),
+        UpgradeError::WriteNew(error) => {
             io_error("bring to today's format", &files.root)(io::Error::other(error)).into()
         }
     }
 }
 
 /// Waits for sled's own lock, as threads of an earlier handle of this process may linger on it.
-fn open_sled(files: &Files) -> Result<sled::Db, Fault> {
-    let sled = settings(files);
+fn open_sled(files: &StorePaths) -> Result<sled::Db, AttemptError> {
+    let sled = sled_config(files);
     let started = Instant::now();
     loop {
         match sled.open() {
-            Err(error) if is_locked(&error) && started.elapsed() < LINGER => {
-                std::thread::sleep(PAUSE);
+            Err(error) if is_locked(&error) && started.elapsed() < SLED_LOCK_TIMEOUT => {
+                std::thread::sleep(LOCK_RETRY_DELAY);
             }
-            outcome => return outcome.map_err(|error| fault(files, error)),
+            outcome => return outcome.map_err(|error| sled_error(files, error)),
         }
     }
 }
 
 /// sled as it is always opened: it writes nothing in the background (see [`crate::embedded::writer`]).
-pub(crate) fn settings(files: &Files) -> sled::Config {
+pub(crate) fn sled_config(files: &StorePaths) -> sled::Config {
     let sled = sled::Config::new().path(files.sled());
-    sled.flush_every_ms(None).cache_capacity(CACHE)
+    sled.flush_every_ms(None).cache_capacity(SLED_CACHE_BYTES)
 }
 
 /// The data is not as it was written, or something around it is wrong.
-fn flawed(files: &Files, flaw: Flaw) -> Fault {
-    match flaw {
-        Flaw::Damaged(detail) => Damage::new(detail).into(),
-        Flaw::Io(error) => io_error("open", &files.root)(error).into(),
+fn load_error(files: &StorePaths, error: LoadError) -> AttemptError {
+    match error {
+        LoadError::Corrupt(detail) => Corruption::new(detail).into(),
+        LoadError::Io(error) => io_error("open", &files.root)(error).into(),
     }
 }
 
-fn fault(files: &Files, error: sled::Error) -> Fault {
+fn sled_error(files: &StorePaths, error: sled::Error) -> AttemptError {
     if is_locked(&error) {
         let (file, holder) = (files.sled_log(), None);
         return OpenError::Locked { file, holder }.into();
     }
     match error {
         sled::Error::Unsupported(what) if what.contains("pagecache version") => {
-            version(files, format!("of another sled ({what})"))
+            unsupported_format(files, format!("of another sled ({what})"))
         }
-        other => flawed(files, flaw(other)),
+        other => load_error(files, classify_sled_error(other)),
     }
 }
 
-fn version(files: &Files, found: String) -> Fault {
+fn unsupported_format(files: &StorePaths, found: String) -> AttemptError {
     let path = files.root.clone();
-    let supported = FORMAT;
-    OpenError::Version {
+    let supported = FORMAT_VERSION;
+    OpenError::UnsupportedFormat {
         path,
         found,
         supported,
@@ -257,15 +269,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_check_that_never_ends_is_damage() {
+    fn hung_read_is_reported_as_corruption() {
         let config = StoreConfig {
             check_deadline: Duration::from_millis(50),
             ..StoreConfig::new("somewhere")
         };
-        let (steps, taken) = sync_channel(2);
-        steps.send(Step::Opened).unwrap();
-        let outcome = wait(&config, &taken, &AtomicU64::new(0));
-        let Err(Fault::Damaged(Damage { detail, hung: true })) = outcome else {
+        let (progress_tx, progress_rx) = sync_channel(2);
+        progress_tx.send(OpenProgress::Opened).unwrap();
+        let outcome = wait(&config, &progress_rx, &AtomicU64::new(0));
+        let Err(AttemptError::Corrupt(Corruption { detail, hung: true })) = outcome else {
             panic!("not taken for damage")
         };
         assert_eq!(detail, "a read did not return within 50ms");

@@ -11,18 +11,18 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
 /// How long sled's background threads may hold on to its log after the last handle is gone.
-pub(crate) const LINGER: Duration = Duration::from_secs(3);
+pub(crate) const SLED_LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a lock that nobody means to hold may stay: by a process that is just ending, or by a
 /// child between fork and exec, which shares its parent's locks.
-const GRACE: Duration = Duration::from_millis(500);
+const STORE_LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Between two tries.
-pub(crate) const PAUSE: Duration = Duration::from_millis(5);
+pub(crate) const LOCK_RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// Held while the store is open; its drop, or the process's death, frees it.
 #[derive(Debug)]
-pub(crate) struct Lock(Mutex<File>);
+pub(crate) struct StoreLock(Mutex<File>);
 
 /// Why the lock was not taken.
 #[derive(Debug)]
@@ -32,8 +32,8 @@ pub(crate) enum LockError {
     Io(io::Error),
 }
 
-impl Lock {
-    pub(crate) fn take(path: &Path) -> Result<Self, LockError> {
+impl StoreLock {
+    pub(crate) fn acquire(path: &Path) -> Result<Self, LockError> {
         let mut options = OpenOptions::new();
         let mut file = options
             .read(true)
@@ -42,48 +42,50 @@ impl Lock {
             .truncate(false)
             .open(path)
             .map_err(LockError::Io)?;
-        if !locks(&file, GRACE).map_err(LockError::Io)? {
-            return Err(LockError::Held(holder(&mut file)));
+        if !try_lock_for(&file, STORE_LOCK_TIMEOUT).map_err(LockError::Io)? {
+            return Err(LockError::Held(read_pid(&mut file)));
         }
-        sign(&mut file).map_err(LockError::Io)?;
-        Ok(Lock(Mutex::new(file)))
+        write_pid(&mut file).map_err(LockError::Io)?;
+        Ok(StoreLock(Mutex::new(file)))
     }
 
     /// Keeps others of this process off the small files in the folder, while it is held.
-    pub(crate) fn alone(&self) -> MutexGuard<'_, File> {
+    pub(crate) fn lock_side_files(&self) -> MutexGuard<'_, File> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn sign(file: &mut File) -> io::Result<()> {
+fn write_pid(file: &mut File) -> io::Result<()> {
     file.set_len(0)?;
     file.rewind()?;
     writeln!(file, "{}", std::process::id())
 }
 
-fn holder(file: &mut File) -> Option<u32> {
+fn read_pid(file: &mut File) -> Option<u32> {
     let mut text = String::new();
     file.read_to_string(&mut text).ok()?;
     text.trim().parse().ok()
 }
 
 /// Waits until nobody holds sled's lock on its log, as long as sled's threads may take to end.
-pub(crate) fn freed(log: &Path) -> io::Result<()> {
+pub(crate) fn wait_for_sled_unlock(log: &Path) -> io::Result<()> {
     let is_free = match File::open(log) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => true,
-        file => locks(&file?, LINGER)?,
+        file => try_lock_for(&file?, SLED_LOCK_TIMEOUT)?,
     };
     let held = || io::Error::other("sled still holds its log");
     is_free.then_some(()).ok_or_else(held)
 }
 
 /// Tries to lock, for a while.
-fn locks(file: &File, patience: Duration) -> io::Result<bool> {
+fn try_lock_for(file: &File, timeout: Duration) -> io::Result<bool> {
     let started = Instant::now();
     loop {
         match flock(file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => return Ok(true),
-            Err(Errno::WOULDBLOCK) if started.elapsed() < patience => std::thread::sleep(PAUSE),
+            Err(Errno::WOULDBLOCK) if started.elapsed() < timeout => {
+                std::thread::sleep(LOCK_RETRY_DELAY)
+            }
             Err(Errno::WOULDBLOCK) => return Ok(false),
             Err(error) => return Err(error.into()),
         }

@@ -14,78 +14,83 @@ use std::thread::Builder;
 use std::time::{Duration, SystemTime};
 
 use crate::error::OpenError;
-use crate::files::{Files, free_bytes, make_folder, remove_folder, replace, sync_folder_of};
-use crate::open::{StoreConfig, io_error, patiently};
+use crate::files::{
+    StorePaths, create_private_dir, free_bytes, remove_dir_if_exists, sync_parent_dir,
+    write_atomically,
+};
+use crate::open::{StoreConfig, io_error, recv_while_progressing};
 
 /// Copies that stay; older ones are removed.
-const KEPT: usize = 2;
+const MAX_COPIES: usize = 2;
 
 /// Copied between two looks at the progress.
-const CHUNK: u64 = 8 << 20;
+const COPY_CHUNK_BYTES: u64 = 8 << 20;
 
 /// The copy that an earlier start made of this very damage, if it is still there.
-pub(crate) fn noted(files: &Files) -> Option<PathBuf> {
-    let name = fs::read_to_string(files.damaged()).ok()?;
-    let kept = files.root.with_file_name(name.trim());
-    (is_copy_of(files, &kept) && kept.is_dir()).then_some(kept)
+pub(crate) fn existing_copy(files: &StorePaths) -> Option<PathBuf> {
+    let name = fs::read_to_string(files.damaged_marker()).ok()?;
+    let copy_path = files.root.with_file_name(name.trim());
+    (is_copy_of(files, &copy_path) && copy_path.is_dir()).then_some(copy_path)
 }
 
 /// Removes what a start that was killed while copying has left.
-pub(crate) fn remove_unfinished(files: &Files) -> io::Result<()> {
-    remove_folder(&files.beside(".keeping"))
+pub(crate) fn remove_unfinished(files: &StorePaths) -> io::Result<()> {
+    remove_dir_if_exists(&files.sibling(".keeping"))
 }
 
 /// Copies the store aside, if there is room, and notes the copy in the store.
-pub(crate) fn keep(
+pub(crate) fn save_copy(
     config: &StoreConfig,
-    files: &Files,
+    files: &StorePaths,
     detail: &str,
 ) -> Result<PathBuf, OpenError> {
     let root = &files.root;
-    let size = size_of(root).map_err(io_error("measure", root))?;
+    let size = dir_size(root).map_err(io_error("measure", root))?;
     let needed = size.saturating_add(config.min_free_bytes);
     let free = free_bytes(root).map_err(io_error("read the free space of", root))?;
     if free < needed {
         let (path, detail) = (root.clone(), detail.to_owned());
-        return Err(OpenError::Full {
+        return Err(OpenError::DiskFull {
             path,
             detail,
             needed,
             free,
         });
     }
-    let unfinished = files.beside(".keeping");
+    let unfinished = files.sibling(".keeping");
     let (from, to) = (root.clone(), unfinished.clone());
-    watched(config.open_deadline, move |copied| copy(&from, &to, copied))
-        .map_err(io_error("copy", root))?;
+    run_with_stall_timeout(config.open_deadline, move |copied| {
+        copy_dir(&from, &to, copied)
+    })
+    .map_err(io_error("copy", root))?;
     finish(files, &unfinished).map_err(io_error("keep a copy of", root))
 }
 
-fn finish(files: &Files, unfinished: &Path) -> io::Result<PathBuf> {
-    let kept = free_name(files);
-    fs::rename(unfinished, &kept)?;
-    sync_folder_of(&kept)?;
-    let name = kept.file_name().unwrap_or_default().to_string_lossy();
-    replace(&files.damaged(), name.as_bytes())?;
+fn finish(files: &StorePaths, unfinished: &Path) -> io::Result<PathBuf> {
+    let copy_path = unused_copy_path(files);
+    fs::rename(unfinished, &copy_path)?;
+    sync_parent_dir(&copy_path)?;
+    let name = copy_path.file_name().unwrap_or_default().to_string_lossy();
+    write_atomically(&files.damaged_marker(), name.as_bytes())?;
     let copies = copies(files)?;
-    let older = copies.len().saturating_sub(KEPT);
+    let older = copies.len().saturating_sub(MAX_COPIES);
     copies[..older].iter().try_for_each(fs::remove_dir_all)?;
-    Ok(kept)
+    Ok(copy_path)
 }
 
 /// A name that says when; a second damage within one second gets a longer one, which sorts later.
-fn free_name(files: &Files) -> PathBuf {
+fn unused_copy_path(files: &StorePaths) -> PathBuf {
     let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     let stamp = now.replace(['-', ':'], "");
-    let mut kept = files.beside(&format!(".kept-{stamp}"));
-    while kept.exists() {
-        kept.as_mut_os_string().push("+");
+    let mut copy_path = files.sibling(&format!(".kept-{stamp}"));
+    while copy_path.exists() {
+        copy_path.as_mut_os_string().push("+");
     }
-    kept
+    copy_path
 }
 
 /// The copies that were kept, oldest first: their names sort by time.
-pub(crate) fn copies(files: &Files) -> io::Result<Vec<PathBuf>> {
+pub(crate) fn copies(files: &StorePaths) -> io::Result<Vec<PathBuf>> {
     let mut copies = Vec::new();
     for entry in fs::read_dir(files.root.parent().unwrap_or(&files.root))? {
         copies.push(entry?.path());
@@ -95,27 +100,27 @@ pub(crate) fn copies(files: &Files) -> io::Result<Vec<PathBuf>> {
     Ok(copies)
 }
 
-fn is_copy_of(files: &Files, path: &Path) -> bool {
-    let prefix = files.beside(".kept-");
+fn is_copy_of(files: &StorePaths, path: &Path) -> bool {
+    let prefix = files.sibling(".kept-");
     let path = path.as_os_str().as_encoded_bytes();
     path.starts_with(prefix.as_os_str().as_encoded_bytes())
 }
 
 /// Files of a store that a copy of it has no use for.
-fn is_left_out(path: &Path) -> bool {
+fn is_excluded(path: &Path) -> bool {
     path.file_name()
         .is_some_and(|name| name == "lock" || name == "damaged")
 }
 
-fn size_of(folder: &Path) -> io::Result<u64> {
+fn dir_size(dir: &Path) -> io::Result<u64> {
     let mut size = 0;
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         let path = entry?.path();
-        let about = fs::metadata(&path)?;
-        size += if about.is_dir() {
-            size_of(&path)?
+        let metadata = fs::metadata(&path)?;
+        size += if metadata.is_dir() {
+            dir_size(&path)?
         } else {
-            about.len()
+            metadata.len()
         };
     }
     Ok(size)
@@ -123,34 +128,34 @@ fn size_of(folder: &Path) -> io::Result<u64> {
 
 /// Copies on a thread, and gives up on it when it makes no progress for as long as `patience`: a
 /// disk that hangs must not hang the start. `work` counts what it has copied.
-fn watched(
-    patience: Duration,
+fn run_with_stall_timeout(
+    timeout: Duration,
     work: impl FnOnce(&AtomicU64) -> io::Result<()> + Send + 'static,
 ) -> io::Result<()> {
     let (done, outcome) = sync_channel(1);
     let copied = Arc::new(AtomicU64::new(0));
-    let own_copied = copied.clone();
+    let thread_copied = copied.clone();
     let thread = Builder::new().name("tidings-store-keep".to_owned());
     thread.spawn(move || {
         // The receiver is gone only after we were given up on.
-        let _ = done.send(work(&own_copied));
+        let _ = done.send(work(&thread_copied));
     })?;
-    match patiently(&outcome, patience, &copied) {
+    match recv_while_progressing(&outcome, timeout, &copied) {
         Ok(outcome) => outcome,
         Err(RecvTimeoutError::Timeout) => Err(io::ErrorKind::TimedOut.into()),
         Err(RecvTimeoutError::Disconnected) => Err(io::Error::other("the copying thread panicked")),
     }
 }
 
-fn copy(from: &Path, to: &Path, copied: &AtomicU64) -> io::Result<()> {
-    make_folder(to)?;
+fn copy_dir(from: &Path, to: &Path, copied: &AtomicU64) -> io::Result<()> {
+    create_private_dir(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let (source, target) = (entry.path(), to.join(entry.file_name()));
-        let about = fs::metadata(&source)?;
-        if about.is_dir() {
-            copy(&source, &target, copied)?;
-        } else if about.is_file() && !is_left_out(&source) {
+        let metadata = fs::metadata(&source)?;
+        if metadata.is_dir() {
+            copy_dir(&source, &target, copied)?;
+        } else if metadata.is_file() && !is_excluded(&source) {
             copy_file(&source, &target, copied)?;
         }
     }
@@ -160,7 +165,7 @@ fn copy(from: &Path, to: &Path, copied: &AtomicU64) -> io::Result<()> {
 fn copy_file(from: &Path, to: &Path, copied: &AtomicU64) -> io::Result<()> {
     let (from, mut to) = (File::open(from)?, File::create(to)?);
     loop {
-        let bytes = io::copy(&mut (&from).take(CHUNK), &mut to)?;
+        let bytes = io::copy(&mut (&from).take(COPY_CHUNK_BYTES), &mut to)?;
         copied.fetch_add(bytes.max(1), Relaxed);
         if bytes == 0 {
             return to.sync_all();
@@ -172,11 +177,11 @@ fn copy_file(from: &Path, to: &Path, copied: &AtomicU64) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_millis(100);
+    const STALL_TIMEOUT: Duration = Duration::from_millis(100);
 
     #[test]
-    fn a_copy_that_makes_no_progress_is_given_up() {
-        let outcome = watched(PATIENCE, |_| {
+    fn stalled_copy_times_out() {
+        let outcome = run_with_stall_timeout(STALL_TIMEOUT, |_| {
             std::thread::sleep(Duration::from_secs(60));
             Ok(())
         });
@@ -184,10 +189,10 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_copy_is_waited_for() {
-        let outcome = watched(PATIENCE, |copied| {
+    fn slow_copy_completes() {
+        let outcome = run_with_stall_timeout(STALL_TIMEOUT, |copied| {
             for _ in 0..20 {
-                std::thread::sleep(PATIENCE / 5);
+                std::thread::sleep(STALL_TIMEOUT / 5);
                 copied.fetch_add(1, Relaxed);
             }
             Ok(())
@@ -196,12 +201,12 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_that_names_no_copy_of_this_store_is_passed_over() {
+    fn marker_without_matching_copy_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
-        let files = Files::new(&dir.path().join("store")).unwrap();
+        let files = StorePaths::new(&dir.path().join("store")).unwrap();
         fs::create_dir_all(&files.root).unwrap();
-        for kept in ["store.kept-1", "other.kept-1"] {
-            fs::create_dir(dir.path().join(kept)).unwrap();
+        for copy_path in ["store.kept-1", "other.kept-1"] {
+            fs::create_dir(dir.path().join(copy_path)).unwrap();
         }
         for (mark, known) in [
             ("store.kept-1", true),
@@ -210,8 +215,8 @@ mod tests {
             ("", false),
             ("..", false),
         ] {
-            fs::write(files.damaged(), mark).unwrap();
-            assert_eq!(noted(&files).is_some(), known, "{mark:?}");
+            fs::write(files.damaged_marker(), mark).unwrap();
+            assert_eq!(existing_copy(&files).is_some(), known, "{mark:?}");
         }
     }
 }

@@ -12,64 +12,69 @@
 //! rename the old store is as it was. A program that knows only earlier formats says from then on that it is
 //! too old.
 
-mod v1;
-mod v2;
 #[cfg(test)]
 mod tests;
+mod v1;
+mod v2;
 
 use std::fs;
 use std::io;
 
-use super::lock::freed;
+use super::lock::wait_for_sled_unlock;
 use crate::error::StoreError;
-use crate::files::{Files, free_bytes, make_folder, remove_folder, sync_all_in, sync_folder_of};
-use crate::journal::{Flaw, Leniency};
-pub(super) use v2::clear;
+use crate::files::{
+    StorePaths, create_private_dir, free_bytes, remove_dir_if_exists, sync_dir_contents,
+    sync_parent_dir,
+};
+use crate::journal::{LoadError, RecoveryMode};
+pub(super) use v2::remove_old_journals;
 
 /// How much room new rows may take on the disk, as a multiple of their own length, while they are written.
-const GROWTH: u64 = 4;
+const SPACE_AMPLIFICATION: u64 = 4;
 
 /// Why a store was not upgraded.
 #[derive(Debug)]
-pub(super) enum Failed {
+pub(super) enum UpgradeError {
     /// The old one is not as it was written, or cannot be read.
-    Old(Flaw),
+    ReadOld(LoadError),
     /// The new one cannot be written.
-    New(StoreError),
+    WriteNew(StoreError),
 }
 
-impl From<StoreError> for Failed {
+impl From<StoreError> for UpgradeError {
     fn from(error: StoreError) -> Self {
-        Self::New(error)
+        Self::WriteNew(error)
     }
 }
 
-impl From<io::Error> for Failed {
+impl From<io::Error> for UpgradeError {
     fn from(error: io::Error) -> Self {
-        Self::New(error.into())
+        Self::WriteNew(error.into())
     }
 }
 
 /// The old store, and where the new one is written.
 struct Migration<'a> {
     old: &'a sled::Db,
-    from: &'a Files,
-    to: &'a Files,
+    from: &'a StorePaths,
+    to: &'a StorePaths,
     /// Bytes that must stay free.
     min_free: u64,
     /// What is lived with.
-    leniency: Leniency,
+    recovery_mode: RecoveryMode,
     /// Called as long as it gets on.
-    moves: &'a dyn Fn(),
+    on_progress: &'a dyn Fn(),
 }
 
 impl Migration<'_> {
     /// Whether there is room for rows of so many bytes.
-    fn check_room(&self, bytes: usize) -> Result<(), StoreError> {
+    fn check_free_space(&self, bytes: usize) -> Result<(), StoreError> {
         let free = free_bytes(&self.to.root)?;
-        let needed = self.min_free.saturating_add(GROWTH * bytes as u64);
+        let needed = self
+            .min_free
+            .saturating_add(SPACE_AMPLIFICATION * bytes as u64);
         match free < needed {
-            true => Err(StoreError::Full { free, needed }),
+            true => Err(StoreError::DiskFull { free, needed }),
             false => Ok(()),
         }
     }
@@ -79,62 +84,62 @@ impl Migration<'_> {
 pub(super) fn upgrade(
     old: sled::Db,
     format: u64,
-    files: &Files,
+    files: &StorePaths,
     min_free: u64,
-    leniency: Leniency,
-    moves: &dyn Fn(),
-) -> Result<(), Failed> {
+    recovery_mode: RecoveryMode,
+    on_progress: &dyn Fn(),
+) -> Result<(), UpgradeError> {
     tracing::info!(path = %files.root.display(), format, "the store is brought to today's format");
-    let unfinished = Files {
+    let unfinished = StorePaths {
         root: files.upgrading(),
     };
-    remove_folder(&unfinished.root)?;
-    make_folder(&unfinished.root)?;
+    remove_dir_if_exists(&unfinished.root)?;
+    create_private_dir(&unfinished.root)?;
     let migration = Migration {
         old: &old,
         from: files,
         to: &unfinished,
         min_free,
-        leniency,
-        moves,
+        recovery_mode,
+        on_progress,
     };
     let copied = match format {
-        1 => v1::copy(&migration),
-        _ => v2::copy(&migration),
+        1 => v1::migrate(&migration),
+        _ => v2::migrate(&migration),
     };
     let copied = copied.and_then(|()| Ok(sync_sled(&unfinished)?));
     drop(old);
     if copied.is_err() {
         // What is left of it says what it is by its name, and goes before the next try.
-        let _ = remove_folder(&unfinished.root);
+        let _ = remove_dir_if_exists(&unfinished.root);
     }
     copied?;
-    freed(&files.sled_log())?;
+    wait_for_sled_unlock(&files.sled_log())?;
     fs::rename(&unfinished.root, files.upgraded())?;
-    sync_folder_of(&files.upgraded())?;
+    sync_parent_dir(&files.upgraded())?;
     finish(files)?;
-    Ok(clear(files)?)
+    Ok(remove_old_journals(files)?)
 }
 
 /// Waits until nobody writes to sled's files any more, and takes them to the disk.
-pub(crate) fn sync_sled(files: &Files) -> io::Result<()> {
-    freed(&files.sled_log())?;
-    sync_all_in(&files.sled())
+pub(crate) fn sync_sled(files: &StorePaths) -> io::Result<()> {
+    wait_for_sled_unlock(&files.sled_log())?;
+    sync_dir_contents(&files.sled())
 }
 
 /// Puts the parts of a new store that is whole in the places of the old one's, if there is one.
-pub(super) fn finish(files: &Files) -> io::Result<()> {
+pub(super) fn finish(files: &StorePaths) -> io::Result<()> {
     let parts = match fs::read_dir(files.upgraded()) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         parts => parts?,
     };
     for part in parts {
         let part = part?;
-        let place = files.root.join(part.file_name());
-        remove_folder(&place)?;
-        fs::rename(part.path(), &place)?;
-        sync_folder_of(&place)?;
+        let target = files.root.join(part.file_name());
+        remove_dir_if_exists(&target)?;
+        fs::rename(part.path(), &target)?;
+        sync_parent_dir(&target)?;
     }
     fs::remove_dir(files.upgraded())?;
-    sync_folder_of(&files.upgraded())
+    sync_parent_dir(&files.upgraded())
 }

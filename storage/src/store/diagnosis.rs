@@ -7,80 +7,88 @@
 //! counted and not time: a pause of the whole process is one look, and a slow disk, which answers
 //! seldom, gives the thread as much more time as it takes itself.
 
-use crate::health::Trouble;
+use crate::health::StorageFault;
 
 /// How often the disk has to answer beside a thread that does not move. With an answer at each look
 /// the thread has then stood still for ten seconds.
-const PROOFS: u32 = 10;
+const PROBES_BEFORE_RESTART: u32 = 10;
 
 /// Looks without an answer after which the disk is said to hang.
-const PATIENCE: u32 = 6;
+const DISK_HANG_CHECKS: u32 = 6;
 
 /// What the disk has said since the last look.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum DiskAnswer {
+pub(crate) enum ProbeResult {
     /// Nothing; or it was not asked.
-    None,
+    Pending,
     /// It has written something through.
-    Works,
+    Succeeded,
     /// It would not; says why.
-    Refuses(String),
+    Failed(String),
 }
 
 /// What is to be made of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum Diagnosis {
     /// The store does its work.
-    Well,
+    Healthy,
     /// It does not, and it is not known yet whether that is the disk's fault.
-    Silent,
+    Undetermined,
     /// The disk does not work, says how: a restart would not help.
-    Disk(String),
+    DiskFault(String),
     /// The disk works: only a restart helps.
-    Lost,
+    NeedsRestart,
 }
 
 /// What is known since the trouble began.
 #[derive(Debug, Default)]
-pub(crate) struct Judge {
+pub(crate) struct StallDiagnoser {
     /// How often the disk has written something through.
-    proofs: u32,
+    successful_probes: u32,
     /// Looks since it last answered.
-    waited: u32,
+    pending_checks: u32,
     /// Why it last refused, if it has not written anything since.
-    refusal: Option<String>,
+    probe_error: Option<String>,
 }
 
-impl Judge {
+impl StallDiagnoser {
     /// Takes what was seen at one look.
-    pub(crate) fn look(&mut self, trouble: Option<Trouble<'_>>, disk: DiskAnswer) -> Verdict {
-        let Some(trouble) = trouble else {
+    pub(crate) fn update(
+        &mut self,
+        fault: Option<StorageFault<'_>>,
+        disk: ProbeResult,
+    ) -> Diagnosis {
+        let Some(fault) = fault else {
             *self = Self::default();
-            return Verdict::Well;
+            return Diagnosis::Healthy;
         };
         match disk {
-            DiskAnswer::None => self.waited += 1,
-            DiskAnswer::Works => {
-                self.proofs += 1;
-                self.waited = 0;
-                self.refusal = None;
+            ProbeResult::Pending => self.pending_checks += 1,
+            ProbeResult::Succeeded => {
+                self.successful_probes += 1;
+                self.pending_checks = 0;
+                self.probe_error = None;
             }
-            DiskAnswer::Refuses(why) => {
+            ProbeResult::Failed(reason) => {
                 *self = Self {
-                    refusal: Some(why),
+                    probe_error: Some(reason),
                     ..Self::default()
                 }
             }
         }
-        let needed = match trouble {
-            Trouble::Failed(_) => 1,
-            Trouble::Thread(_) | Trouble::Writer(_) => PROOFS,
+        let needed = match fault {
+            StorageFault::Failed(_) => 1,
+            StorageFault::ThreadStalled(_) | StorageFault::WriterStalled(_) => {
+                PROBES_BEFORE_RESTART
+            }
         };
-        match &self.refusal {
-            Some(why) => Verdict::Disk(format!("cannot be written: {why}")),
-            None if self.proofs >= needed => Verdict::Lost,
-            None if self.waited >= PATIENCE => Verdict::Disk("does not answer".to_owned()),
-            None => Verdict::Silent,
+        match &self.probe_error {
+            Some(reason) => Diagnosis::DiskFault(format!("cannot be written: {reason}")),
+            None if self.successful_probes >= needed => Diagnosis::NeedsRestart,
+            None if self.pending_checks >= DISK_HANG_CHECKS => {
+                Diagnosis::DiskFault("does not answer".to_owned())
+            }
+            None => Diagnosis::Undetermined,
         }
     }
 }
@@ -91,89 +99,111 @@ mod tests {
 
     use super::*;
 
-    const STUCK: Option<Trouble<'_>> = Some(Trouble::Thread(Duration::ZERO));
-    const FAILED: Option<Trouble<'_>> = Some(Trouble::Failed("full"));
+    const STALLED: Option<StorageFault<'_>> = Some(StorageFault::ThreadStalled(Duration::ZERO));
+    const FAILED: Option<StorageFault<'_>> = Some(StorageFault::Failed("full"));
 
     /// The verdicts, each with how many looks in a row came to it.
-    fn course(
-        looks: impl IntoIterator<Item = (Option<Trouble<'static>>, DiskAnswer)>,
-    ) -> Vec<(Verdict, u32)> {
-        let mut judge = Judge::default();
-        let mut course: Vec<(Verdict, u32)> = Vec::new();
-        for (trouble, disk) in looks {
-            let verdict = judge.look(trouble, disk);
-            match course.last_mut() {
-                Some((last, count)) if *last == verdict => *count += 1,
-                _ => course.push((verdict, 1)),
+    fn diagnose_all(
+        checks: impl IntoIterator<Item = (Option<StorageFault<'static>>, ProbeResult)>,
+    ) -> Vec<(Diagnosis, u32)> {
+        let mut diagnoser = StallDiagnoser::default();
+        let mut diagnoses: Vec<(Diagnosis, u32)> = Vec::new();
+        for (fault, disk) in checks {
+            let diagnosis = diagnoser.update(fault, disk);
+            match diagnoses.last_mut() {
+                Some((last, count)) if *last == diagnosis => *count += 1,
+                _ => diagnoses.push((diagnosis, 1)),
             }
         }
-        course
+        diagnoses
     }
 
-    fn hangs() -> Verdict {
-        Verdict::Disk("does not answer".to_owned())
-    }
-
-    #[test]
-    fn a_thread_that_stands_still_beside_a_disk_that_works_is_lost() {
-        let asked = std::iter::once((STUCK, DiskAnswer::None));
-        let answers = std::iter::repeat_n((STUCK, DiskAnswer::Works), 12);
-        let expected = [(Verdict::Silent, PROOFS), (Verdict::Lost, 3)];
-        assert_eq!(course(asked.chain(answers)), expected);
+    fn disk_hangs() -> Diagnosis {
+        Diagnosis::DiskFault("does not answer".to_owned())
     }
 
     #[test]
-    fn one_that_moves_again_is_as_if_nothing_had_been() {
-        let nearly = || std::iter::repeat_n((STUCK, DiskAnswer::Works), 9);
-        let looks = nearly().chain([(None, DiskAnswer::None)]).chain(nearly());
+    fn stall_with_healthy_disk_needs_restart() {
+        let asked = std::iter::once((STALLED, ProbeResult::Pending));
+        let answers = std::iter::repeat_n((STALLED, ProbeResult::Succeeded), 12);
         let expected = [
-            (Verdict::Silent, 9),
-            (Verdict::Well, 1),
-            (Verdict::Silent, 9),
+            (Diagnosis::Undetermined, PROBES_BEFORE_RESTART),
+            (Diagnosis::NeedsRestart, 3),
         ];
-        assert_eq!(course(looks), expected);
+        assert_eq!(diagnose_all(asked.chain(answers)), expected);
     }
 
     #[test]
-    fn one_that_waits_for_a_disk_that_hangs_is_never_lost() {
-        let looks = std::iter::repeat_n((STUCK, DiskAnswer::None), 1000);
-        let expected = [(Verdict::Silent, PATIENCE - 1), (hangs(), 1001 - PATIENCE)];
-        assert_eq!(course(looks), expected);
+    fn recovery_resets_diagnosis() {
+        let nearly = || std::iter::repeat_n((STALLED, ProbeResult::Succeeded), 9);
+        let checks = nearly()
+            .chain([(None, ProbeResult::Pending)])
+            .chain(nearly());
+        let expected = [
+            (Diagnosis::Undetermined, 9),
+            (Diagnosis::Healthy, 1),
+            (Diagnosis::Undetermined, 9),
+        ];
+        assert_eq!(diagnose_all(checks), expected);
     }
 
     #[test]
-    fn a_slow_disk_gives_the_thread_more_time() {
+    fn hung_disk_never_needs_restart() {
+        let checks = std::iter::repeat_n((STALLED, ProbeResult::Pending), 1000);
+        let expected = [
+            (Diagnosis::Undetermined, DISK_HANG_CHECKS - 1),
+            (disk_hangs(), 1001 - DISK_HANG_CHECKS),
+        ];
+        assert_eq!(diagnose_all(checks), expected);
+    }
+
+    #[test]
+    fn slow_disk_delays_restart() {
         let slow = [
-            DiskAnswer::None,
-            DiskAnswer::None,
-            DiskAnswer::None,
-            DiskAnswer::Works,
+            ProbeResult::Pending,
+            ProbeResult::Pending,
+            ProbeResult::Pending,
+            ProbeResult::Succeeded,
         ];
-        let looks = slow.into_iter().cycle().map(|answer| (STUCK, answer));
-        let expected = [(Verdict::Silent, 4 * PROOFS - 1), (Verdict::Lost, 1)];
-        assert_eq!(course(looks.take(40)), expected);
+        let checks = slow.into_iter().cycle().map(|answer| (STALLED, answer));
+        let expected = [
+            (Diagnosis::Undetermined, 4 * PROBES_BEFORE_RESTART - 1),
+            (Diagnosis::NeedsRestart, 1),
+        ];
+        assert_eq!(diagnose_all(checks.take(40)), expected);
     }
 
     #[test]
-    fn a_store_that_failed_is_lost_once_its_disk_works() {
-        let full = || DiskAnswer::Refuses("full".to_owned());
-        let looks = [
-            DiskAnswer::None,
+    fn failed_store_needs_restart_once_disk_works() {
+        let full = || ProbeResult::Failed("full".to_owned());
+        let checks = [
+            ProbeResult::Pending,
             full(),
-            DiskAnswer::None,
+            ProbeResult::Pending,
             full(),
-            DiskAnswer::Works,
+            ProbeResult::Succeeded,
         ];
-        let refused = Verdict::Disk("cannot be written: full".to_owned());
-        let expected = [(Verdict::Silent, 1), (refused, 3), (Verdict::Lost, 1)];
-        assert_eq!(course(looks.map(|answer| (FAILED, answer))), expected);
+        let refused = Diagnosis::DiskFault("cannot be written: full".to_owned());
+        let expected = [
+            (Diagnosis::Undetermined, 1),
+            (refused, 3),
+            (Diagnosis::NeedsRestart, 1),
+        ];
+        assert_eq!(
+            diagnose_all(checks.map(|answer| (FAILED, answer))),
+            expected
+        );
     }
 
     #[test]
-    fn a_refusal_begins_the_proof_anew() {
-        let nearly = || std::iter::repeat_n((STUCK, DiskAnswer::Works), 9);
-        let refused = (STUCK, DiskAnswer::Refuses("read-only".to_owned()));
-        let looks = nearly().chain([refused]).chain(nearly());
-        assert!(course(looks).iter().all(|(it, _)| *it != Verdict::Lost));
+    fn failed_probe_resets_success_count() {
+        let nearly = || std::iter::repeat_n((STALLED, ProbeResult::Succeeded), 9);
+        let refused = (STALLED, ProbeResult::Failed("read-only".to_owned()));
+        let checks = nearly().chain([refused]).chain(nearly());
+        assert!(
+            diagnose_all(checks)
+                .iter()
+                .all(|(it, _)| *it != Diagnosis::NeedsRestart)
+        );
     }
 }

@@ -19,7 +19,7 @@ const STRIPES: usize = 16;
 const CAPACITY: usize = 64 << 10;
 
 /// Sessions in one generation of a stripe.
-const GENERATION: usize = CAPACITY / STRIPES / 2;
+const GENERATION_CAPACITY: usize = CAPACITY / STRIPES / 2;
 
 /// The sessions of one stripe. When the young generation is full the old one goes, and what was
 /// not asked for meanwhile with it.
@@ -41,7 +41,7 @@ impl<T: Keyed> Stripe<T> {
     fn put(&mut self, session: T) {
         let key = session.key();
         self.old.remove(key);
-        if self.young.len() >= GENERATION && !self.young.contains_key(key) {
+        if self.young.len() >= GENERATION_CAPACITY && !self.young.contains_key(key) {
             self.old = std::mem::take(&mut self.young);
         }
         self.young.insert(key.to_owned(), session);
@@ -58,12 +58,12 @@ impl<T: Keyed> Stripe<T> {
 }
 
 /// The recent sessions of a store.
-pub(crate) struct Recent<T> {
+pub(crate) struct SessionCache<T> {
     stripes: [Mutex<Stripe<T>>; STRIPES],
     hasher: RandomState,
 }
 
-impl<T> Default for Recent<T> {
+impl<T> Default for SessionCache<T> {
     fn default() -> Self {
         Self {
             stripes: Default::default(),
@@ -72,18 +72,18 @@ impl<T> Default for Recent<T> {
     }
 }
 
-impl<T: Keyed> Recent<T> {
+impl<T: Keyed> SessionCache<T> {
     /// One that begins with the first of these, as many as a generation has room for.
-    pub(crate) fn of(sessions: impl Iterator<Item = T>) -> Self {
-        let recent = Self::default();
-        for session in sessions.take(GENERATION * STRIPES) {
-            let mut stripe = recent.stripe(session.key());
+    pub(crate) fn preloaded(sessions: impl Iterator<Item = T>) -> Self {
+        let cache = Self::default();
+        for session in sessions.take(GENERATION_CAPACITY * STRIPES) {
+            let mut stripe = cache.stripe(session.key());
             // Some get more than their share by chance. That would make the first ones old, and the next to go.
-            if stripe.young.len() < GENERATION {
+            if stripe.young.len() < GENERATION_CAPACITY {
                 stripe.put(session);
             }
         }
-        recent
+        cache
     }
 
     pub(crate) fn put(&self, session: &T) {
@@ -122,30 +122,31 @@ mod tests {
     use crate::embedded::sessions::Session;
 
     #[test]
-    fn none_is_old_at_the_start() {
-        let recent = Recent::of((0..CAPACITY).map(|number| Session::of(number, "u")));
-        assert!(recent.stripes.iter().all(|it| lock(it).old.is_empty()));
+    fn preloading_fills_only_young_generation() {
+        let cache =
+            SessionCache::preloaded((0..CAPACITY).map(|number| Session::for_test(number, "u")));
+        assert!(cache.stripes.iter().all(|it| lock(it).old.is_empty()));
     }
 
     #[test]
-    fn what_is_asked_for_stays_and_the_number_is_bounded() {
-        let recent = Recent::<Session>::default();
-        recent.put(&Session::of("mine", "u"));
+    fn hot_sessions_stay_and_size_is_bounded() {
+        let cache = SessionCache::<Session>::default();
+        cache.put(&Session::for_test("mine", "u"));
         for number in 0..CAPACITY * 2 {
-            recent.put(&Session::of(number, "u"));
+            cache.put(&Session::for_test(number, "u"));
             if number % 16 == 0 {
-                assert!(recent.find("mine").is_some());
+                assert!(cache.find("mine").is_some());
             }
         }
-        assert!(recent.find("0").is_none());
-        let kept = |stripe: &Mutex<Stripe<Session>>| {
+        assert!(cache.find("0").is_none());
+        let len = |stripe: &Mutex<Stripe<Session>>| {
             let stripe = lock(stripe);
             stripe.young.len() + stripe.old.len()
         };
-        assert!(recent.stripes.iter().map(kept).sum::<usize>() <= CAPACITY);
-        recent.remove("mine");
-        assert!(recent.find("mine").is_none());
-        recent.clear();
-        assert_eq!(recent.stripes.iter().map(kept).sum::<usize>(), 0);
+        assert!(cache.stripes.iter().map(len).sum::<usize>() <= CAPACITY);
+        cache.remove("mine");
+        assert!(cache.find("mine").is_none());
+        cache.clear();
+        assert_eq!(cache.stripes.iter().map(len).sum::<usize>(), 0);
     }
 }

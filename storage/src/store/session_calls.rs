@@ -4,89 +4,97 @@ use std::sync::Arc;
 
 use super::{
     Reply, Store,
-    calls::{PORTION, PUT, REMOVE},
-    session_cache::Recent,
-    thread::Effect,
+    calls::{DURABLE_PUT, DURABLE_REMOVE, MAX_ROWS_PER_CALL},
+    session_cache::SessionCache,
+    thread::CallKind,
 };
 use crate::{
     codec::check_key,
     embedded::{
         Keyed,
-        kinds::{Decode, Kind},
+        kinds::{Decode, TableKind},
+        mongo_sessions::{self, CachedMongoSession},
         revocations::{self, Revocation, RevocationPage},
         sessions::{self, Session},
-        mongo_sessions::{self, SharedSession},
         trees::Trees,
     },
     error::StoreError,
 };
 
 /// Sessions that were ended, and the id after which to go on.
-type Portion = (Vec<Session>, Option<String>);
+type SessionBatch = (Vec<Session>, Option<String>);
 
 /// Sessions.
 impl Store {
     /// Stores a session that is made now, in the place of one with the same id, and returns it: it
     /// is made later than whatever ended sessions like it. Durable.
     pub fn put_session(&self, session: Session) -> Reply<'_, Session> {
-        let recent = self.shared.recent.clone();
-        self.change(check(&session.id, &session.user), PUT, move |on| {
-            recent.remove(&session.id);
-            let session = sessions::make(on.trees, session)?;
-            recent.put(&session);
-            Ok(session)
-        })
+        let cache = self.shared.session_cache.clone();
+        self.write(
+            check_lengths(&session.id, &session.user),
+            DURABLE_PUT,
+            move |ctx| {
+                cache.remove(&session.id);
+                let session = sessions::create(ctx.trees, session)?;
+                cache.put(&session);
+                Ok(session)
+            },
+        )
     }
 
     /// Stores a copy of a session that was made elsewhere, unless it was ended
     /// ([`Store::revoke`]) or one made later is here; says whether it counts. Not durable: there
     /// are others.
-    pub fn copy_session(&self, session: Session) -> Reply<'_, bool> {
-        let recent = self.shared.recent.clone();
-        let effect = Effect::Put { durable: false };
-        self.change(check(&session.id, &session.user), effect, move |on| {
-            let counts = sessions::copy(on.trees, &session)?.is_current();
-            if counts {
-                recent.put(&session);
-            }
-            Ok(counts)
-        })
+    pub fn merge_session(&self, session: Session) -> Reply<'_, bool> {
+        let cache = self.shared.session_cache.clone();
+        let effect = CallKind::Put { durable: false };
+        self.write(
+            check_lengths(&session.id, &session.user),
+            effect,
+            move |ctx| {
+                let is_current = sessions::merge(ctx.trees, &session)?.is_current();
+                if is_current {
+                    cache.put(&session);
+                }
+                Ok(is_current)
+            },
+        )
     }
 
     /// Ends sessions, returns them, and remembers that they are ended until no copy of them could
     /// count. `heard_ms` is the time. Durable; on an error some may be ended.
-    pub fn revoke(&self, revocation: Revocation, heard_ms: u64) -> Reply<'_, Vec<Session>> {
+    pub fn revoke(&self, revocation: Revocation, received_at_ms: u64) -> Reply<'_, Vec<Session>> {
         Box::pin(async move {
             let id = revocation.session.as_deref().unwrap_or_default();
-            check(id, &revocation.user)?;
+            check_lengths(id, &revocation.user)?;
             let revocation = Arc::new(revocation);
-            self.in_portions(move |trees, after, limit| {
-                revocations::put(trees, &revocation, heard_ms, after, limit)
+            self.remove_in_batches(move |trees, after, limit| {
+                revocations::put(trees, &revocation, received_at_ms, after, limit)
             })
             .await
         })
     }
 
     /// Ends sessions of one user, a portion in each call, so that others have their turn in between.
-    async fn in_portions(
+    async fn remove_in_batches(
         &self,
-        end: impl Fn(&mut Trees, Option<&str>, usize) -> Result<Portion, StoreError>
+        remove: impl Fn(&mut Trees, Option<&str>, usize) -> Result<SessionBatch, StoreError>
         + Clone
         + Send
         + 'static,
     ) -> Result<Vec<Session>, StoreError> {
         let (mut all, mut after) = (Vec::new(), None);
         loop {
-            let (recent, end) = (self.shared.recent.clone(), end.clone());
-            let portion = self.call(REMOVE, move |on| {
-                let ended = end(on.trees, after.as_deref(), PORTION);
+            let (cache, remove) = (self.shared.session_cache.clone(), remove.clone());
+            let batch = self.call(DURABLE_REMOVE, move |ctx| {
+                let ended = remove(ctx.trees, after.as_deref(), MAX_ROWS_PER_CALL);
                 match &ended {
-                    Ok((ended, _)) => ended.iter().for_each(|it| recent.remove(&it.id)),
-                    Err(_) => recent.clear(),
+                    Ok((ended, _)) => ended.iter().for_each(|it| cache.remove(&it.id)),
+                    Err(_) => cache.clear(),
                 }
                 ended
             });
-            let (ended, next) = portion.await?;
+            let (ended, next) = batch.await?;
             all.extend(ended);
             if next.is_none() {
                 return Ok(all);
@@ -98,7 +106,7 @@ impl Store {
     /// Returns whether the session with this id was revoked by its id.
     pub fn is_revoked(&self, id: &str) -> Reply<'_, bool> {
         let id = id.to_owned();
-        self.read(move |on| Ok(revocations::exists(on.trees, &id)))
+        self.read(move |ctx| Ok(revocations::exists(ctx.trees, &id)))
     }
 
     /// Looks at the `limit` revocations after a key, for those heard of at `since_ms` or later.
@@ -108,65 +116,70 @@ impl Store {
         since_ms: u64,
         limit: usize,
     ) -> Reply<'_, RevocationPage> {
-        self.read(move |on| revocations::page(on.trees, after.as_deref(), since_ms, limit))
+        self.read(move |ctx| revocations::page(ctx.trees, after.as_deref(), since_ms, limit))
     }
 
     /// The session with this id if it was made or asked for lately, or was among the newest at the start, without a
     /// call. `None` says nothing: [`Store::session`] knows.
-    pub fn recent_session(&self, id: &str) -> Option<Session> {
-        self.shared.recent.find(id)
+    pub fn cached_session(&self, id: &str) -> Option<Session> {
+        self.shared.session_cache.find(id)
     }
 
     /// The session with this id, also when it has expired but is still kept
     /// ([`SESSION_KEPT_MS`](crate::SESSION_KEPT_MS)): the caller judges.
     pub fn session(&self, id: &str) -> Reply<'_, Option<Session>> {
-        self.known(Kind::Session, id, &self.shared.recent)
+        self.read_and_cache(TableKind::Session, id, &self.shared.session_cache)
     }
 
     /// Reads a session, which is a recent one from then on.
-    fn known<T>(&self, kind: Kind, key: &str, recent: &Arc<Recent<T>>) -> Reply<'_, Option<T>>
+    fn read_and_cache<T>(
+        &self,
+        kind: TableKind,
+        key: &str,
+        cache: &Arc<SessionCache<T>>,
+    ) -> Reply<'_, Option<T>>
     where
         T: Decode + Keyed + Send + 'static,
     {
-        let (key, recent) = (key.to_owned(), recent.clone());
-        self.read(move |on| {
-            let session = on.trees.one(kind, &key)?;
-            session.iter().for_each(|session| recent.put(session));
+        let (key, cache) = (key.to_owned(), cache.clone());
+        self.read(move |ctx| {
+            let session = ctx.trees.get(kind, &key)?;
+            session.iter().for_each(|session| cache.put(session));
             Ok(session)
         })
     }
 
     /// Removes a session and returns what it was. Durable.
     pub fn delete_session(&self, id: &str) -> Reply<'_, Option<Session>> {
-        let (id, recent) = (id.to_owned(), self.shared.recent.clone());
-        self.change(Ok(()), REMOVE, move |on| {
-            recent.remove(&id);
-            sessions::delete(on.trees, &id)
+        let (id, cache) = (id.to_owned(), self.shared.session_cache.clone());
+        self.write(Ok(()), DURABLE_REMOVE, move |ctx| {
+            cache.remove(&id);
+            sessions::delete(ctx.trees, &id)
         })
     }
 
     /// A user's sessions, ordered by id; expired ones too, while they are kept.
     pub fn sessions_of(&self, user: &str) -> Reply<'_, Vec<Session>> {
         let user = user.to_owned();
-        self.all(
+        self.read_all_pages(
             |session: &Session| session.id.as_bytes(),
-            move |trees, after| sessions::of_user(trees, &user, after, PORTION),
+            move |trees, after| sessions::list_for_user(trees, &user, after, MAX_ROWS_PER_CALL),
         )
     }
 
     /// Removes a user's sessions and returns them. Durable; on an error some may be gone.
     pub fn delete_sessions_of(&self, user: &str) -> Reply<'_, Vec<Session>> {
         let user = user.to_owned();
-        Box::pin(self.in_portions(move |trees, after, limit| {
-            sessions::delete_of_user(trees, &user, after, limit)
+        Box::pin(self.remove_in_batches(move |trees, after, limit| {
+            sessions::delete_for_user(trees, &user, after, limit)
         }))
     }
 
     /// At most `limit` sessions of all users, ordered by id, those after the id `after`.
     pub fn sessions(&self, after: Option<String>, limit: usize) -> Reply<'_, Vec<Session>> {
-        self.read(move |on| {
+        self.read(move |ctx| {
             let after = after.as_deref().map(str::as_bytes);
-            on.trees.page(Kind::Session, after, limit)
+            ctx.trees.page(TableKind::Session, after, limit)
         })
     }
 }
@@ -175,40 +188,47 @@ impl Store {
 /// read again.
 impl Store {
     /// Keeps what was read of a session, in the place of what was read before.
-    pub fn put_shared(&self, session: SharedSession) -> Reply<'_, ()> {
-        let checked = check_key("session id", session.document.as_bytes());
-        let checked = checked.and(check(&session.id, &session.user));
-        let recent = self.shared.recent_shared.clone();
-        let effect = Effect::Put { durable: false };
-        self.change(checked, effect, move |on| {
-            recent.put(&session);
-            mongo_sessions::put(on.trees, &session);
+    pub fn put_mongo_session(&self, session: CachedMongoSession) -> Reply<'_, ()> {
+        let checked = check_key("session id", session.document_id.as_bytes());
+        let checked = checked.and(check_lengths(&session.id, &session.user));
+        let cache = self.shared.mongo_session_cache.clone();
+        let effect = CallKind::Put { durable: false };
+        self.write(checked, effect, move |ctx| {
+            cache.put(&session);
+            mongo_sessions::put(ctx.trees, &session);
             Ok(())
         })
     }
 
     /// What is known of the session whose document has this `_id`, if it was read or asked for
     /// lately, without a call.
-    pub fn recent_shared(&self, document: &str) -> Option<SharedSession> {
-        self.shared.recent_shared.find(document)
+    pub fn cached_mongo_session(&self, document_id: &str) -> Option<CachedMongoSession> {
+        self.shared.mongo_session_cache.find(document_id)
     }
 
     /// What is known of the session whose document has this `_id`.
-    pub fn shared(&self, document: &str) -> Reply<'_, Option<SharedSession>> {
-        self.known(Kind::Shared, document, &self.shared.recent_shared)
+    pub fn mongo_session(&self, document_id: &str) -> Reply<'_, Option<CachedMongoSession>> {
+        self.read_and_cache(
+            TableKind::MongoSession,
+            document_id,
+            &self.shared.mongo_session_cache,
+        )
     }
 
     /// Forgets a session. Whoever asks [`Store::recent_shared`] does not find it any more from the
     /// call on, not only from its end.
-    pub fn forget_shared(&self, document: &str) -> Reply<'_, ()> {
-        let (document, recent) = (document.to_owned(), self.shared.recent_shared.clone());
+    pub fn forget_mongo_session(&self, document_id: &str) -> Reply<'_, ()> {
+        let (document_id, cache) = (
+            document_id.to_owned(),
+            self.shared.mongo_session_cache.clone(),
+        );
         Box::pin(async move {
-            recent.remove(&document);
-            let effect = Effect::Remove { durable: false };
-            self.call(effect, move |on| {
+            cache.remove(&document_id);
+            let effect = CallKind::Remove { durable: false };
+            self.call(effect, move |ctx| {
                 // What was queued before may have brought it back.
-                recent.remove(&document);
-                mongo_sessions::delete(on.trees, &document);
+                cache.remove(&document_id);
+                mongo_sessions::delete(ctx.trees, &document_id);
                 Ok(())
             })
             .await
@@ -217,7 +237,7 @@ impl Store {
 }
 
 /// Refuses what is too long for a row.
-fn check(id: &str, user: &str) -> Result<(), StoreError> {
+fn check_lengths(id: &str, user: &str) -> Result<(), StoreError> {
     check_key("session id", id.as_bytes())?;
     check_key("user", user.as_bytes())
 }

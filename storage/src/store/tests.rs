@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use rustix::fs::{CWD, Mode, mkfifoat};
 
 use super::*;
-use crate::{embedded::kinds::Kind, health::STUCK_AFTER};
+use crate::{embedded::kinds::TableKind, health::STALL_TIMEOUT};
 
-const PUT: Effect = Effect::Put { durable: true };
+const DURABLE_PUT: CallKind = CallKind::Put { durable: true };
 
 pub(crate) fn open() -> (tempfile::TempDir, Store) {
     let dir = tempfile::tempdir().unwrap();
@@ -22,13 +22,13 @@ fn reopen(dir: &tempfile::TempDir) -> Store {
 }
 
 /// Holds the thread up inside a call until the sender is dropped.
-async fn hold(store: &Store) -> mpsc::Sender<()> {
+async fn block_storage_thread(store: &Store) -> mpsc::Sender<()> {
     let (release, held) = mpsc::channel::<()>();
     let (started, running) = oneshot::channel();
     let store = store.clone();
     tokio::spawn(async move {
         store
-            .call(Effect::Read, move |_| {
+            .call(CallKind::Read, move |_| {
                 started.send(()).unwrap();
                 let _ = held.recv();
                 Ok(())
@@ -40,9 +40,9 @@ async fn hold(store: &Store) -> mpsc::Sender<()> {
 }
 
 #[tokio::test]
-async fn calls_that_wait_together_share_a_flush() {
+async fn concurrent_durable_calls_share_a_flush() {
     let (_dir, store) = open();
-    let release = hold(&store).await;
+    let release = block_storage_thread(&store).await;
     let before = store.stats();
     let puts: Vec<_> = (0..200)
         .map(|number| {
@@ -50,7 +50,7 @@ async fn calls_that_wait_together_share_a_flush() {
             tokio::spawn(async move { store.put_meta(&number.to_string(), vec![1]).await })
         })
         .collect();
-    while store.stats().under_way < 201 {
+    while store.stats().in_flight < 201 {
         tokio::task::yield_now().await;
     }
     drop(release);
@@ -61,13 +61,13 @@ async fn calls_that_wait_together_share_a_flush() {
     assert_eq!(after.calls - before.calls, 200);
     assert_eq!(after.flushes - before.flushes, 1);
     // Its count falls after its answer.
-    while store.stats().under_way > 0 {
+    while store.stats().in_flight > 0 {
         tokio::task::yield_now().await;
     }
 }
 
 #[tokio::test]
-async fn reads_and_writes_that_need_not_last_do_not_flush() {
+async fn reads_and_non_durable_writes_do_not_flush() {
     let (_dir, store) = open();
     let before = store.stats().flushes;
     store.meta("k").await.unwrap();
@@ -81,16 +81,16 @@ async fn reads_and_writes_that_need_not_last_do_not_flush() {
 }
 
 #[tokio::test]
-async fn a_full_queue_makes_callers_wait() {
+async fn full_queue_applies_backpressure() {
     let (_dir, store) = open();
-    let release = hold(&store).await;
-    let calls: Vec<_> = (0..QUEUE + 10)
+    let release = block_storage_thread(&store).await;
+    let calls: Vec<_> = (0..MAX_IN_FLIGHT_CALLS + 10)
         .map(|_| {
             let store = store.clone();
             tokio::spawn(async move { store.meta("k").await })
         })
         .collect();
-    while store.stats().under_way < QUEUE {
+    while store.stats().in_flight < MAX_IN_FLIGHT_CALLS {
         tokio::task::yield_now().await;
     }
     assert!(calls.iter().all(|call| !call.is_finished()));
@@ -101,9 +101,9 @@ async fn a_full_queue_makes_callers_wait() {
 }
 
 #[tokio::test]
-async fn a_write_whose_caller_went_away_is_applied() {
+async fn cancelled_write_is_still_applied() {
     let (_dir, store) = open();
-    let release = hold(&store).await;
+    let release = block_storage_thread(&store).await;
     let put = tokio::time::timeout(Duration::ZERO, store.put_meta("k", vec![1]));
     assert!(put.await.is_err(), "it is held up");
     drop(release);
@@ -111,26 +111,29 @@ async fn a_write_whose_caller_went_away_is_applied() {
 }
 
 #[tokio::test]
-async fn a_stuck_thread_is_told_and_nobody_waits_for_it() {
+async fn stalled_thread_fails_calls_until_it_resumes() {
     let (_dir, store) = open();
-    let release = hold(&store).await;
+    let release = block_storage_thread(&store).await;
     let queued = tokio::spawn({
         let store = store.clone();
         async move { store.meta("k").await }
     });
     let started = Instant::now();
-    assert_eq!(queued.await.unwrap(), Err(StoreError::Stuck));
+    assert_eq!(queued.await.unwrap(), Err(StoreError::Stalled));
     let waited = started.elapsed();
     assert!(
-        waited > STUCK_AFTER - Duration::from_millis(100),
+        waited > STALL_TIMEOUT - Duration::from_millis(100),
         "{waited:?}"
     );
-    assert!(waited < STUCK_AFTER + Duration::from_secs(3), "{waited:?}");
-    assert_eq!(store.meta("k").await, Err(StoreError::Stuck));
-    assert!(matches!(store.health(), Health::Stuck(why) if why.contains("not moved")));
+    assert!(
+        waited < STALL_TIMEOUT + Duration::from_secs(3),
+        "{waited:?}"
+    );
+    assert_eq!(store.meta("k").await, Err(StoreError::Stalled));
+    assert!(matches!(store.health(), Health::Stalled(message) if message.contains("not moved")));
 
     drop(release);
-    while store.meta("k").await == Err(StoreError::Stuck) {
+    while store.meta("k").await == Err(StoreError::Stalled) {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     assert_eq!(store.health(), Health::Ok);
@@ -138,20 +141,22 @@ async fn a_stuck_thread_is_told_and_nobody_waits_for_it() {
 }
 
 #[tokio::test]
-async fn a_thread_that_hangs_while_its_disk_works_is_lost() {
+async fn stall_with_healthy_disk_needs_restart() {
     let (_dir, store) = open();
-    let release = hold(&store).await;
+    let release = block_storage_thread(&store).await;
     let begun = Instant::now();
-    store.lost().await;
+    store.wait_until_restart_needed().await;
     let took = begun.elapsed();
     // Each look that is late gives it more time.
     assert!(
         (9..20).contains(&took.as_secs()),
         "it was given up after {took:?}"
     );
-    assert!(matches!(store.health(), Health::Stuck(why) if why.contains("only a restart")));
+    assert!(
+        matches!(store.health(), Health::Stalled(message) if message.contains("only a restart"))
+    );
     let begun = Instant::now();
-    assert_eq!(store.close().await, Err(StoreError::Stuck));
+    assert_eq!(store.close().await, Err(StoreError::Stalled));
     assert!(begun.elapsed() < Duration::from_millis(100));
 
     drop(release);
@@ -162,31 +167,38 @@ async fn a_thread_that_hangs_while_its_disk_works_is_lost() {
 }
 
 #[tokio::test]
-async fn one_that_hangs_with_its_disk_is_waited_for() {
+async fn stall_with_hung_disk_needs_no_restart() {
     let (dir, store) = open();
     // Whoever writes to a pipe waits until somebody reads it.
     let probe = dir.path().join("store/probe");
     mkfifoat(CWD, &probe, Mode::RWXU).unwrap();
-    let _release = hold(&store).await;
-    let lost = tokio::time::timeout(2 * STUCK_AFTER + Duration::from_secs(5), store.lost());
+    let _release = block_storage_thread(&store).await;
+    let lost = tokio::time::timeout(
+        2 * STALL_TIMEOUT + Duration::from_secs(5),
+        store.wait_until_restart_needed(),
+    );
     assert!(lost.await.is_err(), "{:?}", store.health());
-    assert!(matches!(store.health(), Health::Stuck(why) if why.contains("does not answer")));
+    assert!(
+        matches!(store.health(), Health::Stalled(message) if message.contains("does not answer"))
+    );
 }
 
 #[tokio::test]
-async fn a_panic_fails_the_store_and_not_the_process() {
+async fn panic_fails_store_but_not_process() {
     let (dir, store) = open();
     store.put_meta("k", vec![1]).await.unwrap();
-    let outcome = store.call::<()>(PUT, |_| panic!("as sled might")).await;
+    let outcome = store
+        .call::<()>(DURABLE_PUT, |_| panic!("as sled might"))
+        .await;
     let Err(StoreError::Failed { reason }) = &outcome else {
         panic!("{outcome:?}")
     };
     assert!(reason.contains("as sled might"), "{reason}");
     assert_eq!(store.meta("k").await, Err(StoreError::failed(reason)));
-    assert!(matches!(store.health(), Health::Failed(why) if why.contains("as sled might")));
-    store.lost().await;
-    let why = format!("storage failed: {reason}; its disk works, so only a restart helps");
-    assert_eq!(store.health(), Health::Failed(why));
+    assert!(matches!(store.health(), Health::Failed(message) if message.contains("as sled might")));
+    store.wait_until_restart_needed().await;
+    let message = format!("storage failed: {reason}; its disk works, so only a restart helps");
+    assert_eq!(store.health(), Health::Failed(message));
     assert_eq!(store.close().await, Err(StoreError::failed(reason)));
     // Nothing more is done with it, so the lock stays until the process ends.
     let config = StoreConfig::new(dir.path().join("store"));
@@ -194,26 +206,26 @@ async fn a_panic_fails_the_store_and_not_the_process() {
 }
 
 #[tokio::test]
-async fn a_row_that_cannot_be_read_fails_only_its_reader() {
+async fn corrupt_row_fails_only_its_reader() {
     let (_dir, store) = open();
     store
-        .call(PUT, |on| {
-            on.trees.put(Kind::Session, b"s", &[9, 9]);
-            on.trees.put(Kind::Meta, b"k", &[]);
+        .call(DURABLE_PUT, |ctx| {
+            ctx.trees.put(TableKind::Session, b"s", &[9, 9]);
+            ctx.trees.put(TableKind::Meta, b"k", &[]);
             Ok(())
         })
         .await
         .unwrap();
     assert!(matches!(
         store.session("s").await,
-        Err(StoreError::Damaged {
+        Err(StoreError::CorruptRow {
             tree: "sessions",
             ..
         })
     ));
     assert!(matches!(
         store.meta("k").await,
-        Err(StoreError::Damaged { tree: "meta", .. })
+        Err(StoreError::CorruptRow { tree: "meta", .. })
     ));
     assert_eq!(store.health(), Health::Ok);
     store.put_meta("k", vec![2]).await.unwrap();
@@ -221,21 +233,21 @@ async fn a_row_that_cannot_be_read_fails_only_its_reader() {
 }
 
 #[tokio::test]
-async fn calls_queued_behind_the_close_are_told_that_it_closed() {
+async fn calls_after_close_fail_with_closed() {
     let (dir, store) = open();
-    let release = hold(&store).await;
+    let release = block_storage_thread(&store).await;
     let before = tokio::spawn({
         let store = store.clone();
         async move { store.put_meta("before", vec![1]).await }
     });
-    while store.stats().under_way < 2 {
+    while store.stats().in_flight < 2 {
         tokio::task::yield_now().await;
     }
     let closing = tokio::spawn({
         let store = store.clone();
         async move { store.close().await }
     });
-    while !store.shared.room.is_closed() {
+    while !store.shared.permits.is_closed() {
         tokio::task::yield_now().await;
     }
     assert_eq!(store.meta("after").await, Err(StoreError::Closed));

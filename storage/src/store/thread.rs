@@ -6,32 +6,32 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use crate::{
-    embedded::{trees::Trees, writer::WhenWritten},
-    error::{StoreError, guarded},
-    files::{self, Files, State, free_bytes},
+    embedded::{trees::Trees, writer::CommitCallback},
+    error::{StoreError, catch_panic},
+    files::{self, RunState, StorePaths, free_bytes},
+    health::StorageHealth,
     open::{
-        Opened,
-        lock::{Lock, freed},
+        OpenedStore,
+        lock::{StoreLock, wait_for_sled_unlock},
     },
-    health::Pulse,
 };
 
 /// Most calls that share one flush. Bounds how long the first of them waits for the last.
-const GROUP: usize = 256;
+const MAX_GROUP_COMMIT_CALLS: usize = 256;
 
 /// How often an idle thread looks at the disk.
-const TICK: Duration = Duration::from_secs(1);
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How old the last look at the disk may be when a write is judged by it.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const FREE_SPACE_MAX_AGE: Duration = Duration::from_millis(250);
 
 /// Below the reserve puts are refused; removals go on down to this part of it, as logging out must
 /// work on a full disk and shrinks the store in time.
-const REMOVAL_RESERVE: u64 = 4;
+const REMOVAL_RESERVE_DIVISOR: u64 = 4;
 
 /// What a call does to the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Effect {
+pub(crate) enum CallKind {
     Read,
     Put {
         durable: bool,
@@ -48,59 +48,60 @@ pub(crate) enum Effect {
     Close,
 }
 
-impl Effect {
+impl CallKind {
     /// Whoever calls waits until the change survives the death of the process.
     fn is_durable(self) -> bool {
-        let history = matches!(self, Effect::History { durable: true, .. });
-        history || (self.waits() && self != Effect::Close)
+        let history = matches!(self, CallKind::History { durable: true, .. });
+        history || (self.waits_for_sled() && self != CallKind::Close)
     }
 
     /// Whoever calls waits until sled has written, and so for the disk.
-    pub(crate) fn waits(self) -> bool {
+    pub(crate) fn waits_for_sled(self) -> bool {
         matches!(
             self,
-            Effect::Put { durable: true } | Effect::Remove { durable: true } | Effect::Close
+            CallKind::Put { durable: true } | CallKind::Remove { durable: true } | CallKind::Close
         )
     }
 }
 
 /// Does a call, or is told why not. Gives back how it failed, if it did, and how to answer.
-pub(crate) type Work =
-    Box<dyn FnOnce(Result<OpenFiles<'_>, StoreError>) -> (Option<StoreError>, WhenWritten) + Send>;
+pub(crate) type Work = Box<
+    dyn FnOnce(Result<CallContext<'_>, StoreError>) -> (Option<StoreError>, CommitCallback) + Send,
+>;
 
 /// What a call may work on.
-pub(crate) struct OpenFiles<'a> {
+pub(crate) struct CallContext<'a> {
     pub(crate) trees: &'a mut Trees,
-    pub(crate) files: &'a Files,
-    pub(crate) lock: &'a Arc<Lock>,
+    pub(crate) files: &'a StorePaths,
+    pub(crate) lock: &'a Arc<StoreLock>,
 }
 
 /// One call on its way.
 pub(crate) struct Job {
-    pub(crate) effect: Effect,
+    pub(crate) effect: CallKind,
     pub(crate) work: Work,
 }
 
 /// Runs until closed or until every handle is gone.
-pub(crate) fn run(opened: Opened, jobs: &Receiver<Job>) {
-    let pulse = opened.trees.pulse.clone();
-    let mut thread = Thread {
+pub(crate) fn run(opened: OpenedStore, jobs: &Receiver<Job>) {
+    let health = opened.trees.health.clone();
+    let mut thread = StorageThread {
         opened,
-        pulse,
-        looked: None,
-        told: false,
+        health,
+        space_checked_at: None,
+        logged_disk_full: false,
     };
     loop {
-        thread.look_at_disk(TICK);
-        let patience = thread.tidy().unwrap_or(TICK);
-        thread.pulse.beat();
-        let first = match jobs.recv_timeout(patience) {
+        thread.refresh_free_space(IDLE_INTERVAL);
+        let timeout = thread.run_maintenance().unwrap_or(IDLE_INTERVAL);
+        thread.health.heartbeat();
+        let first = match jobs.recv_timeout(timeout) {
             Ok(job) => job,
             Err(RecvTimeoutError::Timeout) => continue,
             Err(RecvTimeoutError::Disconnected) => break,
         };
-        thread.pulse.beat();
-        if let Some(closing) = thread.group(first, jobs) {
+        thread.health.heartbeat();
+        if let Some(closing) = thread.group_commit(first, jobs) {
             let outcome = thread.close(true);
             closing(outcome);
             return;
@@ -111,94 +112,99 @@ pub(crate) fn run(opened: Opened, jobs: &Receiver<Job>) {
     }
 }
 
-struct Thread {
-    opened: Opened,
-    pulse: Arc<Pulse>,
+struct StorageThread {
+    opened: OpenedStore,
+    health: Arc<StorageHealth>,
     /// When free space was last read.
-    looked: Option<Instant>,
+    space_checked_at: Option<Instant>,
     /// Whether the log was told that the disk is nearly full.
-    told: bool,
+    logged_disk_full: bool,
 }
 
-impl Thread {
+impl StorageThread {
     /// One group commit. Returns how to answer the call that closes the store, if one came; calls
     /// queued behind it are answered by the drop of the queue.
-    fn group(&mut self, first: Job, jobs: &Receiver<Job>) -> Option<WhenWritten> {
-        let mut answers = Vec::new();
+    fn group_commit(&mut self, first: Job, jobs: &Receiver<Job>) -> Option<CommitCallback> {
+        let mut replies = Vec::new();
         let mut closing = None;
-        let queued = std::iter::once(first).chain(jobs.try_iter().take(GROUP - 1));
+        let queued = std::iter::once(first).chain(jobs.try_iter().take(MAX_GROUP_COMMIT_CALLS - 1));
         for job in queued {
-            let (must_last, answer) = self.apply(job.effect, job.work);
-            if job.effect == Effect::Close {
-                closing = Some(answer);
+            let (is_durable, reply) = self.apply(job.effect, job.work);
+            if job.effect == CallKind::Close {
+                closing = Some(reply);
                 break;
             }
-            let waits = must_last && self.opened.trees.persisted.is_touched();
-            answers.push((must_last, waits, answer));
+            let needs_commit = is_durable && self.opened.trees.persisted.is_touched();
+            replies.push((is_durable, needs_commit, reply));
         }
-        let durable = answers.iter().any(|(must_last, ..)| *must_last);
+        let durable = replies.iter().any(|(is_durable, ..)| *is_durable);
         let flushed = self.flush(durable);
         let mut waiting = Vec::new();
-        for (must_last, waits, answer) in answers {
+        for (is_durable, needs_commit, reply) in replies {
             match &flushed {
-                Ok(()) if waits => waiting.push(answer),
-                Err(error) if must_last => answer(Err(error.clone())),
-                _ => answer(Ok(())),
+                Ok(()) if needs_commit => waiting.push(reply),
+                Err(error) if is_durable => reply(Err(error.clone())),
+                _ => reply(Ok(())),
             }
         }
         // Whoever waits is told of a failure by the drop of its answer.
-        let _ = self.guarded(|trees| {
-            trees.persisted.keep(waiting);
+        let _ = self.run_guarded(|trees| {
+            trees.persisted.commit(waiting);
             Ok(())
         });
         closing
     }
 
     /// Does one call. Says whether it made a change that must last.
-    fn apply(&mut self, effect: Effect, work: Work) -> (bool, WhenWritten) {
-        self.pulse.beat();
-        self.pulse.count_call();
-        if let Err(refusal) = self.admit(effect) {
-            return (false, work(Err(refusal)).1);
+    fn apply(&mut self, effect: CallKind, work: Work) -> (bool, CommitCallback) {
+        self.health.heartbeat();
+        self.health.count_call();
+        if let Err(error) = self.admit(effect) {
+            return (false, work(Err(error)).1);
         }
-        let Opened {
+        let OpenedStore {
             trees, files, lock, ..
         } = &mut self.opened;
-        trees.persisted.begin(effect.is_durable());
-        let (error, answer) = work(Ok(OpenFiles { trees, files, lock }));
+        trees.persisted.begin_call(effect.is_durable());
+        let (error, reply) = work(Ok(CallContext { trees, files, lock }));
         if let Some(StoreError::Failed { reason }) = &error {
-            self.pulse.fail(reason);
+            self.health.fail(reason);
         }
-        (effect.is_durable() && error.is_none(), answer)
+        (effect.is_durable() && error.is_none(), reply)
     }
 
-    fn admit(&mut self, effect: Effect) -> Result<(), StoreError> {
-        if effect != Effect::Close {
-            self.pulse.check()?;
+    fn admit(&mut self, effect: CallKind) -> Result<(), StoreError> {
+        if effect != CallKind::Close {
+            self.health.check()?;
         }
-        let (_, min_free) = self.pulse.space();
+        let (_, min_free) = self.health.disk_space();
         let needed = match effect {
-            Effect::Read | Effect::Close => return Ok(()),
-            Effect::Put { .. } | Effect::History { grows: true, .. } => min_free,
-            Effect::Remove { .. } | Effect::History { .. } => min_free / REMOVAL_RESERVE,
+            CallKind::Read | CallKind::Close => return Ok(()),
+            CallKind::Put { .. } | CallKind::History { grows: true, .. } => min_free,
+            CallKind::Remove { .. } | CallKind::History { .. } => {
+                min_free / REMOVAL_RESERVE_DIVISOR
+            }
         };
-        self.look_at_disk(LOOK_EVERY);
-        let (free, _) = self.pulse.space();
+        self.refresh_free_space(FREE_SPACE_MAX_AGE);
+        let (free, _) = self.health.disk_space();
         if free < needed {
-            return Err(StoreError::Full { free, needed });
+            return Err(StoreError::DiskFull { free, needed });
         }
         Ok(())
     }
 
-    fn look_at_disk(&mut self, every: Duration) {
-        if self.looked.is_some_and(|at| at.elapsed() < every) {
+    fn refresh_free_space(&mut self, max_age: Duration) {
+        if self
+            .space_checked_at
+            .is_some_and(|at| at.elapsed() < max_age)
+        {
             return;
         }
-        self.looked = Some(Instant::now());
+        self.space_checked_at = Some(Instant::now());
         match free_bytes(&self.opened.files.root) {
             Ok(free) => {
-                self.pulse.set_free(free);
-                self.tell(free);
+                self.health.set_free_bytes(free);
+                self.log_disk_space(free);
             }
             Err(error) => tracing::warn!(%error, "cannot read how much disk is free"),
         }
@@ -206,17 +212,17 @@ impl Thread {
 
     /// Tells the log that the disk is nearly full, and that it is not any more; not each time that what
     /// is free passes the bound.
-    fn tell(&mut self, free: u64) {
-        let (_, needed) = self.pulse.space();
-        if free < needed && !self.told {
-            self.told = true;
+    fn log_disk_space(&mut self, free: u64) {
+        let (_, needed) = self.health.disk_space();
+        if free < needed && !self.logged_disk_full {
+            self.logged_disk_full = true;
             tracing::error!(
                 free,
                 needed,
                 "the disk is nearly full: only removals are taken"
             );
-        } else if self.told && free >= needed.saturating_add(needed / 4) {
-            self.told = false;
+        } else if self.logged_disk_full && free >= needed.saturating_add(needed / 4) {
+            self.logged_disk_full = false;
             tracing::info!(free, "there is room on the disk again: writes are taken");
         }
     }
@@ -225,35 +231,35 @@ impl Thread {
     /// for it.
     fn flush(&mut self, durable: bool) -> Result<(), StoreError> {
         if durable {
-            self.pulse.count_flush();
+            self.health.count_flush();
         }
-        self.guarded(Trees::flush)
+        self.run_guarded(Trees::flush)
     }
 
     /// Does some of what nobody waits for, between others' calls; says when there is more to do.
-    fn tidy(&mut self) -> Option<Duration> {
-        let has_room = self.has_room();
-        self.guarded(|trees| trees.tidy(has_room))
+    fn run_maintenance(&mut self) -> Option<Duration> {
+        let has_disk_space = self.has_disk_space();
+        self.run_guarded(|trees| trees.run_maintenance(has_disk_space))
             .unwrap_or_default()
     }
 
     /// Whether there is room for what nobody waits for, as of the last look.
-    fn has_room(&self) -> bool {
-        let (free, min_free) = self.pulse.space();
-        free >= min_free / REMOVAL_RESERVE
+    fn has_disk_space(&self) -> bool {
+        let (free, min_free) = self.health.disk_space();
+        free >= min_free / REMOVAL_RESERVE_DIVISOR
     }
 
     /// A panic must not take the thread along; it fails the store instead.
-    fn guarded<T>(
+    fn run_guarded<T>(
         &mut self,
         work: impl FnOnce(&mut Trees) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        self.pulse.check()?;
-        self.pulse.beat();
+        self.health.check()?;
+        self.health.heartbeat();
         let trees = &mut self.opened.trees;
-        let outcome = guarded(|| work(trees));
+        let outcome = catch_panic(|| work(trees));
         if let Err(StoreError::Failed { reason }) = &outcome {
-            self.pulse.fail(reason);
+            self.health.fail(reason);
         }
         outcome
     }
@@ -261,28 +267,28 @@ impl Thread {
     /// Takes all to the disk, frees sled's lock and, if `clean` and nothing failed, says so for the next
     /// start.
     fn close(self, clean: bool) -> Result<(), StoreError> {
-        if let Err(failed) = self.pulse.check() {
+        if let Err(failed) = self.health.check() {
             // sled may block for ever in its drop after a failure; the process is about to end.
             std::mem::forget(self.opened);
             return Err(failed);
         }
-        self.pulse.beat();
-        let has_room = self.has_room();
-        let Opened { trees, files, lock } = self.opened;
-        trees.close(has_room)?;
-        let synced = sync(&files, clean);
+        self.health.heartbeat();
+        let has_disk_space = self.has_disk_space();
+        let OpenedStore { trees, files, lock } = self.opened;
+        trees.close(has_disk_space)?;
+        let synced = sync_on_close(&files, clean);
         drop(lock);
-        self.pulse.beat();
+        self.health.heartbeat();
         synced.map_err(|error| StoreError::failed(format!("cannot close: {error}")))
     }
 }
 
 /// Waits until sled's background threads let go of the log, then marks the stop as clean.
-fn sync(files: &Files, clean: bool) -> std::io::Result<()> {
-    freed(&files.sled_log())?;
+fn sync_on_close(files: &StorePaths, clean: bool) -> std::io::Result<()> {
+    wait_for_sled_unlock(&files.sled_log())?;
     std::fs::File::open(files.sled_log())?.sync_all()?;
     match clean {
-        true => State::write(files, true),
-        false => files::sync_folder_of(&files.state()),
+        true => RunState::write(files, true),
+        false => files::sync_parent_dir(&files.state()),
     }
 }

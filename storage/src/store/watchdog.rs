@@ -9,138 +9,150 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use tokio::sync::watch;
 
 use super::{
-    disk_probe::Disk,
-    diagnosis::{DiskAnswer, Judge, Verdict},
+    diagnosis::{Diagnosis, ProbeResult, StallDiagnoser},
+    disk_probe::DiskProbe,
 };
-use crate::health::{Pulse, Trouble, WATCH_EVERY};
+use crate::health::{StorageFault, StorageHealth, WATCHDOG_INTERVAL};
 
 /// Looks after which the log is told again what has not changed: a minute.
-const REMIND_AFTER: u32 = 120;
+const LOG_REPEAT_CHECKS: u32 = 120;
 
 /// What the watcher makes of the store.
 #[derive(Clone, PartialEq, Eq)]
-struct Finding {
-    verdict: Verdict,
+struct WatchdogStatus {
+    diagnosis: Diagnosis,
     /// The storage thread moves, so whoever does not wait for the disk is answered.
-    answers: bool,
+    serves_reads: bool,
 }
 
 /// Tells it.
-pub(crate) struct Alarm(watch::Receiver<Finding>);
+pub(crate) struct WatchdogHandle(watch::Receiver<WatchdogStatus>);
 
-impl Alarm {
+impl WatchdogHandle {
     /// As of the last look.
-    pub(crate) fn verdict(&self) -> Verdict {
-        self.0.borrow().verdict.clone()
+    pub(crate) fn diagnosis(&self) -> Diagnosis {
+        self.0.borrow().diagnosis.clone()
     }
 
     /// Returns when not all of the store works; never, if it always does. Cancel-safe.
-    pub(crate) async fn ringing(&self) {
-        self.until(|told| told.verdict != Verdict::Well).await;
+    pub(crate) async fn wait_until_unhealthy(&self) {
+        self.wait_until(|status| status.diagnosis != Diagnosis::Healthy)
+            .await;
     }
 
     /// Returns when nobody is answered. Cancel-safe.
-    pub(crate) async fn mute(&self) {
-        self.until(|told| !told.answers).await;
+    pub(crate) async fn wait_until_unresponsive(&self) {
+        self.wait_until(|status| !status.serves_reads).await;
     }
 
     /// Returns when only a restart helps. Cancel-safe.
-    pub(crate) async fn lost(&self) {
-        self.until(|told| told.verdict == Verdict::Lost).await;
+    pub(crate) async fn wait_until_restart_needed(&self) {
+        self.wait_until(|status| status.diagnosis == Diagnosis::NeedsRestart)
+            .await;
     }
 
-    async fn until(&self, is_so: impl FnMut(&Finding) -> bool) {
-        let mut told = self.0.clone();
-        if told.wait_for(is_so).await.is_err() {
+    async fn wait_until(&self, predicate: impl FnMut(&WatchdogStatus) -> bool) {
+        let mut status = self.0.clone();
+        if status.wait_for(predicate).await.is_err() {
             std::future::pending().await
         }
     }
 }
 
 /// Held by the storage thread; its drop ends the watcher.
-pub(crate) struct Ringer(#[expect(dead_code, reason = "held for its drop")] Sender<()>);
+pub(crate) struct WatchdogGuard(#[expect(dead_code, reason = "held for its drop")] Sender<()>);
 
 /// Starts the watcher.
-pub(crate) fn start(pulse: Arc<Pulse>, disk: Disk) -> std::io::Result<(Alarm, Ringer)> {
-    let (told, alarm) = watch::channel(Finding {
-        verdict: Verdict::Well,
-        answers: true,
+pub(crate) fn start(
+    health: Arc<StorageHealth>,
+    disk: DiskProbe,
+) -> std::io::Result<(WatchdogHandle, WatchdogGuard)> {
+    let (status, status_rx) = watch::channel(WatchdogStatus {
+        diagnosis: Diagnosis::Healthy,
+        serves_reads: true,
     });
-    let (ringer, gone) = channel::<()>();
-    let mut watcher = Watcher {
-        pulse,
+    let (guard, gone) = channel::<()>();
+    let mut watchdog = Watchdog {
+        health,
         disk,
-        judge: Judge::default(),
-        told,
-        unchanged: 0,
+        diagnoser: StallDiagnoser::default(),
+        status,
+        checks_since_log: 0,
     };
     std::thread::Builder::new()
         .name("tidings-store-watch".to_owned())
         .spawn(move || {
-            while gone.recv_timeout(WATCH_EVERY) == Err(RecvTimeoutError::Timeout) {
-                watcher.look();
+            while gone.recv_timeout(WATCHDOG_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                watchdog.check();
             }
             // It may have been stuck until it ended.
-            watcher.look();
+            watchdog.check();
             // A store that failed may be without its thread, and still has to be told of.
-            while watcher.pulse.failure().is_some() && !watcher.told.is_closed() {
-                std::thread::sleep(WATCH_EVERY);
-                watcher.look();
+            while watchdog.health.failure().is_some() && !watchdog.status.is_closed() {
+                std::thread::sleep(WATCHDOG_INTERVAL);
+                watchdog.check();
             }
         })?;
-    Ok((Alarm(alarm), Ringer(ringer)))
+    Ok((WatchdogHandle(status_rx), WatchdogGuard(guard)))
 }
 
-struct Watcher {
-    pulse: Arc<Pulse>,
-    disk: Disk,
-    judge: Judge,
-    told: watch::Sender<Finding>,
+struct Watchdog {
+    health: Arc<StorageHealth>,
+    disk: DiskProbe,
+    diagnoser: StallDiagnoser,
+    status: watch::Sender<WatchdogStatus>,
     /// Looks since the log was told something.
-    unchanged: u32,
+    checks_since_log: u32,
 }
 
-impl Watcher {
-    fn look(&mut self) {
-        self.pulse.look();
-        let trouble = self.pulse.trouble();
-        let answers = matches!(trouble, None | Some(Trouble::Writer(_)));
-        let disk = match trouble {
-            Some(_) => self.disk.look(),
+impl Watchdog {
+    fn check(&mut self) {
+        self.health.sample();
+        let fault = self.health.fault();
+        let serves_reads = matches!(fault, None | Some(StorageFault::WriterStalled(_)));
+        let disk = match fault {
+            Some(_) => self.disk.poll(),
             None => {
-                self.disk.forget();
-                DiskAnswer::None
+                self.disk.cancel();
+                ProbeResult::Pending
             }
         };
-        let verdict = self.judge.look(trouble, disk);
-        let has_changed = self.told.borrow().verdict != verdict;
-        self.unchanged += 1;
-        if has_changed || (self.unchanged >= REMIND_AFTER && verdict != Verdict::Well) {
-            self.unchanged = 0;
-            tell(&verdict, trouble, answers);
+        let diagnosis = self.diagnoser.update(fault, disk);
+        let has_changed = self.status.borrow().diagnosis != diagnosis;
+        self.checks_since_log += 1;
+        if has_changed
+            || (self.checks_since_log >= LOG_REPEAT_CHECKS && diagnosis != Diagnosis::Healthy)
+        {
+            self.checks_since_log = 0;
+            log_diagnosis(&diagnosis, fault, serves_reads);
         }
-        let now = Finding { verdict, answers };
-        self.told.send_if_modified(|told| {
-            let is_new = *told != now;
-            *told = now;
+        let now = WatchdogStatus {
+            diagnosis,
+            serves_reads,
+        };
+        self.status.send_if_modified(|status| {
+            let is_new = *status != now;
+            *status = now;
             is_new
         });
     }
 }
 
-fn tell(verdict: &Verdict, trouble: Option<Trouble<'_>>, answers: bool) {
-    match verdict {
-        Verdict::Well => tracing::info!("storage moves again"),
+fn log_diagnosis(diagnosis: &Diagnosis, fault: Option<StorageFault<'_>>, serves_reads: bool) {
+    match diagnosis {
+        Diagnosis::Healthy => tracing::info!("storage moves again"),
         // The failure itself was told when it came.
-        Verdict::Silent if matches!(trouble, Some(Trouble::Failed(_))) => {}
-        Verdict::Silent if answers => tracing::error!(
+        Diagnosis::Undetermined if matches!(fault, Some(StorageFault::Failed(_))) => {}
+        Diagnosis::Undetermined if serves_reads => tracing::error!(
             "storage cannot write; what must be kept is refused until it can, what is only read is answered"
         ),
-        Verdict::Silent => tracing::error!("storage is stuck; calls are refused until it moves"),
-        Verdict::Disk(why) => tracing::error!(
+        Diagnosis::Undetermined => {
+            tracing::error!("storage is stuck; calls are refused until it moves")
+        }
+        Diagnosis::DiskFault(why) => tracing::error!(
             "storage does not work and its disk {why}: a restart would not help, so the node stays"
         ),
-        Verdict::Lost => {
+        Diagnosis::NeedsRestart => {
             tracing::error!("storage does not work though its disk does: only a restart helps");
         }
     }

@@ -4,40 +4,40 @@ use std::fs;
 use std::path::PathBuf;
 
 use tidings_storage::{
-    About, ApiKey, Choice, LogBatch, RestoreError, Revocation, SYNCHRONIZED, SharedSession, Store,
-    User, check_backup, restore,
+    ApiKey, BackupInfo, CachedMongoSession, LogBatch, RestoreError, RestoreOptions, Revocation,
+    SYNCHRONIZED_KEY, Store, User, check_backup, restore,
 };
 
-use crate::harness::{Folder, entries, session};
+use crate::harness::{StoreDir, durable_batch, session};
 
-const CHOICE: Choice<'_> = Choice {
-    sessions: true,
-    leave: &["node_id"],
+const RESTORE_OPTIONS: RestoreOptions<'_> = RestoreOptions {
+    include_sessions: true,
+    skip_meta_keys: &["node_id"],
 };
 
 /// A store with some of everything, and a backup of it.
-async fn backed_up() -> (Folder, Store, PathBuf) {
-    let (folder, store) = Folder::opened();
-    fill(&store).await;
+async fn store_with_backup() -> (StoreDir, Store, PathBuf) {
+    let (dir, store) = StoreDir::with_open_store();
+    populate(&store).await;
 
-    let about = About {
+    let about = BackupInfo {
         node: "a".to_owned(),
-        program: "0".to_owned(),
-        taken_ms: 1,
-        running: true,
+        program_version: "0".to_owned(),
+        started_at_ms: 1,
+        was_running: true,
     };
     let others = vec![("acme/account".to_owned(), b"secret".to_vec())];
     let mut backup = store.backup(about, others);
     let mut bytes = Vec::new();
-    while let Some(piece) = backup.next().await.unwrap() {
-        bytes.extend(piece);
+    while let Some(chunk) = backup.next().await.unwrap() {
+        bytes.extend(chunk);
     }
-    let path = folder.path().with_file_name("backup");
+    let path = dir.path().with_file_name("backup");
     fs::write(&path, bytes).unwrap();
-    (folder, store, path)
+    (dir, store, path)
 }
 
-async fn fill(store: &Store) {
+async fn populate(store: &Store) {
     for name in ["alice", "bob"] {
         let user = User {
             name: name.to_owned(),
@@ -50,13 +50,13 @@ async fn fill(store: &Store) {
             .await
             .unwrap();
     }
-    let ended = Revocation {
+    let revocation = Revocation {
         session: Some("bob".to_owned()),
         user: "bob".to_owned(),
         revoked_ms: 1 << 40,
         expires_ms: 1 << 50,
     };
-    store.revoke(ended, 1).await.unwrap();
+    store.revoke(revocation, 1).await.unwrap();
     let key = ApiKey {
         id: "k".to_owned(),
         name: "shop".to_owned(),
@@ -69,15 +69,15 @@ async fn fill(store: &Store) {
     store.put_key(ApiKey { id, ..key }).await.unwrap();
     store.delete_key("revoked", 2).await.unwrap();
     store.put_secret("fingerprint", b"secret").await.unwrap();
-    store.put_meta(SYNCHRONIZED, vec![1]).await.unwrap();
-    store.put_shared(shared()).await.unwrap();
+    store.put_meta(SYNCHRONIZED_KEY, vec![1]).await.unwrap();
+    store.put_mongo_session(shared_session()).await.unwrap();
     let counter = (b"c".to_vec(), b"v".to_vec(), 1 << 50);
     store.save_counters(vec![counter]).await.unwrap();
     store.put_meta("node_id", vec![1; 8]).await.unwrap();
     store.put_meta("cookie", vec![2]).await.unwrap();
     let batch = LogBatch {
         state: vec![(vec![b'r'], Some(vec![2]))],
-        ..entries(vec![(1, 1, vec![1])])
+        ..durable_batch(vec![(1, 1, vec![1])])
     };
     store.commit_log(batch).await.unwrap();
     store.put_slot_table(vec![3]).await.unwrap();
@@ -85,113 +85,124 @@ async fn fill(store: &Store) {
 }
 
 /// What was read of a session in MongoDB.
-fn shared() -> SharedSession {
-    SharedSession {
-        document: "d".to_owned(),
+fn shared_session() -> CachedMongoSession {
+    CachedMongoSession {
+        document_id: "d".to_owned(),
         id: "d".to_owned(),
         user: "alice".to_owned(),
         expires_ms: 1 << 50,
-        read_ms: 1,
-        content: 2,
+        read_at_ms: 1,
+        content_hash: 2,
     }
 }
 
 #[tokio::test]
-async fn all_comes_back_but_what_the_node_had_promised() {
-    let (_folder, store, path) = backed_up().await;
-    let other = Folder::new();
+async fn restore_keeps_everything_except_history_and_node_identity() {
+    let (_dir, store, path) = store_with_backup().await;
+    let other = StoreDir::new();
     let (_, contents) = check_backup(&path).unwrap();
     // It is all in the backup.
     assert_eq!((contents.rows["log"], contents.rows["log_state"]), (1, 1));
     assert_eq!(contents.rows["shared_sessions"], 1);
     assert_eq!(contents.files.len(), 3);
 
-    let restored = restore(&path, &other.path(), CHOICE).unwrap();
+    let restored = restore(&path, &other.path(), RESTORE_OPTIONS).unwrap();
     assert_eq!(restored.contents, contents);
-    assert_eq!(restored.left["node_id"], [1; 8]);
+    assert_eq!(restored.skipped_meta["node_id"], [1; 8]);
     let account = ("acme/account".to_owned(), b"secret".to_vec());
-    assert_eq!(restored.others, [account]);
+    assert_eq!(restored.extra_files, [account]);
 
-    let (again, report) = other.try_open().unwrap();
+    let (reopened, report) = other.try_open().unwrap();
     // Nothing of it is in doubt, as there is no history that could be.
     assert!(report.clean_stop && report.same_boot && !report.fresh);
-    assert_eq!(again.users().await, store.users().await);
-    assert_eq!(again.keys().await, store.keys().await);
-    assert_eq!(again.secrets().await, Ok(vec![b"secret".to_vec()]));
+    assert_eq!(reopened.users().await, store.users().await);
+    assert_eq!(reopened.keys().await, store.keys().await);
+    assert_eq!(reopened.secrets().await, Ok(vec![b"secret".to_vec()]));
     // Versions and tombstones, too.
-    assert_eq!(again.table_digests().await, store.table_digests().await);
-    assert_eq!(again.meta(SYNCHRONIZED).await, Ok(None));
-    assert_eq!(again.counters().await, store.counters().await);
-    assert_eq!(again.sessions(None, 9).await, store.sessions(None, 9).await);
-    assert_eq!(again.sessions_of("alice").await.unwrap().len(), 1);
+    assert_eq!(reopened.table_digests().await, store.table_digests().await);
+    assert_eq!(reopened.meta(SYNCHRONIZED_KEY).await, Ok(None));
+    assert_eq!(reopened.counters().await, store.counters().await);
     assert_eq!(
-        again.revocations(None, 0, 9).await,
+        reopened.sessions(None, 9).await,
+        store.sessions(None, 9).await
+    );
+    assert_eq!(reopened.sessions_of("alice").await.unwrap().len(), 1);
+    assert_eq!(
+        reopened.revocations(None, 0, 9).await,
         store.revocations(None, 0, 9).await
     );
     // What ended before the backup does not come back as a copy, either.
     assert_eq!(
-        again.copy_session(session("bob", "bob", 1 << 50)).await,
+        reopened.merge_session(session("bob", "bob", 1 << 50)).await,
         Ok(false)
     );
-    assert_eq!(again.meta("cookie").await, Ok(Some(vec![2])));
-    assert_eq!(again.meta("node_id").await, Ok(None));
-    assert_eq!(again.load_log().await, Ok(Default::default()));
-    assert_eq!(again.slot_table().await, Ok(None));
-    assert_eq!(again.roster().await, Ok(None));
+    assert_eq!(reopened.meta("cookie").await, Ok(Some(vec![2])));
+    assert_eq!(reopened.meta("node_id").await, Ok(None));
+    assert_eq!(reopened.load_log().await, Ok(Default::default()));
+    assert_eq!(reopened.slot_table().await, Ok(None));
+    assert_eq!(reopened.roster().await, Ok(None));
     // It may have ended since: it is read again.
-    assert_eq!(store.shared("d").await, Ok(Some(shared())));
-    assert_eq!(again.shared("d").await, Ok(None));
-    let swept = again.sweep(1 << 51, 100).await.unwrap();
-    let found = (swept.sessions, swept.counters, swept.shared);
+    assert_eq!(store.mongo_session("d").await, Ok(Some(shared_session())));
+    assert_eq!(reopened.mongo_session("d").await, Ok(None));
+    let swept = reopened.sweep(1 << 51, 100).await.unwrap();
+    let found = (swept.sessions, swept.counters, swept.mongo_sessions);
     assert_eq!(found, (1, 1, 0), "it is known when each of them ends");
-    again.close().await.unwrap();
+    reopened.close().await.unwrap();
     store.close().await.unwrap();
 }
 
 #[tokio::test]
-async fn sessions_are_left_out_if_they_are_to_be() {
-    let (_folder, store, path) = backed_up().await;
-    let other = Folder::new();
-    let choice = Choice {
-        sessions: false,
-        ..CHOICE
+async fn restore_can_omit_sessions() {
+    let (_dir, store, path) = store_with_backup().await;
+    let other = StoreDir::new();
+    let options = RestoreOptions {
+        include_sessions: false,
+        ..RESTORE_OPTIONS
     };
-    restore(&path, &other.path(), choice).unwrap();
-    let again = other.open();
-    assert_eq!(again.sessions(None, 9).await, Ok(Vec::new()));
-    assert_eq!(again.sessions_of("alice").await, Ok(Vec::new()));
-    assert_eq!(again.users().await.unwrap().len(), 2);
-    assert_eq!(again.revocations(None, 0, 9).await.unwrap().found.len(), 1);
-    assert_eq!(again.sweep(1 << 51, 100).await.unwrap().sessions, 0);
-    again.close().await.unwrap();
+    restore(&path, &other.path(), options).unwrap();
+    let reopened = other.open();
+    assert_eq!(reopened.sessions(None, 9).await, Ok(Vec::new()));
+    assert_eq!(reopened.sessions_of("alice").await, Ok(Vec::new()));
+    assert_eq!(reopened.users().await.unwrap().len(), 2);
+    assert_eq!(
+        reopened
+            .revocations(None, 0, 9)
+            .await
+            .unwrap()
+            .revocations
+            .len(),
+        1
+    );
+    assert_eq!(reopened.sweep(1 << 51, 100).await.unwrap().sessions, 0);
+    reopened.close().await.unwrap();
     store.close().await.unwrap();
 }
 
 #[tokio::test]
-async fn nothing_is_written_of_what_is_not_whole_nor_over_what_is_there() {
-    let (_folder, store, path) = backed_up().await;
-    let other = Folder::new();
-    let whole = fs::read(&path).unwrap();
-    let nothing = || other.beside("").is_empty();
+async fn restore_rejects_damaged_backup_and_existing_target() {
+    let (_dir, store, path) = store_with_backup().await;
+    let other = StoreDir::new();
+    let intact = fs::read(&path).unwrap();
+    let is_untouched = || other.siblings("").is_empty();
 
-    let mut damaged = whole.clone();
+    let mut damaged = intact.clone();
     *damaged.last_mut().unwrap() ^= 1;
-    for bad in [&damaged[..], &whole[..whole.len() - 1], b"something else"] {
+    for bad in [&damaged[..], &intact[..intact.len() - 1], b"something else"] {
         fs::write(&path, bad).unwrap();
-        let error = restore(&path, &other.path(), CHOICE).unwrap_err();
+        let error = restore(&path, &other.path(), RESTORE_OPTIONS).unwrap_err();
         assert!(matches!(error, RestoreError::Backup(_)), "{error}");
-        assert!(nothing());
+        assert!(is_untouched());
     }
 
-    fs::write(&path, &whole).unwrap();
+    fs::write(&path, &intact).unwrap();
     let unfinished = PathBuf::from(format!("{}.restoring", other.path().display()));
     fs::create_dir(&unfinished).unwrap();
-    let error = restore(&path, &other.path(), CHOICE).unwrap_err();
+    let error = restore(&path, &other.path(), RESTORE_OPTIONS).unwrap_err();
     assert!(matches!(error, RestoreError::Exists(_)), "{error}");
     fs::remove_dir(&unfinished).unwrap();
 
-    restore(&path, &other.path(), CHOICE).unwrap();
-    let error = restore(&path, &other.path(), CHOICE).unwrap_err();
+    restore(&path, &other.path(), RESTORE_OPTIONS).unwrap();
+    let error = restore(&path, &other.path(), RESTORE_OPTIONS).unwrap_err();
     assert!(matches!(error, RestoreError::Exists(_)), "{error}");
     other.open().close().await.unwrap();
     store.close().await.unwrap();

@@ -9,21 +9,21 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use tidings_storage::{LogBatch, Store, StoreConfig};
 
-use crate::harness::{entries, session};
+use crate::harness::{durable_batch, session};
 
 /// Entries in each of the large batches; together they are larger than sled's write buffer.
-pub(crate) const BATCH: usize = 500;
+pub(crate) const BATCH_ENTRIES: usize = 500;
 
-const ROLE: &str = "TIDINGS_STORE_TEST_ROLE";
-const PATH: &str = "TIDINGS_STORE_TEST_PATH";
+const ROLE_ENV: &str = "TIDINGS_STORE_TEST_ROLE";
+const STORE_PATH_ENV: &str = "TIDINGS_STORE_TEST_PATH";
 
 /// A running child; killed when dropped.
-pub(crate) struct Role {
+pub(crate) struct ChildProcess {
     child: Child,
-    said: Lines<BufReader<ChildStdout>>,
+    stdout_lines: Lines<BufReader<ChildStdout>>,
 }
 
-impl Role {
+impl ChildProcess {
     pub(crate) fn start(role: &str, path: &Path) -> Self {
         Self::spawn(Command::new(std::env::current_exe().unwrap()), role, path)
     }
@@ -51,14 +51,17 @@ impl Role {
                 "--nocapture",
                 "--quiet",
             ])
-            .env(ROLE, role)
-            .env(PATH, path)
+            .env(ROLE_ENV, role)
+            .env(STORE_PATH_ENV, path)
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        let said = BufReader::new(child.stdout.take().unwrap()).lines();
-        Self { child, said }
+        let stdout_lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        Self {
+            child,
+            stdout_lines,
+        }
     }
 
     pub(crate) fn pid(&self) -> u32 {
@@ -66,11 +69,11 @@ impl Role {
     }
 
     /// The next line that the child says, without its mark; `None` at its end.
-    pub(crate) fn next(&mut self) -> Option<String> {
+    pub(crate) fn next_line(&mut self) -> Option<String> {
         loop {
-            let line = self.said.next()?.unwrap();
-            if let Some(said) = line.strip_prefix("child: ") {
-                return Some(said.to_owned());
+            let line = self.stdout_lines.next()?.unwrap();
+            if let Some(message) = line.strip_prefix("child: ") {
+                return Some(message.to_owned());
             }
         }
     }
@@ -90,7 +93,7 @@ impl Role {
     }
 }
 
-impl Drop for Role {
+impl Drop for ChildProcess {
     fn drop(&mut self) {
         // It may have ended by itself.
         let _ = self.child.kill();
@@ -100,8 +103,8 @@ impl Drop for Role {
 
 #[test]
 #[ignore = "what children run; not a test"]
-fn plays_a_role() {
-    let (Ok(role), Ok(path)) = (std::env::var(ROLE), std::env::var(PATH)) else {
+fn child_main() {
+    let (Ok(role), Ok(path)) = (std::env::var(ROLE_ENV), std::env::var(STORE_PATH_ENV)) else {
         return;
     };
     let config = StoreConfig {
@@ -115,49 +118,49 @@ fn plays_a_role() {
         .unwrap();
     runtime.block_on(async {
         match role.as_str() {
-            "open" => report(config).await,
-            "hold" => hold(config),
-            "write" => write(config).await,
+            "open" => open_and_report(config).await,
+            "hold" => hold_open(config),
+            "write" => write_forever(config).await,
             "write batches" => write_batches(config).await,
-            "fill" => fill(config).await,
+            "fill" => fill_disk(config).await,
             other => panic!("no role {other}"),
         }
     });
 }
 
-fn say(what: impl std::fmt::Display) {
+fn print_line(message: impl std::fmt::Display) {
     let mut out = std::io::stdout().lock();
-    writeln!(out, "child: {what}").unwrap();
+    writeln!(out, "child: {message}").unwrap();
     out.flush().unwrap();
 }
 
 /// Opens, reads all, and says how that went.
-async fn report(config: StoreConfig) {
+async fn open_and_report(config: StoreConfig) {
     match Store::open(config) {
-        Err(error) => say(error),
+        Err(error) => print_line(error),
         Ok((store, report)) => {
-            say(format!("{report:?}"));
+            print_line(format!("{report:?}"));
             match store.load_log().await {
-                Ok(log) => say(format!("rows {}", log.entries.len())),
-                Err(error) => say(format!("{error:?}")),
+                Ok(log) => print_line(format!("rows {}", log.entries.len())),
+                Err(error) => print_line(format!("{error:?}")),
             }
         }
     }
 }
 
 /// Opens and stays.
-fn hold(config: StoreConfig) {
+fn hold_open(config: StoreConfig) {
     let store = Store::open(config).unwrap();
-    say("open");
+    print_line("open");
     std::thread::sleep(Duration::from_secs(60));
     drop(store);
 }
 
 /// Writes for ever, from several tasks, and says what was acknowledged.
-async fn write(config: StoreConfig) {
+async fn write_forever(config: StoreConfig) {
     let (store, _) = Store::open(config).unwrap();
     let first = store.load_log().await.unwrap().entries.len() as u64;
-    say(format!("had {first}"));
+    print_line(format!("had {first}"));
     let tasks: Vec<_> = (0..4)
         .map(|slot| tokio::spawn(write_slot(store.clone(), slot)))
         .collect();
@@ -170,7 +173,7 @@ async fn write_slot(store: Store, slot: u8) {
     let next = |dump: tidings_storage::LogDump| {
         dump.entries
             .iter()
-            .filter(|(of, ..)| *of == slot)
+            .filter(|(entry_slot, ..)| *entry_slot == slot)
             .map(|(_, seq, _)| seq + 1)
             .max()
     };
@@ -178,7 +181,7 @@ async fn write_slot(store: Store, slot: u8) {
     loop {
         let batch = LogBatch {
             state: vec![(vec![slot], Some(seq.to_be_bytes().to_vec()))],
-            ..entries(vec![(slot, seq, vec![slot; 200])])
+            ..durable_batch(vec![(slot, seq, vec![slot; 200])])
         };
         store.commit_log(batch).await.unwrap();
         let id = format!("{slot}-{seq}");
@@ -186,7 +189,7 @@ async fn write_slot(store: Store, slot: u8) {
             .put_session(session(&id, &format!("user-{slot}"), u64::MAX))
             .await
             .unwrap();
-        say(format!("{slot} {seq}"));
+        print_line(format!("{slot} {seq}"));
         seq += 1;
     }
 }
@@ -195,29 +198,29 @@ async fn write_slot(store: Store, slot: u8) {
 async fn write_batches(config: StoreConfig) {
     let (store, _) = Store::open(config).unwrap();
     let from = store.load_log().await.unwrap().entries.len() as u64;
-    for first in (from..).step_by(BATCH) {
-        let put = (first..first + BATCH as u64).map(|seq| (1, seq, vec![seq as u8; 2_000]));
+    for first in (from..).step_by(BATCH_ENTRIES) {
+        let put = (first..first + BATCH_ENTRIES as u64).map(|seq| (1, seq, vec![seq as u8; 2_000]));
         let batch = LogBatch {
             durable: false,
-            ..entries(put.collect())
+            ..durable_batch(put.collect())
         };
         store.commit_log(batch).await.unwrap();
-        say(first);
+        print_line(first);
     }
 }
 
 /// Writes until it is refused, then says how things stand.
-async fn fill(config: StoreConfig) {
+async fn fill_disk(config: StoreConfig) {
     let (store, _) = Store::open(config).unwrap();
     for seq in 0.. {
-        let batch = entries(vec![(1, seq, vec![seq as u8; 10_000])]);
+        let batch = durable_batch(vec![(1, seq, vec![seq as u8; 10_000])]);
         if let Err(error) = store.commit_log(batch).await {
-            say(format!("{seq} written"));
-            say(format!("{error:?}"));
+            print_line(format!("{seq} written"));
+            print_line(format!("{error:?}"));
             break;
         }
     }
-    say(format!("{:?}", store.health()));
-    say(format!("{:?}", store.put_meta("k", vec![1]).await));
-    say(format!("{:?}", store.close().await));
+    print_line(format!("{:?}", store.health()));
+    print_line(format!("{:?}", store.put_meta("k", vec![1]).await));
+    print_line(format!("{:?}", store.close().await));
 }

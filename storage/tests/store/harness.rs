@@ -6,9 +6,9 @@ use std::time::Duration;
 use tidings_storage::{LogBatch, OpenError, OpenReport, Session, Store, StoreConfig};
 
 /// A folder that outlives the stores opened in it, and goes with the test.
-pub(crate) struct Folder(tempfile::TempDir);
+pub(crate) struct StoreDir(tempfile::TempDir);
 
-impl Folder {
+impl StoreDir {
     pub(crate) fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
@@ -35,10 +35,10 @@ impl Folder {
     }
 
     /// A new folder, with a store that is open.
-    pub(crate) fn opened() -> (Self, Store) {
-        let folder = Self::new();
-        let store = folder.open();
-        (folder, store)
+    pub(crate) fn with_open_store() -> (Self, Store) {
+        let dir = Self::new();
+        let store = dir.open();
+        (dir, store)
     }
 
     /// Closes the store, and opens it again.
@@ -48,28 +48,28 @@ impl Folder {
     }
 
     /// The copies that were kept beside the store, oldest first.
-    pub(crate) fn kept(&self) -> Vec<PathBuf> {
-        self.beside(".kept-")
+    pub(crate) fn quarantine_copies(&self) -> Vec<PathBuf> {
+        self.siblings(".kept-")
     }
 
-    pub(crate) fn beside(&self, ending: &str) -> Vec<PathBuf> {
-        let prefix = format!("store{ending}");
+    pub(crate) fn siblings(&self, suffix: &str) -> Vec<PathBuf> {
+        let prefix = format!("store{suffix}");
         let names = std::fs::read_dir(self.0.path())
             .unwrap()
             .map(|entry| entry.unwrap().path());
-        let begins = |path: &PathBuf| name(path).starts_with(&prefix);
-        let mut found: Vec<_> = names.filter(begins).collect();
+        let has_prefix = |path: &PathBuf| file_name(path).starts_with(&prefix);
+        let mut found: Vec<_> = names.filter(has_prefix).collect();
         found.sort();
         found
     }
 }
 
-pub(crate) fn name(path: &Path) -> String {
+pub(crate) fn file_name(path: &Path) -> String {
     path.file_name().unwrap().to_string_lossy().into_owned()
 }
 
 /// Entries, which are kept when that is answered.
-pub(crate) fn entries(put: Vec<(u8, u64, Vec<u8>)>) -> LogBatch {
+pub(crate) fn durable_batch(put: Vec<(u8, u64, Vec<u8>)>) -> LogBatch {
     LogBatch {
         put,
         durable: true,

@@ -2,55 +2,60 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::child::{BATCH, Role};
-use crate::harness::Folder;
+use crate::child::{BATCH_ENTRIES, ChildProcess};
+use crate::harness::StoreDir;
 
 /// Acknowledged writes before each kill.
-const WRITES: usize = 150;
+const WRITES_PER_KILL: usize = 150;
 
-const KILLS: usize = 6;
+const KILL_COUNT: usize = 6;
 
 #[tokio::test]
 async fn acknowledged_writes_survive_being_killed() {
-    let folder = Folder::new();
+    let dir = StoreDir::new();
     let mut acknowledged: BTreeMap<u8, BTreeSet<u64>> = BTreeMap::new();
-    for _ in 0..KILLS {
-        let mut writer = Role::start("write", &folder.path());
-        let had = writer.next().unwrap();
-        assert!(had.starts_with("had "), "{had}");
+    for _ in 0..KILL_COUNT {
+        let mut writer = ChildProcess::start("write", &dir.path());
+        let first_line = writer.next_line().unwrap();
+        assert!(first_line.starts_with("had "), "{first_line}");
         let mut count = 0;
-        while count < WRITES {
-            note(&mut acknowledged, &writer.next().unwrap());
+        while count < WRITES_PER_KILL {
+            record_ack(&mut acknowledged, &writer.next_line().unwrap());
             count += 1;
         }
         writer.kill();
         // Said before the kill, still in the pipe.
-        while let Some(line) = writer.next() {
-            note(&mut acknowledged, &line);
+        while let Some(line) = writer.next_line() {
+            record_ack(&mut acknowledged, &line);
         }
-        check(&folder, &acknowledged).await;
+        assert_acked_writes_exist(&dir, &acknowledged).await;
     }
     assert_eq!(acknowledged.len(), 4);
 }
 
 /// The writer is killed while a batch is on its way to the disk, most often with part of it there.
 #[tokio::test]
-async fn a_batch_is_kept_whole_or_not_at_all() {
-    let folder = Folder::new();
-    for _ in 0..KILLS {
-        let mut writer = Role::start("write batches", &folder.path());
+async fn batch_is_atomic_across_kill() {
+    let dir = StoreDir::new();
+    for _ in 0..KILL_COUNT {
+        let mut writer = ChildProcess::start("write batches", &dir.path());
         for _ in 0..3 {
-            writer.next().unwrap();
+            writer.next_line().unwrap();
         }
         writer.kill();
-        let store = folder.open();
+        let store = dir.open();
         let entries = store.load_log().await.unwrap().entries;
-        assert_eq!(entries.len() % BATCH, 0, "of {} entries", entries.len());
+        assert_eq!(
+            entries.len() % BATCH_ENTRIES,
+            0,
+            "of {} entries",
+            entries.len()
+        );
         store.close().await.unwrap();
     }
 }
 
-fn note(acknowledged: &mut BTreeMap<u8, BTreeSet<u64>>, line: &str) {
+fn record_ack(acknowledged: &mut BTreeMap<u8, BTreeSet<u64>>, line: &str) {
     let (slot, seq) = line.split_once(' ').unwrap();
     acknowledged
         .entry(slot.parse().unwrap())
@@ -58,8 +63,8 @@ fn note(acknowledged: &mut BTreeMap<u8, BTreeSet<u64>>, line: &str) {
         .insert(seq.parse().unwrap());
 }
 
-async fn check(folder: &Folder, acknowledged: &BTreeMap<u8, BTreeSet<u64>>) {
-    let (store, report) = folder.try_open().unwrap();
+async fn assert_acked_writes_exist(dir: &StoreDir, acknowledged: &BTreeMap<u8, BTreeSet<u64>>) {
+    let (store, report) = dir.try_open().unwrap();
     assert!(
         !report.clean_stop && report.same_boot && !report.fresh,
         "{report:?}"
@@ -70,7 +75,7 @@ async fn check(folder: &Folder, acknowledged: &BTreeMap<u8, BTreeSet<u64>>) {
         let stored: Vec<u64> = dump
             .entries
             .iter()
-            .filter(|(of, ..)| of == slot)
+            .filter(|(entry_slot, ..)| entry_slot == slot)
             .map(|(_, seq, _)| *seq)
             .collect();
         let end = *stored.last().unwrap();

@@ -6,22 +6,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use tidings_storage::{LogBatch, SESSION_KEPT_MS, Session, Store, User};
+use tidings_storage::{EXPIRED_SESSION_RETENTION_MS, LogBatch, Session, Store, User};
 
-use crate::harness::{Folder, entries};
+use crate::harness::{StoreDir, durable_batch};
 
 /// The longest that anybody may wait: far more than a busy machine takes, far less than a thread that
 /// stands still.
-const PATIENCE: Duration = Duration::from_secs(4);
+const MAX_CALL_LATENCY: Duration = Duration::from_secs(4);
 
 /// Logins at the same time.
-const TASKS: usize = 1_000;
+const CONCURRENT_LOGINS: usize = 1_000;
 
 /// Between the sessions of two rounds.
-const ROUND_MS: u64 = 10_000_000;
+const ROUND_SPACING_MS: u64 = 10_000_000;
 
 /// Removed by one call.
-const SWEPT: usize = 512;
+const SWEEP_LIMIT: usize = 512;
 
 fn session(number: usize, round: u64) -> Session {
     Session {
@@ -32,16 +32,16 @@ fn session(number: usize, round: u64) -> Session {
         ),
         user: format!("user{number}"),
         created_ms: round,
-        expires_ms: round * ROUND_MS + number as u64,
+        expires_ms: round * ROUND_SPACING_MS + number as u64,
     }
 }
 
-async fn come(store: &Store, sessions: usize, round: u64) {
-    let tasks = (0..TASKS).map(|task| {
+async fn insert_sessions(store: &Store, sessions: usize, round: u64) {
+    let tasks = (0..CONCURRENT_LOGINS).map(|task| {
         let store = store.clone();
         tokio::spawn(async move {
-            for number in (task..sessions).step_by(TASKS) {
-                assert_eq!(store.copy_session(session(number, round)).await, Ok(true));
+            for number in (task..sessions).step_by(CONCURRENT_LOGINS) {
+                assert_eq!(store.merge_session(session(number, round)).await, Ok(true));
             }
         })
     });
@@ -50,15 +50,18 @@ async fn come(store: &Store, sessions: usize, round: u64) {
     }
 }
 
-async fn go(store: &Store, sessions: usize, round: u64) {
+async fn sweep_sessions(store: &Store, sessions: usize, round: u64) {
     let mut left = sessions;
     loop {
         let swept = store
-            .sweep((round + 1) * ROUND_MS + SESSION_KEPT_MS, SWEPT)
+            .sweep(
+                (round + 1) * ROUND_SPACING_MS + EXPIRED_SESSION_RETENTION_MS,
+                SWEEP_LIMIT,
+            )
             .await
             .unwrap();
         left -= swept.sessions;
-        if !swept.more {
+        if !swept.has_more {
             break;
         }
     }
@@ -66,7 +69,7 @@ async fn go(store: &Store, sessions: usize, round: u64) {
 }
 
 /// Logs in, emits and makes accounts.
-async fn others(store: Store, stop: Arc<AtomicBool>) {
+async fn background_load(store: Store, stop: Arc<AtomicBool>) {
     for seq in 0.. {
         if stop.load(Relaxed) {
             break;
@@ -80,7 +83,7 @@ async fn others(store: Store, stop: Arc<AtomicBool>) {
         store.put_session(own).await.unwrap();
         let batch = LogBatch {
             delete: Vec::from_iter(seq.checked_sub(1_000).map(|old| (1, old))),
-            ..entries(vec![(1, seq, vec![1; 300])])
+            ..durable_batch(vec![(1, seq, vec![1; 300])])
         };
         store.commit_log(batch).await.unwrap();
         if seq % 64 == 0 {
@@ -92,35 +95,36 @@ async fn others(store: Store, stop: Arc<AtomicBool>) {
             store.put_user(user, 1).await.unwrap();
         }
         let waited = started.elapsed();
-        assert!(waited < PATIENCE, "somebody waited for {waited:?}");
+        assert!(waited < MAX_CALL_LATENCY, "somebody waited for {waited:?}");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
 
-fn size(folder: &Path) -> u64 {
-    let entries = std::fs::read_dir(folder)
-        .unwrap()
-        .map(|entry| entry.unwrap());
+fn dir_size(dir: &Path) -> u64 {
+    let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap());
     entries
         .map(|entry| match entry.metadata() {
-            Ok(about) if about.is_dir() => size(&entry.path()),
-            about => about.map_or(0, |about| about.len()),
+            Ok(metadata) if metadata.is_dir() => dir_size(&entry.path()),
+            metadata => metadata.map_or(0, |metadata| metadata.len()),
         })
         .sum()
 }
 
 /// Does something while others log in, emit and make accounts. All that changed is on the disk after it.
-async fn beside<F: Future<Output = ()>>(folder: &Folder, act: impl FnOnce(Store) -> F) {
-    let store = folder.open();
+async fn with_background_load<F: Future<Output = ()>>(
+    dir: &StoreDir,
+    action: impl FnOnce(Store) -> F,
+) {
+    let store = dir.open();
     let stop = Arc::new(AtomicBool::new(false));
-    let others = tokio::spawn(others(store.clone(), stop.clone()));
-    act(store.clone()).await;
+    let background = tokio::spawn(background_load(store.clone(), stop.clone()));
+    action(store.clone()).await;
     stop.store(true, Relaxed);
-    others.await.unwrap();
+    background.await.unwrap();
     store.close().await.unwrap();
 }
 
-async fn count(store: &Store) -> usize {
+async fn count_sessions(store: &Store) -> usize {
     let (mut count, mut after) = (0, None);
     loop {
         let page = store.sessions(after, 1_000).await.unwrap();
@@ -134,26 +138,26 @@ async fn count(store: &Store) -> usize {
 
 /// As many as made sled 0.34.7 stand still within a few rounds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_waits_while_sessions_come_and_go() {
+async fn session_churn_does_not_stall_calls_or_grow_disk() {
     const SESSIONS: usize = 30_000;
-    let folder = Folder::new();
+    let dir = StoreDir::new();
     let mut first = None;
     for round in 1..=4 {
-        beside(&folder, |store| async move {
-            come(&store, SESSIONS, round).await;
+        with_background_load(&dir, |store| async move {
+            insert_sessions(&store, SESSIONS, round).await;
         })
         .await;
-        let most = *first.get_or_insert_with(|| 2 * size(&folder.path()));
-        beside(&folder, |store| async move {
+        let max_size = *first.get_or_insert_with(|| 2 * dir_size(&dir.path()));
+        with_background_load(&dir, |store| async move {
             // What is there was read from the disk, with the session of the others.
-            assert_eq!(count(&store).await, SESSIONS + 1);
-            go(&store, SESSIONS, round).await;
+            assert_eq!(count_sessions(&store).await, SESSIONS + 1);
+            sweep_sessions(&store, SESSIONS, round).await;
         })
         .await;
-        let size = size(&folder.path());
-        assert!(size <= most, "{size} bytes in round {round}");
+        let size = dir_size(&dir.path());
+        assert!(size <= max_size, "{size} bytes in round {round}");
     }
-    let store = folder.open();
-    assert_eq!(count(&store).await, 1, "its own");
+    let store = dir.open();
+    assert_eq!(count_sessions(&store).await, 1, "its own");
     store.close().await.unwrap();
 }

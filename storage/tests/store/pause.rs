@@ -2,27 +2,30 @@
 
 use std::time::{Duration, Instant};
 
-use crate::child::Role;
-use crate::harness::Folder;
+use crate::child::ChildProcess;
+use crate::harness::StoreDir;
 
 /// Longer than a storage thread may be still.
-const PAUSE: Duration = Duration::from_secs(7);
+const SUSPEND_DURATION: Duration = Duration::from_secs(7);
 
 /// Long enough for the watcher to look a few times.
-const AFTER: Duration = Duration::from_secs(2);
+const OBSERVATION_PERIOD: Duration = Duration::from_secs(2);
 
 #[test]
-fn no_call_is_refused_after_a_pause() {
-    let folder = Folder::new();
-    let mut writer = Role::start("write", &folder.path());
+fn calls_succeed_after_process_is_suspended() {
+    let dir = StoreDir::new();
+    let mut writer = ChildProcess::start("write", &dir.path());
     for _ in 0..3 {
-        writer.next().unwrap();
+        writer.next_line().unwrap();
     }
-    writer.pause(PAUSE);
-    let went_on = Instant::now();
+    writer.pause(SUSPEND_DURATION);
+    let resumed_at = Instant::now();
     let mut written = 0;
-    while went_on.elapsed() < AFTER {
-        assert!(writer.next().is_some(), "refused after {written} writes");
+    while resumed_at.elapsed() < OBSERVATION_PERIOD {
+        assert!(
+            writer.next_line().is_some(),
+            "refused after {written} writes"
+        );
         written += 1;
     }
 }

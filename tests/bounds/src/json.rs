@@ -6,13 +6,13 @@ use proptest::{
     sample::select,
 };
 
-use crate::in_a_row;
+use crate::repeat_capped;
 
 /// Values nested in one another by one form.
-const LEVELS: usize = 1500;
+const MAX_NESTING: usize = 1500;
 
 /// The same value in a row.
-const RUN: usize = 4000;
+const MAX_RUN_LENGTH: usize = 4000;
 
 /// A text of JSON, nearly always a whole one. `names` are the members that its reader knows.
 pub fn json(names: &'static [&'static str]) -> impl Strategy<Value = String> {
@@ -30,11 +30,11 @@ pub fn json(names: &'static [&'static str]) -> impl Strategy<Value = String> {
         name().prop_map(|name| format!("\"{name}\"")),
         (
             select(vec![r"\n", r"\u0001", r#"\""#, r"\ud83d", "é"]),
-            0..RUN
+            0..MAX_RUN_LENGTH
         )
-            .prop_map(|(letter, count)| format!("\"{}\"", letter.repeat(count))),
+            .prop_map(|(escape, count)| format!("\"{}\"", escape.repeat(count))),
     ];
-    let whole = leaf.prop_recursive(7, 60, 5, move |inner| {
+    let valid = leaf.prop_recursive(7, 60, 5, move |inner| {
         let pair = (name(), inner.clone());
         let pair = pair.prop_map(|(name, value)| format!("\"{name}\":{value}"));
         prop_oneof![
@@ -42,17 +42,17 @@ pub fn json(names: &'static [&'static str]) -> impl Strategy<Value = String> {
             vec(pair, 0..6).prop_map(|pairs| format!("{{{}}}", pairs.join(","))),
             (
                 inner.clone(),
-                0..LEVELS,
+                0..MAX_NESTING,
                 select(vec![("[", "]"), ("{\"a\":", "}")])
             )
                 .prop_map(|(it, levels, (open, close))| open.repeat(levels)
                     + &it
                     + &close.repeat(levels)),
-            (inner, 1..RUN)
-                .prop_map(|(item, count)| format!("[{}]", in_a_row(item, count).join(","))),
+            (inner, 1..MAX_RUN_LENGTH)
+                .prop_map(|(item, count)| format!("[{}]", repeat_capped(item, count).join(","))),
         ]
     });
-    let spoilt = crate::spoilt(whole.clone().prop_map(String::into_bytes))
+    let corrupted = crate::mutated(valid.clone().prop_map(String::into_bytes))
         .prop_map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-    prop_oneof![9 => whole, 1 => spoilt]
+    prop_oneof![9 => valid, 1 => corrupted]
 }

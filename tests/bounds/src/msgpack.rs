@@ -7,26 +7,27 @@ use proptest::{
     sample::select,
 };
 
-use crate::in_a_row;
+use crate::repeat_capped;
 
 /// Values nested in one another by one form.
-const LEVELS: usize = 20;
+const MAX_NESTING: usize = 20;
 
 /// The same value in a row.
-const RUN: usize = 4000;
+const MAX_RUN_LENGTH: usize = 4000;
 
 /// A value, nearly always a whole one.
 pub fn msgpack() -> impl Strategy<Value = Vec<u8>> {
-    let whole = leaf().prop_recursive(6, 40, 5, |inner| {
+    let valid = leaf().prop_recursive(6, 40, 5, |inner| {
         let pair = (inner.clone(), inner.clone());
         prop_oneof![
-            vec(inner.clone(), 0..5).prop_map(|items| list(&items)),
-            vec(pair, 0..5).prop_map(|pairs| map(&pairs)),
-            (inner.clone(), 0..LEVELS, 0..3_u8).prop_map(nested),
-            (inner, 1..RUN).prop_map(|(item, count)| list(&in_a_row(item, count))),
+            vec(inner.clone(), 0..5).prop_map(|items| encode_array(&items)),
+            vec(pair, 0..5).prop_map(|pairs| encode_map(&pairs)),
+            (inner.clone(), 0..MAX_NESTING, 0..3_u8).prop_map(nested),
+            (inner, 1..MAX_RUN_LENGTH)
+                .prop_map(|(item, count)| encode_array(&repeat_capped(item, count))),
         ]
     });
-    prop_oneof![9 => whole.clone(), 1 => crate::spoilt(whole)]
+    prop_oneof![9 => valid.clone(), 1 => crate::mutated(valid)]
 }
 
 fn leaf() -> BoxedStrategy<Vec<u8>> {
@@ -57,7 +58,7 @@ fn leaf() -> BoxedStrategy<Vec<u8>> {
         .prop_map(|(kind, data)| [&[0xc7, data.len() as u8, kind as u8], &data[..]].concat());
     // What announces more than there is.
     let heads = select(b"\xc6\xc9\xdb\xdd\xdf".to_vec());
-    let claim = (heads, any::<u32>(), Just(b"\x01\x01\x01"))
+    let truncated = (heads, any::<u32>(), Just(b"\x01\x01\x01"))
         .prop_map(|(head, len, rest)| [&[head], &len.to_be_bytes()[..], rest].concat());
     prop_oneof![
         8 => byte,
@@ -65,17 +66,17 @@ fn leaf() -> BoxedStrategy<Vec<u8>> {
         8 => text,
         4 => binary,
         4 => extension,
-        1 => claim,
+        1 => truncated,
     ]
     .boxed()
 }
 
-fn list(items: &[Vec<u8>]) -> Vec<u8> {
+fn encode_array(items: &[Vec<u8>]) -> Vec<u8> {
     let head = (items.len() as u32).to_be_bytes();
     [&[0xdd], &head[..], &items.concat()].concat()
 }
 
-fn map(pairs: &[(Vec<u8>, Vec<u8>)]) -> Vec<u8> {
+fn encode_map(pairs: &[(Vec<u8>, Vec<u8>)]) -> Vec<u8> {
     let mut bytes = [&[0xdf], &(pairs.len() as u32).to_be_bytes()[..]].concat();
     for (key, value) in pairs {
         bytes.extend(key);

@@ -7,20 +7,20 @@ use proptest::{
 };
 
 /// The longest that comes of it.
-const LONGEST: usize = 64 << 10;
+const MAX_OUTPUT_BYTES: usize = 64 << 10;
 
 /// The same bytes, now and then as they were, else changed in up to four places.
-pub fn spoilt(whole: impl Strategy<Value = Vec<u8>>) -> impl Strategy<Value = Vec<u8>> {
-    let fault = (any::<Index>(), any::<Index>(), 0..7_u8, any::<u8>());
-    (whole, vec(fault, 0..5)).prop_map(|(mut bytes, faults)| {
-        for (one, other, kind, byte) in faults {
-            spoil(&mut bytes, (one, other), kind, byte);
+pub fn mutated(valid: impl Strategy<Value = Vec<u8>>) -> impl Strategy<Value = Vec<u8>> {
+    let mutation = (any::<Index>(), any::<Index>(), 0..7_u8, any::<u8>());
+    (valid, vec(mutation, 0..5)).prop_map(|(mut bytes, mutations)| {
+        for (one, other, kind, byte) in mutations {
+            apply_mutation(&mut bytes, (one, other), kind, byte);
         }
         bytes
     })
 }
 
-fn spoil(bytes: &mut Vec<u8>, (one, other): (Index, Index), kind: u8, byte: u8) {
+fn apply_mutation(bytes: &mut Vec<u8>, (one, other): (Index, Index), kind: u8, byte: u8) {
     if bytes.is_empty() {
         return bytes.push(byte);
     }
@@ -35,10 +35,10 @@ fn spoil(bytes: &mut Vec<u8>, (one, other): (Index, Index), kind: u8, byte: u8) 
         4 => bytes.insert(at, byte),
         5 => drop(bytes.drain(at..end)),
         _ => {
-            let piece = bytes[at..end].to_vec();
+            let chunk = bytes[at..end].to_vec();
             let times = usize::from(byte) * 8;
-            let times = times.min(LONGEST.saturating_sub(bytes.len()) / piece.len());
-            bytes.splice(end..end, piece.repeat(times));
+            let times = times.min(MAX_OUTPUT_BYTES.saturating_sub(bytes.len()) / chunk.len());
+            bytes.splice(end..end, chunk.repeat(times));
         }
     }
 }

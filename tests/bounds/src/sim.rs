@@ -9,9 +9,9 @@ use std::thread;
 /// Numbers that a seed determines: SplitMix64 (Steele, Lea, Flood 2014). `tidings_cluster::mix` has it, too, but its own
 /// tests stand on this crate.
 #[derive(Debug)]
-pub struct Random(u64);
+pub struct SimRng(u64);
 
-impl Random {
+impl SimRng {
     /// All that follows is the same for the same seed.
     pub fn new(seed: u64) -> Self {
         Self(seed)
@@ -37,14 +37,14 @@ impl Random {
     }
 
     /// One of several.
-    pub fn pick<'a, T>(&mut self, of: &'a [T]) -> &'a T {
-        &of[self.below(of.len() as u64) as usize]
+    pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
+        &items[self.below(items.len() as u64) as usize]
     }
 }
 
 /// Makes a `Seen`, which counts what happens.
 #[macro_export]
-macro_rules! seen {
+macro_rules! sim_stats {
     ($visible:vis, more than $least:literal: $($what:ident)*) => {
         #[derive(Clone, Debug, Default)]
         $visible struct Seen {
@@ -69,23 +69,23 @@ macro_rules! seen {
 }
 
 /// A number from the environment.
-pub fn setting(name: &str, default: u64) -> u64 {
+pub fn env_u64(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().expect("it is a number"))
 }
 
 /// The seeds that are to be run: so many, if nothing else is said.
-pub fn seeds(usual: u64) -> Range<u64> {
-    let first = setting("TIDINGS_SIM_FIRST", 1);
-    first..first + setting("TIDINGS_SIM_SEEDS", usual)
+pub fn seeds(default_count: u64) -> Range<u64> {
+    let first = env_u64("TIDINGS_SIM_FIRST", 1);
+    first..first + env_u64("TIDINGS_SIM_SEEDS", default_count)
 }
 
 /// Runs the worlds of these seeds on all cores, and adds up what was seen.
-pub fn run_all<Seen: Default + Send>(
+pub fn run_seeds<Stats: Default + Send>(
     seeds: Range<u64>,
-    run: impl Fn(u64) -> Result<Seen, String> + Sync,
-    add: impl Fn(&mut Seen, &Seen) + Sync,
-) -> Seen {
-    let (next, all) = (AtomicU64::new(seeds.start), Mutex::new(Seen::default()));
+    run: impl Fn(u64) -> Result<Stats, String> + Sync,
+    add: impl Fn(&mut Stats, &Stats) + Sync,
+) -> Stats {
+    let (next, all) = (AtomicU64::new(seeds.start), Mutex::new(Stats::default()));
     let cores = thread::available_parallelism().map_or(1, NonZero::get);
     thread::scope(|scope| {
         for _ in 0..cores {
@@ -97,7 +97,9 @@ pub fn run_all<Seen: Default + Send>(
                     }
                     match run(seed) {
                         Ok(one) => add(&mut all.lock().expect("no other has failed"), &one),
-                        Err(why) => panic!("TIDINGS_SIM_FIRST={seed} TIDINGS_SIM_SEEDS=1: {why}"),
+                        Err(error) => {
+                            panic!("TIDINGS_SIM_FIRST={seed} TIDINGS_SIM_SEEDS=1: {error}")
+                        }
                     }
                 }
             });

@@ -5,31 +5,31 @@ use std::time::Duration;
 
 use mongodb::bson::{Document, doc};
 
-use super::{Mongod, soon};
+use super::{Mongod, with_timeout};
 
 /// What happens to commands.
-pub struct Fail {
+pub struct FailPoint {
     commands: Vec<String>,
     data: Document,
 }
 
-impl Fail {
+impl FailPoint {
     /// These commands, such as `find`; each as clients send it.
-    pub fn commands<const N: usize>(commands: [&str; N]) -> Fail {
-        Fail {
+    pub fn commands<const N: usize>(commands: [&str; N]) -> FailPoint {
+        FailPoint {
             commands: commands.map(str::to_owned).into(),
             data: Document::new(),
         }
     }
 
     /// They are answered with this error.
-    pub fn with_code(mut self, code: i32) -> Fail {
+    pub fn with_code(mut self, code: i32) -> FailPoint {
         self.data.insert("errorCode", code);
         self
     }
 
     /// They take so much longer.
-    pub fn after(mut self, delay: Duration) -> Fail {
+    pub fn with_delay(mut self, delay: Duration) -> FailPoint {
         let delay = i64::try_from(delay.as_millis()).expect("a delay is short");
         self.data.insert("blockConnection", true);
         self.data.insert("blockTimeMS", delay);
@@ -37,7 +37,7 @@ impl Fail {
     }
 
     /// The connection is closed in their place.
-    pub fn by_closing(mut self) -> Fail {
+    pub fn close_connection(mut self) -> FailPoint {
         self.data.insert("closeConnection", true);
         self
     }
@@ -45,26 +45,26 @@ impl Fail {
 
 impl Mongod {
     /// Has commands of Tidings fail until [`Mongod::heal`]; the test's own do not.
-    pub async fn fail(&self, fail: Fail) {
+    pub async fn fail(&self, fail: FailPoint) {
         let mut data = fail.data;
         data.insert("failCommands", fail.commands);
         data.insert("appName", "tidings");
-        self.fail_point(doc! { "mode": "alwaysOn", "data": data })
+        self.configure_fail_point(doc! { "mode": "alwaysOn", "data": data })
             .await;
     }
 
     /// No command fails on purpose any more.
-    pub async fn heal(&self) {
-        self.fail_point(doc! { "mode": "off" }).await;
+    pub async fn clear_fail_point(&self) {
+        self.configure_fail_point(doc! { "mode": "off" }).await;
     }
 
-    async fn fail_point(&self, how: Document) {
+    async fn configure_fail_point(&self, options: Document) {
         let mut command = doc! { "configureFailPoint": "failCommand" };
-        command.extend(how);
-        let admin = self.direct().await;
-        let done = soon("a fail point is set", async {
+        command.extend(options);
+        let admin = self.direct_connection().await;
+        let result = with_timeout("a fail point is set", async {
             admin.run_command(command).await
         });
-        done.await.expect("a fail point can be set");
+        result.await.expect("a fail point can be set");
     }
 }

@@ -9,13 +9,14 @@ use mongodb::{Client, Database};
 use tokio::sync::OnceCell;
 
 use super::{
-    ALONE, Kind, LISTENS, Mongod, SET, client, command, initiate, is_primary, new_home, soon,
+    LISTENING_LOG_LINE, Mongod, REPLICA_SET_NAME, STANDALONE, ServerOptions, client, command,
+    initiate, is_primary, new_temp_dir, with_timeout,
 };
 use crate::{eventually, port};
 
 /// Ends the server with the program that started it, however that ends: the pipe that it waits on
 /// closes. `$1` is the server's folder, the rest its command line.
-const WATCH: &str = r#"dir=$1; shift
+const SUPERVISOR_SCRIPT: &str = r#"dir=$1; shift
 "$@" >"$dir/log" 2>&1 &
 read -r _
 kill -9 $!
@@ -23,14 +24,14 @@ wait
 rm -rf "$dir""#;
 
 /// The server, and what its end hangs on.
-struct Running {
+struct SharedServer {
     /// Without its database: `mongodb://HOSTS/`, and the options.
     uri: (String, String),
     /// Its pipe is open while the program lives.
-    _watch: Option<Child>,
+    _supervisor: Option<Child>,
 }
 
-static SHARED: OnceCell<Running> = OnceCell::const_new();
+static SHARED_SERVER: OnceCell<SharedServer> = OnceCell::const_new();
 
 /// A test's own database on the server that all tests share.
 pub struct SharedMongo {
@@ -43,10 +44,10 @@ impl Mongod {
     /// A database of one's own on a replica set that all tests of this program share.
     pub async fn shared() -> SharedMongo {
         static NEXT: AtomicU32 = AtomicU32::new(0);
-        let running = SHARED.get_or_init(start).await;
+        let server_handle = SHARED_SERVER.get_or_init(start).await;
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let name = format!("test-{}-{number}", std::process::id());
-        let (hosts, options) = &running.uri;
+        let (hosts, options) = &server_handle.uri;
         let uri = format!("{hosts}/{name}{options}");
         let client = client(&uri).await;
         SharedMongo { uri, name, client }
@@ -65,52 +66,55 @@ impl SharedMongo {
     }
 }
 
-async fn start() -> Running {
+async fn start() -> SharedServer {
     if let Ok(uri) = std::env::var("MONGODB_TEST_URI") {
         let (hosts, options) = uri.split_once('?').unwrap_or((&uri, ""));
         let hosts = hosts.trim_end_matches('/').to_owned();
         let options = format!("?{options}");
         eprintln!("MongoDB for the tests is that of MONGODB_TEST_URI");
-        return Running {
+        return SharedServer {
             uri: (hosts, options),
-            _watch: None,
+            _supervisor: None,
         };
     }
     // The watcher removes it.
-    let home = new_home().keep();
+    let dir = new_temp_dir().keep();
     let port = port::free();
-    let kind = Kind {
+    let kind = ServerOptions {
         replica_set: true,
-        ..ALONE
+        ..STANDALONE
     };
-    let server = command(kind, port, &home);
+    let server = command(kind, port, &dir);
     eprintln!("MongoDB for the tests is {:?}", super::binary());
-    let watch = Command::new("sh")
-        .args(["-c", WATCH, "sh"])
-        .arg(&home)
+    let supervisor = Command::new("sh")
+        .args(["-c", SUPERVISOR_SCRIPT, "sh"])
+        .arg(&dir)
         .arg(server.get_program())
         .args(server.get_args())
         .stdin(Stdio::piped())
         .spawn()
         .expect("a shell can be started");
-    let begun = Instant::now();
-    let log = home.join("log");
-    while !std::fs::read_to_string(&log).is_ok_and(|log| log.contains(LISTENS)) {
+    let started_at = Instant::now();
+    let log = dir.join("log");
+    while !std::fs::read_to_string(&log).is_ok_and(|log| log.contains(LISTENING_LOG_LINE)) {
         let log = log.display();
-        assert!(begun.elapsed() < super::START_DEADLINE, "see {log}");
+        assert!(started_at.elapsed() < super::START_TIMEOUT, "see {log}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let address = format!("127.0.0.1:{port}");
     let admin = client(&format!("mongodb://{address}/?directConnection=true")).await;
     let admin = admin.database("admin");
-    soon(
+    with_timeout(
         "a replica set is made",
         initiate(&admin, vec![doc! { "_id": 0, "host": &address }]),
     )
     .await;
     eventually("it is the primary", async || is_primary(&admin).await).await;
-    Running {
-        uri: (format!("mongodb://{address}"), format!("?replicaSet={SET}")),
-        _watch: Some(watch),
+    SharedServer {
+        uri: (
+            format!("mongodb://{address}"),
+            format!("?replicaSet={REPLICA_SET_NAME}"),
+        ),
+        _supervisor: Some(supervisor),
     }
 }

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::SioClient;
-use super::wire::prefix;
-use crate::engine_ws::{EngineWs, Refused};
+use super::wire::namespace_prefix;
+use crate::engine_ws::{EngineWs, UpgradeError};
 
 /// A client to be.
 #[derive(Debug, Clone)]
@@ -25,9 +25,9 @@ pub struct Connector {
 
 /// Why a client did not connect.
 #[derive(Debug)]
-pub enum Failure {
+pub enum ConnectFailure {
     /// The upgrade was answered with an HTTP error.
-    Refused(Refused),
+    UpgradeRejected(UpgradeError),
     /// CONNECT_ERROR: `message` and `data`.
     ConnectError(Value),
     /// The transport closed first, with this close frame.
@@ -36,7 +36,7 @@ pub enum Failure {
 
 /// What a connection recovers with.
 #[derive(Debug, Clone)]
-pub struct Recovery {
+pub struct RecoveryToken {
     /// The private id given at CONNECT.
     pub pid: String,
     /// The last offset seen.
@@ -69,7 +69,7 @@ impl Connector {
     }
 
     /// Presents what an earlier connection left.
-    pub fn recover(mut self, recovery: &Recovery) -> Connector {
+    pub fn recover(mut self, recovery: &RecoveryToken) -> Connector {
         if self.auth.is_null() {
             self.auth = json!({});
         }
@@ -94,7 +94,7 @@ impl Connector {
     }
 
     /// Opens the connection and stops there: what follows is up to the test.
-    pub async fn engine(&self) -> Result<EngineWs, Refused> {
+    pub async fn open_engine(&self) -> Result<EngineWs, UpgradeError> {
         let query = format!("EIO=4&transport=websocket{}", self.query);
         let mut ws =
             EngineWs::try_connect(&self.address, &self.path, &query, &self.headers).await?;
@@ -103,25 +103,28 @@ impl Connector {
     }
 
     /// Connects.
-    pub async fn connect(&self) -> Result<SioClient, Failure> {
-        let mut ws = self.engine().await.map_err(Failure::Refused)?;
+    pub async fn connect(&self) -> Result<SioClient, ConnectFailure> {
+        let mut ws = self
+            .open_engine()
+            .await
+            .map_err(ConnectFailure::UpgradeRejected)?;
         let payload = if self.auth.is_null() {
             String::new()
         } else {
             self.auth.to_string()
         };
-        ws.send(format!("40{}{payload}", prefix(&self.namespace)))
+        ws.send(format!("40{}{payload}", namespace_prefix(&self.namespace)))
             .await;
         let presented_pid = self.auth["pid"].as_str().map(str::to_owned);
-        let mut client = SioClient::over(ws, &self.namespace, presented_pid);
+        let mut client = SioClient::from_engine(ws, &self.namespace, presented_pid);
         client.await_connect().await?;
         Ok(client)
     }
 
     /// Connects where the upgrade is to be refused; gives the answer to it.
-    pub async fn refused(&self) -> Refused {
+    pub async fn upgrade_error(&self) -> UpgradeError {
         match self.connect().await {
-            Err(Failure::Refused(refused)) => refused,
+            Err(ConnectFailure::UpgradeRejected(upgrade_error)) => upgrade_error,
             Err(other) => panic!("a refusal was due, came {other:?}"),
             Ok(_) => panic!("a refusal was due, but it connected"),
         }
@@ -130,7 +133,7 @@ impl Connector {
     /// Connects where a CONNECT_ERROR is due; gives its payload.
     pub async fn connect_error(&self) -> Value {
         match self.connect().await {
-            Err(Failure::ConnectError(error)) => error,
+            Err(ConnectFailure::ConnectError(error)) => error,
             Err(other) => panic!("a CONNECT_ERROR was due, came {other:?}"),
             Ok(_) => panic!("a CONNECT_ERROR was due, but it connected"),
         }

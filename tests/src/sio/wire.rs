@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use super::{End, SioEvent};
+use super::{SioEvent, SocketEnd};
 use crate::engine_ws::{EngineWs, Incoming};
 
 /// To be written.
@@ -18,11 +18,11 @@ pub(super) enum Outgoing {
 pub(super) enum Packet {
     Event(SioEvent),
     Ack { id: u64, args: Vec<Value> },
-    End(End),
+    End(SocketEnd),
 }
 
 /// Answers pings, writes what is queued, hands on the rest, until either side ends.
-pub(super) async fn pump(
+pub(super) async fn run_connection(
     mut ws: EngineWs,
     mut to_write: mpsc::Receiver<Outgoing>,
     read: mpsc::Sender<Incoming>,
@@ -49,13 +49,13 @@ pub(super) async fn pump(
     }
 }
 
-pub(super) fn event(name: &str, args: Value) -> Value {
+pub(super) fn event_payload(name: &str, args: Value) -> Value {
     let mut items = vec![json!(name)];
-    items.extend(array(args));
+    items.extend(into_array(args));
     Value::Array(items)
 }
 
-pub(super) fn array(value: Value) -> Vec<Value> {
+pub(super) fn into_array(value: Value) -> Vec<Value> {
     match value {
         Value::Array(items) => items,
         other => panic!("an array was due: {other}"),
@@ -67,7 +67,7 @@ pub(super) fn parse(json: &str) -> Value {
 }
 
 /// `/nsp,` as it stands in a packet; nothing for the main namespace.
-pub(super) fn prefix(namespace: &str) -> String {
+pub(super) fn namespace_prefix(namespace: &str) -> String {
     if namespace == "/" {
         String::new()
     } else {
@@ -75,7 +75,7 @@ pub(super) fn prefix(namespace: &str) -> String {
     }
 }
 
-pub(super) fn after_namespace(body: &str) -> &str {
+pub(super) fn strip_namespace(body: &str) -> &str {
     if !body.starts_with('/') {
         return body;
     }

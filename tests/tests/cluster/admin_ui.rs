@@ -17,59 +17,66 @@ fn settings() -> [(&'static str, Value); 4] {
     ]
 }
 
-async fn operator(node: &RunningNode, auth: Value) -> SioClient {
+async fn connect_admin(node: &RunningNode, auth: Value) -> SioClient {
     let connecting = node.client().namespace("/admin").auth(auth);
     connecting.connect().await.expect("the login is good")
 }
 
 /// The next event of that name that fits.
-async fn told(admin: &mut SioClient, name: &str, fits: impl Fn(&[Value]) -> bool) -> Vec<Value> {
+async fn wait_for_event(
+    admin: &mut SioClient,
+    name: &str,
+    predicate: impl Fn(&[Value]) -> bool,
+) -> Vec<Value> {
     loop {
         let event = admin.next_event().await;
-        if event.name == name && fits(&event.args) {
+        if event.name == name && predicate(&event.args) {
             return event.args;
         }
     }
 }
 
-fn ids(sockets: &Value) -> Vec<&str> {
+fn socket_ids(sockets: &Value) -> Vec<&str> {
     let sockets = sockets.as_array().expect("a list").iter();
     sockets.filter_map(|socket| socket["id"].as_str()).collect()
 }
 
 #[tokio::test]
-async fn is_one_for_all_nodes() {
+async fn admin_ui_spans_all_nodes() {
     let cluster = settings()
         .into_iter()
         .fold(Cluster::of(["a", "b"]), |all, (key, value)| {
             all.config(key, value)
         });
     let mut cluster = cluster.start().await;
-    let mut alice = cluster["a"].guest("alice").await;
-    let mut bob = cluster["b"].guest("bob").await;
+    let mut alice = cluster["a"].connect_as("alice").await;
+    let mut bob = cluster["b"].connect_as("bob").await;
     let login = json!({"username": "admin", "password": PASSWORD});
-    let mut admin = operator(&cluster["a"], login).await;
+    let mut admin = connect_admin(&cluster["a"], login).await;
     let session = admin.expect("session").await.arg().clone();
     admin.expect("config").await;
     let all = admin.expect("all_sockets").await;
     for id in [alice.sid(), bob.sid(), admin.sid()] {
-        assert!(ids(all.arg()).contains(&id), "{id} is not in {all:?}");
+        assert!(
+            socket_ids(all.arg()).contains(&id),
+            "{id} is not in {all:?}"
+        );
     }
     for server in ["a", "b"] {
-        let is_of = |args: &[Value]| args[0]["serverId"] == server;
-        told(&mut admin, "server_stats", is_of).await;
+        let is_from_server = |args: &[Value]| args[0]["serverId"] == server;
+        wait_for_event(&mut admin, "server_stats", is_from_server).await;
     }
 
     // What happens on the other node.
-    let carol = cluster["b"].guest("carol").await;
+    let carol = cluster["b"].connect_as("carol").await;
     let is_carol = |args: &[Value]| args[0]["id"] == carol.sid();
-    told(&mut admin, "socket_connected", is_carol).await;
-    bob.read("x").await;
+    wait_for_event(&mut admin, "socket_connected", is_carol).await;
+    bob.subscribe_news("x").await;
     let is_bob = |args: &[Value]| args[1] == bob.sid();
-    let received = told(&mut admin, "event_received", is_bob).await;
+    let received = wait_for_event(&mut admin, "event_received", is_bob).await;
     assert_eq!(received[2], json!(["subscribe:news", {"topic": "x"}]));
-    cluster["a"].tell("news:x", "e", 1).await;
-    let sent = told(&mut admin, "event_sent", |args| {
+    cluster["a"].emit_to_room("news:x", "e", 1).await;
+    let sent = wait_for_event(&mut admin, "event_sent", |args| {
         args[1] == bob.sid() && args[2][0] == "e"
     });
     assert_eq!(sent.await[2], json!(["e", 1]));
@@ -78,25 +85,25 @@ async fn is_one_for_all_nodes() {
     admin
         .emit("_disconnect", json!(["/", false, "news:x"]))
         .await;
-    let gone = told(&mut admin, "socket_disconnected", is_bob).await;
+    let gone = wait_for_event(&mut admin, "socket_disconnected", is_bob).await;
     assert_eq!(gone[2], "server namespace disconnect");
     admin.emit("emit", json!(["/", null, "all"])).await;
     alice.expect("all").await;
 
     // The login, there.
-    let mut other = operator(&cluster["b"], json!({"sessionId": session})).await;
-    let all = told(&mut other, "all_sockets", |_| true).await;
-    assert!(ids(&all[0]).contains(&alice.sid()), "{all:?}");
+    let mut other = connect_admin(&cluster["b"], json!({"sessionId": session})).await;
+    let all = wait_for_event(&mut other, "all_sockets", |_| true).await;
+    assert!(socket_ids(&all[0]).contains(&alice.sid()), "{all:?}");
 
     // A node that is gone takes its sockets with it.
     cluster["b"].kill9();
-    let again = told(&mut admin, "all_sockets", |_| true).await;
-    assert!(!ids(&again[0]).contains(&carol.sid()), "{again:?}");
-    assert!(ids(&again[0]).contains(&alice.sid()), "{again:?}");
+    let again = wait_for_event(&mut admin, "all_sockets", |_| true).await;
+    assert!(!socket_ids(&again[0]).contains(&carol.sid()), "{again:?}");
+    assert!(socket_ids(&again[0]).contains(&alice.sid()), "{again:?}");
 }
 
 #[tokio::test]
-async fn shows_a_node_that_comes_later() {
+async fn admin_ui_shows_node_that_joins_later() {
     let settings = settings();
     let cluster = Cluster::of(["a"]);
     let cluster = settings
@@ -104,22 +111,22 @@ async fn shows_a_node_that_comes_later() {
         .fold(cluster, |all, (key, value)| all.config(key, value.clone()));
     let mut cluster = cluster.start().await;
     let login = json!({"username": "admin", "password": PASSWORD});
-    let mut admin = operator(&cluster["a"], login).await;
-    let newcomer = settings
+    let mut admin = connect_admin(&cluster["a"], login).await;
+    let new_node = settings
         .into_iter()
-        .fold(cluster.newcomer("b"), |node, (key, value)| {
+        .fold(cluster.new_member("b"), |node, (key, value)| {
             node.config(key, value)
         });
-    let newcomer = newcomer.start().await;
-    let carol = newcomer.guest("carol").await;
-    cluster.add("b", newcomer);
-    let (mut figures, mut shown) = (false, false);
-    while !(figures && shown) {
+    let new_node = new_node.start().await;
+    let carol = new_node.connect_as("carol").await;
+    cluster.add("b", new_node);
+    let (mut has_stats, mut has_socket) = (false, false);
+    while !(has_stats && has_socket) {
         let event = admin.next_event().await;
         match &*event.name {
-            "server_stats" => figures |= event.arg()["serverId"] == "b",
-            "all_sockets" => shown |= ids(event.arg()).contains(&carol.sid()),
-            "socket_connected" => shown |= event.arg()["id"] == carol.sid(),
+            "server_stats" => has_stats |= event.arg()["serverId"] == "b",
+            "all_sockets" => has_socket |= socket_ids(event.arg()).contains(&carol.sid()),
+            "socket_connected" => has_socket |= event.arg()["id"] == carol.sid(),
             _ => {}
         }
     }

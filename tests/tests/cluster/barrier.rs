@@ -6,15 +6,20 @@ use serde_json::json;
 use tidings_tests::{Cluster, RunningCluster};
 
 /// Subscribes on one node and, at the acknowledgement, emits on others, each time to another room.
-async fn nothing_is_lost(cluster: &RunningCluster, on: &str, from: &[&str], times: usize) {
-    let mut client = cluster[on].guest("subscriber").await;
+async fn assert_no_loss_after_subscribe(
+    cluster: &RunningCluster,
+    on: &str,
+    from: &[&str],
+    times: usize,
+) {
+    let mut client = cluster[on].connect_as("subscriber").await;
     let mut slowest = Duration::ZERO;
     for n in 0..times {
         let topic = format!("{on}-{n}");
         let room = format!("news:{topic}");
-        let begun = Instant::now();
-        client.read(&topic).await;
-        slowest = slowest.max(begun.elapsed());
+        let started_at = Instant::now();
+        client.subscribe_news(&topic).await;
+        slowest = slowest.max(started_at.elapsed());
         let emits = from.iter().map(|name| {
             cluster[*name].emit(json!({"room": room, "event": "e", "data": [n, name]}))
         });
@@ -32,21 +37,21 @@ async fn nothing_is_lost(cluster: &RunningCluster, on: &str, from: &[&str], time
 }
 
 #[tokio::test]
-async fn what_is_emitted_at_the_acknowledgement_arrives() {
+async fn emit_right_after_subscribe_ack_is_delivered() {
     let cluster = Cluster::of(["a", "b", "c"]).start().await;
-    nothing_is_lost(&cluster, "b", &["a", "c"], 300).await;
+    assert_no_loss_after_subscribe(&cluster, "b", &["a", "c"], 300).await;
     for name in cluster.names() {
-        let seen = cluster[name].cluster().await;
-        assert_eq!(seen["node"]["answeredUnacknowledged"], 0, "{seen:#}");
+        let status = cluster[name].cluster_status().await;
+        assert_eq!(status["node"]["answeredUnacknowledged"], 0, "{status:#}");
     }
 }
 
 #[tokio::test]
-async fn what_is_emitted_at_the_connect_arrives() {
+async fn emit_right_after_connect_is_delivered() {
     let cluster = Cluster::of(["a", "b"]).start().await;
     for n in 0..100 {
         let user = format!("user-{n}");
-        let mut client = cluster["b"].guest(&user).await;
+        let mut client = cluster["b"].connect_as(&user).await;
         cluster["a"]
             .emit(json!({"user": user, "event": "e", "data": n}))
             .await;
@@ -55,16 +60,16 @@ async fn what_is_emitted_at_the_connect_arrives() {
 }
 
 #[tokio::test]
-async fn the_same_while_a_third_node_joins() {
+async fn barrier_holds_while_third_node_joins() {
     let mut cluster = Cluster::of(["a", "b"]).start().await;
-    let newcomer = cluster.newcomer("c").launch();
-    cluster.add("c", newcomer);
+    let new_node = cluster.new_member("c").launch();
+    cluster.add("c", new_node);
     let joining = Instant::now();
-    while cluster["a"].sees("c").await["state"] != "ready" {
+    while cluster["a"].peer_status("c").await["state"] != "ready" {
         assert!(joining.elapsed() < Duration::from_secs(30));
-        nothing_is_lost(&cluster, "b", &["a"], 20).await;
+        assert_no_loss_after_subscribe(&cluster, "b", &["a"], 20).await;
     }
     cluster["c"].wait_until_listening().await;
-    nothing_is_lost(&cluster, "b", &["a", "c"], 20).await;
-    nothing_is_lost(&cluster, "c", &["a", "b"], 20).await;
+    assert_no_loss_after_subscribe(&cluster, "b", &["a", "c"], 20).await;
+    assert_no_loss_after_subscribe(&cluster, "c", &["a", "b"], 20).await;
 }

@@ -16,14 +16,14 @@ use tidings_tests::{
 const PATH: &str = "/socket.io/";
 
 /// How soon the others stop routing to a node that died.
-const NOTICED: Duration = Duration::from_secs(3);
+const FAILURE_DETECTION_LIMIT: Duration = Duration::from_secs(3);
 
-fn three() -> Cluster {
+fn three_nodes() -> Cluster {
     Cluster::of(["a", "b", "c"])
 }
 
 /// Sockets that a node itself has.
-async fn held(node: &RunningNode) -> usize {
+async fn local_socket_count(node: &RunningNode) -> usize {
     let metrics = RawHttp::get(node.private(), "/metrics").await;
     let lines = metrics.text().lines();
     let counts = lines.filter_map(|line| line.strip_prefix("tidings_sockets{")?.rsplit_once(' '));
@@ -33,21 +33,21 @@ async fn held(node: &RunningNode) -> usize {
 }
 
 /// A session that one node holds and whose requests go to another, in a namespace already.
-async fn joined(holder: &RunningNode, reached: &RunningNode) -> EnginePolling {
-    let (session, _) = EnginePolling::open(holder.public(), PATH).await;
-    let session = session.at(reached.public());
+async fn proxied_polling_session(owner: &RunningNode, proxy: &RunningNode) -> EnginePolling {
+    let (session, _) = EnginePolling::open(owner.public(), PATH).await;
+    let session = session.with_address(proxy.public());
     session.send(&[r#"40{"userId":"alice"}"#]).await;
     assert!(session.poll().await[0].starts_with("40{"));
     session
 }
 
 /// The same over a WebSocket.
-async fn tunnelled(holder: &RunningNode, reached: &RunningNode) -> EngineWs {
-    let session = joined(holder, reached).await;
-    let mut ws = EngineWs::connect(reached.public(), PATH, &session.upgrade_query()).await;
+async fn proxied_websocket(owner: &RunningNode, proxy: &RunningNode) -> EngineWs {
+    let session = proxied_polling_session(owner, proxy).await;
+    let mut ws = EngineWs::connect(proxy.public(), PATH, &session.upgrade_query()).await;
     upgrade(&session, &mut ws).await;
     // The holder has seen the last packet of the upgrade by then.
-    is_answered(&mut ws).await;
+    assert_round_trip(&mut ws).await;
     ws
 }
 
@@ -58,9 +58,9 @@ async fn upgrade(session: &EnginePolling, ws: &mut EngineWs) {
     ws.send("5").await;
 }
 
-async fn is_not_upgraded(session: &EnginePolling, reached: &RunningNode) {
+async fn assert_upgrade_rejected(session: &EnginePolling, proxy: &RunningNode) {
     let query = session.upgrade_query();
-    let upgraded = EngineWs::try_connect(reached.public(), PATH, &query, &[]).await;
+    let upgraded = EngineWs::try_connect(proxy.public(), PATH, &query, &[]).await;
     let refused = upgraded.err().expect("there is nothing to upgrade");
     assert_eq!(
         (refused.status, &*refused.body),
@@ -69,13 +69,13 @@ async fn is_not_upgraded(session: &EnginePolling, reached: &RunningNode) {
 }
 
 /// Asks for something that is acknowledged.
-async fn is_answered(ws: &mut EngineWs) {
+async fn assert_round_trip(ws: &mut EngineWs) {
     ws.send(r#"421["subscribe:news",{"topic":"A"}]"#).await;
-    let answer = ws.text_past_pings().await;
-    assert!(answer.starts_with(r#"431[{"ok":true"#), "{answer}");
+    let response = ws.text_skipping_pings().await;
+    assert!(response.starts_with(r#"431[{"ok":true"#), "{response}");
 }
 
-async fn is_closed(ws: &mut EngineWs) -> Option<(u16, String)> {
+async fn wait_for_close_frame(ws: &mut EngineWs) -> Option<(u16, String)> {
     loop {
         match ws.recv().await {
             Incoming::Closed(frame) => return frame,
@@ -88,26 +88,26 @@ mod requests {
     use super::*;
 
     #[tokio::test]
-    async fn are_answered_as_by_the_holder() {
-        let nodes = three()
+    async fn proxied_responses_match_direct_ones() {
+        let nodes = three_nodes()
             .config("http.origins", json!(["https://a.example"]))
             .start()
             .await;
-        let session = joined(&nodes["a"], &nodes["b"]).await;
+        let session = proxied_polling_session(&nodes["a"], &nodes["b"]).await;
         let there = nodes["c"].public();
         session
             .send(&[r#"420["subscribe:news",{"topic":"A"}]"#])
             .await;
-        assert!(session.at(there).poll().await[0].starts_with("430["));
+        assert!(session.with_address(there).poll().await[0].starts_with("430["));
 
         // A poll waits at one node while packets come in at another.
-        let mut waiting = session.hanging_get().await;
+        let mut waiting = session.start_get().await;
         session
-            .at(there)
+            .with_address(there)
             .send(&[r#"421["subscribe:news",{"topic":"B"}]"#])
             .await;
-        let answer = waiting.response().await.expect("it is answered");
-        assert!(answer.text().starts_with("431["), "{answer:?}");
+        let response = waiting.response().await.expect("it is answered");
+        assert!(response.text().starts_with("431["), "{response:?}");
 
         let headers = |response: tidings_tests::raw_http::Response| -> Vec<String> {
             let named = response
@@ -118,7 +118,7 @@ mod requests {
                 .map(|(name, value)| format!("{name}: {value}"))
                 .collect()
         };
-        let mut seen = Vec::new();
+        let mut header_sets = Vec::new();
         for node in [&nodes["a"], &nodes["b"]] {
             node.emit(json!({"broadcast": true, "event": "e", "data": 1}))
                 .await;
@@ -126,85 +126,89 @@ mod requests {
             let target = session.target();
             let response = RawHttp::once(node.public(), "GET", &target, &origin, b"").await;
             assert_eq!((response.status, response.text()), (200, r#"42["e",1]"#));
-            seen.push(headers(response));
+            header_sets.push(headers(response));
             let refused = [("Origin", "https://b.example")];
             let response = RawHttp::once(node.public(), "GET", &target, &refused, b"").await;
             assert_eq!(response.status, 403);
             let body = b"3";
             let response = RawHttp::once(node.public(), "POST", &target, &origin, body).await;
             assert_eq!((response.status, response.text()), (200, "ok"));
-            seen.push(headers(response));
+            header_sets.push(headers(response));
         }
         let allowed = "access-control-allow-origin: https://a.example";
-        for headers in &seen {
+        for headers in &header_sets {
             assert!(headers.iter().any(|it| it == allowed), "{headers:?}");
         }
-        assert_eq!(seen[..2], seen[2..], "one cannot tell by the headers");
+        assert_eq!(
+            header_sets[..2],
+            header_sets[2..],
+            "one cannot tell by the headers"
+        );
     }
 
     #[tokio::test]
-    async fn are_refused_as_by_the_holder() {
-        let nodes = three().config("limits.payload", "2KiB").start().await;
-        let session = joined(&nodes["a"], &nodes["b"]).await;
+    async fn proxied_errors_match_direct_ones() {
+        let nodes = three_nodes().config("limits.payload", "2KiB").start().await;
+        let session = proxied_polling_session(&nodes["a"], &nodes["b"]).await;
         assert_eq!(session.post("4".repeat(3000)).await.status, 413);
 
-        let waiting = session.hanging_get().await;
+        let waiting = session.start_get().await;
         // It goes another way than the next, and must be there first.
         tokio::time::sleep(Duration::from_millis(500)).await;
-        let second = session.at(nodes["c"].public()).get().await;
+        let second = session.with_address(nodes["c"].public()).get().await;
         assert_eq!((second.status, second.text()), (400, ""));
         drop(waiting);
         let gone = session.get().await;
         assert_eq!((gone.status, &gone.json()["code"]), (400, &json!(1)));
 
-        let session = joined(&nodes["a"], &nodes["b"]).await;
+        let session = proxied_polling_session(&nodes["a"], &nodes["b"]).await;
         assert_eq!(session.post("no packet").await.status, 400);
         let gone = session.get().await;
         assert_eq!((gone.status, &gone.json()["code"]), (400, &json!(1)));
     }
 
     #[tokio::test]
-    async fn of_a_client_that_went_away_end_the_session() {
-        let nodes = three().start().await;
-        let session = joined(&nodes["a"], &nodes["b"]).await;
-        assert_eq!(held(&nodes["a"]).await, 1);
-        let waiting = session.hanging_get().await;
+    async fn aborted_poll_closes_session() {
+        let nodes = three_nodes().start().await;
+        let session = proxied_polling_session(&nodes["a"], &nodes["b"]).await;
+        assert_eq!(local_socket_count(&nodes["a"]).await, 1);
+        let waiting = session.start_get().await;
         tokio::time::sleep(Duration::from_millis(200)).await;
         drop(waiting);
         eventually("the holder lets it go", async || {
-            held(&nodes["a"]).await == 0
+            local_socket_count(&nodes["a"]).await == 0
         })
         .await;
     }
 
     #[tokio::test]
-    async fn for_a_holder_that_died_are_refused_at_once() {
-        let mut nodes = three().start().await;
-        let session = joined(&nodes["a"], &nodes["b"]).await;
-        let mut waiting = session.hanging_get().await;
+    async fn requests_for_dead_owner_fail_fast() {
+        let mut nodes = three_nodes().start().await;
+        let session = proxied_polling_session(&nodes["a"], &nodes["b"]).await;
+        let mut waiting = session.start_get().await;
         tokio::time::sleep(Duration::from_millis(200)).await;
         nodes["a"].kill9();
         let killed = Instant::now();
-        let answer = waiting.response().await.expect("it is answered");
-        assert!([400, 503].contains(&answer.status), "{answer:?}");
-        assert_within(NOTICED, killed);
+        let response = waiting.response().await.expect("it is answered");
+        assert!([400, 503].contains(&response.status), "{response:?}");
+        assert_within(FAILURE_DETECTION_LIMIT, killed);
         eventually("it is known to be gone", async || {
-            let asked = Instant::now();
-            let answer = session.get().await;
-            assert!(asked.elapsed() < Duration::from_secs(1));
-            answer.status == 400 && answer.json()["code"] == 1
+            let requested_at = Instant::now();
+            let response = session.get().await;
+            assert!(requested_at.elapsed() < Duration::from_secs(1));
+            response.status == 400 && response.json()["code"] == 1
         })
         .await;
-        is_not_upgraded(&session, &nodes["b"]).await;
+        assert_upgrade_rejected(&session, &nodes["b"]).await;
     }
 
     #[tokio::test]
-    async fn are_not_counted_again() {
-        let nodes = three()
+    async fn proxied_requests_do_not_count_against_rate_limit() {
+        let nodes = three_nodes()
             .config("limits.connections_per_minute_per_ip", 1)
             .start()
             .await;
-        let session = joined(&nodes["a"], &nodes["b"]).await;
+        let session = proxied_polling_session(&nodes["a"], &nodes["b"]).await;
         for _ in 0..5 {
             session.send(&["3"]).await;
         }
@@ -217,79 +221,90 @@ mod websockets {
     use super::*;
 
     #[tokio::test]
-    async fn carry_everything_both_ways() {
-        let nodes = three().start().await;
-        let mut ws = tunnelled(&nodes["a"], &nodes["b"]).await;
-        is_answered(&mut ws).await;
-        assert_eq!([held(&nodes["a"]).await, held(&nodes["b"]).await], [1, 0]);
+    async fn tunnel_passes_large_messages_both_ways() {
+        let nodes = three_nodes().start().await;
+        let mut ws = proxied_websocket(&nodes["a"], &nodes["b"]).await;
+        assert_round_trip(&mut ws).await;
+        assert_eq!(
+            [
+                local_socket_count(&nodes["a"]).await,
+                local_socket_count(&nodes["b"]).await
+            ],
+            [1, 0]
+        );
 
         // Larger than all that may be on its way at once.
         let large = "x".repeat(700_000);
         let emit = json!({"broadcast": true, "event": "large", "data": large});
         nodes["c"].emit(emit).await;
-        let packet = ws.text_past_pings().await;
+        let packet = ws.text_skipping_pings().await;
         assert_eq!(packet, format!(r#"42["large","{large}"]"#));
         ws.send(format!(r#"427["no such event","{large}"]"#)).await;
-        let answer = ws.text_past_pings().await;
-        assert!(answer.starts_with("437["), "{answer}");
+        let response = ws.text_skipping_pings().await;
+        assert!(response.starts_with("437["), "{response}");
         ws.ping().await;
     }
 
     #[tokio::test]
-    async fn are_told_why_they_are_closed() {
-        let mut nodes = three().start().await;
-        let mut ws = tunnelled(&nodes["a"], &nodes["b"]).await;
+    async fn tunnel_forwards_close_frame() {
+        let mut nodes = three_nodes().start().await;
+        let mut ws = proxied_websocket(&nodes["a"], &nodes["b"]).await;
         let target = "/api/v1/users/alice/disconnect";
         let (status, _) = nodes["c"].api("POST", target, json!({"close": true})).await;
         assert_eq!(status, 202);
-        let frame = is_closed(&mut ws).await.expect("a close frame");
+        let frame = wait_for_close_frame(&mut ws).await.expect("a close frame");
         assert_eq!(frame, (1000, String::new()));
 
-        let mut ws = tunnelled(&nodes["a"], &nodes["b"]).await;
+        let mut ws = proxied_websocket(&nodes["a"], &nodes["b"]).await;
         nodes["a"].signal_term();
         // It named no page.
-        assert_eq!(is_closed(&mut ws).await, None);
-        assert!(nodes["a"].ended(Duration::from_secs(10)).await.success());
+        assert_eq!(wait_for_close_frame(&mut ws).await, None);
+        assert!(
+            nodes["a"]
+                .wait_for_exit(Duration::from_secs(10))
+                .await
+                .success()
+        );
     }
 
     #[tokio::test]
-    async fn end_with_their_client() {
-        let nodes = three().start().await;
-        let polite = tunnelled(&nodes["a"], &nodes["b"]).await;
-        let mut leaving = tunnelled(&nodes["a"], &nodes["b"]).await;
-        assert_eq!(held(&nodes["a"]).await, 2);
-        polite.cut();
+    async fn tunnel_closes_with_client() {
+        let nodes = three_nodes().start().await;
+        let dropped = proxied_websocket(&nodes["a"], &nodes["b"]).await;
+        let mut leaving = proxied_websocket(&nodes["a"], &nodes["b"]).await;
+        assert_eq!(local_socket_count(&nodes["a"]).await, 2);
+        dropped.drop_connection();
         eventually("the holder lets it go", async || {
-            held(&nodes["a"]).await == 1
+            local_socket_count(&nodes["a"]).await == 1
         })
         .await;
         leaving.send("1").await;
-        is_closed(&mut leaving).await;
-        assert_eq!(held(&nodes["a"]).await, 0);
+        wait_for_close_frame(&mut leaving).await;
+        assert_eq!(local_socket_count(&nodes["a"]).await, 0);
     }
 
     #[tokio::test]
-    async fn reach_the_holder_by_every_way_in() {
+    async fn tunnel_works_over_tls() {
         let certificate = Certificate::new();
-        let folder = tempfile::tempdir().expect("a temporary folder can be made");
+        let dir = tempfile::tempdir().expect("a temporary folder can be made");
         let file = |name: &str, text: &str| {
-            let path = folder.path().join(name);
+            let path = dir.path().join(name);
             fs::write(&path, text).expect("it can be written");
             path.to_str().expect("a path in UTF-8").to_owned()
         };
-        let nodes = three()
+        let nodes = three_nodes()
             .config("tls.cert", file("chain.pem", &certificate.chain))
             .config("tls.key", file("key.pem", &certificate.key))
             .start()
             .await;
         let stream = async |node: &RunningNode| certificate.connect(node.public()).await;
-        let mut first = RawHttp::over(stream(&nodes["a"]).await, "localhost");
+        let mut first = RawHttp::from_stream(stream(&nodes["a"]).await, "localhost");
         let open = format!("{PATH}?EIO=4&transport=polling");
         let open = first.request("GET", &open, &[], b"").await;
         let open: Value = serde_json::from_str(&open.text()[1..]).expect("an open packet");
         let sid = open["sid"].as_str().expect("it has a sid");
 
-        let mut second = RawHttp::over(stream(&nodes["b"]).await, "localhost");
+        let mut second = RawHttp::from_stream(stream(&nodes["b"]).await, "localhost");
         let target = format!("{PATH}?EIO=4&transport=polling&sid={sid}");
         let connect = br#"40{"userId":"alice"}"#;
         assert_eq!(
@@ -305,55 +320,55 @@ mod websockets {
         );
         let query = format!("EIO=4&transport=websocket&sid={sid}");
         let over = stream(&nodes["b"]).await;
-        let ws = EngineWs::over(over, "localhost", PATH, &query, &[]).await;
+        let ws = EngineWs::from_stream(over, "localhost", PATH, &query, &[]).await;
         let mut ws = ws.expect("the upgrade is taken");
         ws.send("2probe").await;
         assert_eq!(ws.text().await, "3probe");
         ws.send("5").await;
-        is_answered(&mut ws).await;
+        assert_round_trip(&mut ws).await;
         let large = "x".repeat(700_000);
         nodes["c"]
             .emit(json!({"broadcast": true, "event": "large", "data": large}))
             .await;
         assert_eq!(
-            ws.text_past_pings().await.len(),
+            ws.text_skipping_pings().await.len(),
             large.len() + r#"42["large",""]"#.len()
         );
     }
 
     #[tokio::test]
-    async fn may_follow_other_requests_on_a_connection() {
-        let nodes = three().start().await;
-        let session = joined(&nodes["a"], &nodes["b"]).await;
+    async fn upgrade_works_on_reused_connection() {
+        let nodes = three_nodes().start().await;
+        let session = proxied_polling_session(&nodes["a"], &nodes["b"]).await;
         let mut http = RawHttp::connect(nodes["b"].public()).await;
         assert_eq!(http.request("GET", "/health", &[], b"").await.status, 200);
         let (stream, rest) = http.into_parts();
         assert!(rest.is_empty());
         let query = session.upgrade_query();
-        let ws = EngineWs::over(stream, nodes["b"].public(), PATH, &query, &[]).await;
+        let ws = EngineWs::from_stream(stream, nodes["b"].public(), PATH, &query, &[]).await;
         let mut ws = ws.expect("the upgrade is taken");
         upgrade(&session, &mut ws).await;
-        is_answered(&mut ws).await;
+        assert_round_trip(&mut ws).await;
     }
 
     #[tokio::test]
-    async fn for_nobody_are_refused() {
-        let nodes = three().start().await;
-        let session = joined(&nodes["a"], &nodes["b"]).await;
+    async fn upgrade_of_closed_session_is_rejected() {
+        let nodes = three_nodes().start().await;
+        let session = proxied_polling_session(&nodes["a"], &nodes["b"]).await;
         session.send(&["1"]).await;
-        is_not_upgraded(&session, &nodes["b"]).await;
+        assert_upgrade_rejected(&session, &nodes["b"]).await;
     }
 
     #[tokio::test]
-    async fn that_are_not_read_hold_up_nobody_else() {
+    async fn slow_readers_do_not_block_other_tunnels() {
         /// More than links, sockets and outboxes hold for one, and enough to fill a link.
         const EMITS: usize = 200;
         const SLOW: usize = 8;
-        let nodes = three().config("limits.outbox", "4MiB").start().await;
-        let mut reader = tunnelled(&nodes["a"], &nodes["b"]).await;
+        let nodes = three_nodes().config("limits.outbox", "4MiB").start().await;
+        let mut reader = proxied_websocket(&nodes["a"], &nodes["b"]).await;
         let mut slow = Vec::new();
         for _ in 0..SLOW {
-            slow.push(tunnelled(&nodes["a"], &nodes["b"]).await);
+            slow.push(proxied_websocket(&nodes["a"], &nodes["b"]).await);
         }
         let filler = "x".repeat(100_000);
         let emitting = async {
@@ -365,21 +380,21 @@ mod websockets {
         };
         let reading = async {
             for n in 0..EMITS {
-                let packet = reader.text_past_pings().await;
-                let due = format!(r#"42["e",{n},"#);
+                let packet = reader.text_skipping_pings().await;
+                let expected_prefix = format!(r#"42["e",{n},"#);
                 assert!(
-                    packet.starts_with(&due),
-                    "{due} was due, came {}",
+                    packet.starts_with(&expected_prefix),
+                    "{expected_prefix} was due, came {}",
                     &packet[..20]
                 );
             }
         };
         tokio::join!(emitting, reading);
         eventually("the slow ones are gone", async || {
-            held(&nodes["a"]).await == 1
+            local_socket_count(&nodes["a"]).await == 1
         })
         .await;
-        is_answered(&mut reader).await;
+        assert_round_trip(&mut reader).await;
     }
 }
 
@@ -387,39 +402,45 @@ mod nodes {
     use super::*;
 
     #[tokio::test]
-    async fn that_die_take_what_they_carry_with_them() {
-        let mut nodes = three().start().await;
-        let mut through = tunnelled(&nodes["a"], &nodes["b"]).await;
-        let mut held_there = tunnelled(&nodes["b"], &nodes["c"]).await;
-        assert_eq!(held(&nodes["a"]).await, 1);
+    async fn node_crash_closes_its_tunnels() {
+        let mut nodes = three_nodes().start().await;
+        let mut proxied_by_b = proxied_websocket(&nodes["a"], &nodes["b"]).await;
+        let mut owned_by_b = proxied_websocket(&nodes["b"], &nodes["c"]).await;
+        assert_eq!(local_socket_count(&nodes["a"]).await, 1);
         nodes["b"].kill9();
         let killed = Instant::now();
-        is_closed(&mut through).await;
-        is_closed(&mut held_there).await;
-        assert_within(NOTICED, killed);
-        eventually("the holder knows", async || held(&nodes["a"]).await == 0).await;
-        assert_within(NOTICED, killed);
+        wait_for_close_frame(&mut proxied_by_b).await;
+        wait_for_close_frame(&mut owned_by_b).await;
+        assert_within(FAILURE_DETECTION_LIMIT, killed);
+        eventually("the holder knows", async || {
+            local_socket_count(&nodes["a"]).await == 0
+        })
+        .await;
+        assert_within(FAILURE_DETECTION_LIMIT, killed);
     }
 
     #[tokio::test]
-    async fn that_drain_let_go_of_what_they_carry() {
-        let mut nodes = three().start().await;
-        let mut through = tunnelled(&nodes["a"], &nodes["b"]).await;
-        let session = joined(&nodes["a"], &nodes["b"]).await;
-        let mut waiting = session.hanging_get().await;
+    async fn draining_node_closes_its_tunnels() {
+        let mut nodes = three_nodes().start().await;
+        let mut proxied_by_b = proxied_websocket(&nodes["a"], &nodes["b"]).await;
+        let session = proxied_polling_session(&nodes["a"], &nodes["b"]).await;
+        let mut waiting = session.start_get().await;
         tokio::time::sleep(Duration::from_millis(200)).await;
-        let began = Instant::now();
+        let started_at = Instant::now();
         nodes["b"].signal_term();
-        is_closed(&mut through).await;
-        let answer = waiting.response().await.expect("it is answered");
+        wait_for_close_frame(&mut proxied_by_b).await;
+        let response = waiting.response().await.expect("it is answered");
         assert_eq!(
-            (answer.status, &answer.json()["code"]),
+            (response.status, &response.json()["code"]),
             (503, &json!("shutting_down"))
         );
-        let status = nodes["b"].ended(Duration::from_secs(10)).await;
+        let status = nodes["b"].wait_for_exit(Duration::from_secs(10)).await;
         assert!(status.success(), "{status}; its log:\n{}", nodes["b"].log());
-        assert_within(Duration::from_secs(5), began);
-        eventually("the holder knows", async || held(&nodes["a"]).await == 0).await;
+        assert_within(Duration::from_secs(5), started_at);
+        eventually("the holder knows", async || {
+            local_socket_count(&nodes["a"]).await == 0
+        })
+        .await;
     }
 }
 
@@ -429,11 +450,11 @@ mod clients {
 
     async fn balancer(nodes: &RunningCluster) -> Balancer {
         let publics = nodes.names().into_iter().map(|name| nodes[name].public());
-        Balancer::over(&publics.collect::<Vec<_>>()).await
+        Balancer::round_robin(&publics.collect::<Vec<_>>()).await
     }
 
-    async fn javascript(transports: &str) {
-        let nodes = three().start().await;
+    async fn run_javascript_client(transports: &str) {
+        let nodes = three_nodes().start().await;
         let balancer = balancer(&nodes).await;
         Script::node("carried.mjs")
             .arg(balancer.url())
@@ -445,12 +466,12 @@ mod clients {
     }
 
     cases! {
-        in_javascript_upgrading: javascript("polling,websocket"),
-        in_javascript_over_polling: javascript("polling"),
+        javascript_client_upgrades: run_javascript_client("polling,websocket"),
+        javascript_client_polls: run_javascript_client("polling"),
     }
 
     /// With a session that one node made, and the channels of the product.
-    async fn python(client: &str, transports: &str) {
+    async fn run_python_client(client: &str, transports: &str) {
         let (key, mut nodes) = (new_key(), Vec::<RunningNode>::new());
         for name in ["a", "b", "c"] {
             let node = Node::new();
@@ -464,7 +485,7 @@ mod clients {
             nodes.push(node.start().await);
         }
         let publics: Vec<&str> = nodes.iter().map(RunningNode::public).collect();
-        let balancer = Balancer::over(&publics).await;
+        let balancer = Balancer::round_robin(&publics).await;
         let session = nodes[0].session("alice").await;
         Script::python("session.py")
             .arg(balancer.url())
@@ -477,13 +498,13 @@ mod clients {
     }
 
     cases! {
-        in_python_upgrading: python("asyncio", "polling,websocket"),
-        in_python_over_polling: python("threads", "polling"),
+        python_client_upgrades: run_python_client("asyncio", "polling,websocket"),
+        python_client_polls: run_python_client("threads", "polling"),
     }
 
     #[tokio::test]
-    async fn come_back_from_nodes_that_die() {
-        let mut nodes = three().start().await;
+    async fn clients_reconnect_after_node_crash() {
+        let mut nodes = three_nodes().start().await;
         let balancer = balancer(&nodes).await;
         let mut script = Script::node("carried.mjs")
             .arg(balancer.url())
@@ -491,11 +512,11 @@ mod clients {
             .env("TIDINGS_API", &nodes["a"].private_url())
             .env("TIDINGS_API_KEY", API_KEY)
             .start();
-        script.says("all are connected").await;
+        script.wait_for_line("all are connected").await;
         tokio::time::sleep(Duration::from_secs(2)).await;
         nodes["c"].kill9();
-        let came_back = script.says("12 clients, ").await;
-        script.ended().await;
-        assert_ne!(came_back, "0 came back");
+        let reconnects = script.wait_for_line("12 clients, ").await;
+        script.wait_for_success().await;
+        assert_ne!(reconnects, "0 came back");
     }
 }

@@ -6,16 +6,16 @@ use std::process::Command;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
-use tidings_tests::cluster::{member, new_key};
+use tidings_tests::cluster::{cluster_node, new_key};
 use tidings_tests::netns::Network;
 use tidings_tests::{Cluster, Node, RunningNode, cases, eventually, port};
 
-const SECRET: &str = "q7Lm2Xc9Vb4Nz8Kd1Rf6Tg3Yh5Uj0PwA";
+const CLUSTER_SECRET: &str = "q7Lm2Xc9Vb4Nz8Kd1Rf6Tg3Yh5Uj0PwA";
 
 /// Hosts in network namespaces, whose only name service is a file of the test.
 struct Hosts {
     network: Network,
-    names: NamedTempFile,
+    hosts_file: NamedTempFile,
     nsswitch: NamedTempFile,
 }
 
@@ -26,7 +26,7 @@ impl Hosts {
         fs::write(&nsswitch, "hosts: files\n").expect("it can be written");
         Self {
             network: Network::of(count),
-            names: file(),
+            hosts_file: file(),
             nsswitch,
         }
     }
@@ -40,7 +40,7 @@ impl Hosts {
     }
 
     /// Gives a host one address in place of all others.
-    fn readdress(&self, host: usize, address: &str) {
+    fn set_address(&self, host: usize, address: &str) {
         self.ip(host, "address flush dev eth0 scope global");
         let rest = match address.contains(':') {
             true => "64 dev eth0 nodad",
@@ -50,12 +50,12 @@ impl Hosts {
     }
 
     /// Makes `gateway.test` resolve to these addresses.
-    fn publish(&self, addresses: &[String]) {
+    fn publish_seeds(&self, addresses: &[String]) {
         let lines: Vec<_> = addresses
             .iter()
             .map(|it| format!("{it} gateway.test\n"))
             .collect();
-        fs::write(&self.names, lines.concat()).expect("it can be written");
+        fs::write(&self.hosts_file, lines.concat()).expect("it can be written");
     }
 
     /// A replica on a host: all have the same settings, and differ only in their host names.
@@ -63,15 +63,15 @@ impl Hosts {
         let enter = format!(
             "mount --bind {} /etc/hosts && mount --bind {} /etc/nsswitch.conf && \
              echo pod-{host} > /proc/sys/kernel/hostname && exec \"$@\"",
-            self.names.path().display(),
+            self.hosts_file.path().display(),
             self.nsswitch.path().display(),
         );
         let namespace = self.network.namespace(host);
         Node::new()
-            .env("TIDINGS_CLUSTER__KEY", SECRET)
+            .env("TIDINGS_CLUSTER__KEY", CLUSTER_SECRET)
             .env("TIDINGS_CLUSTER__SEEDS", "gateway.test")
             .env("TIDINGS_CLUSTER__SIZE", &size.to_string())
-            .through(&[
+            .wrapper(&[
                 "ip", "netns", "exec", namespace, "unshare", "-mu", "sh", "-c", &enter, "sh",
             ])
     }
@@ -84,7 +84,7 @@ fn peers(node: &RunningNode) -> Vec<Value> {
     status["peers"].as_array().cloned().unwrap_or_default()
 }
 
-async fn all_meet(nodes: &[RunningNode]) {
+async fn wait_for_full_mesh(nodes: &[RunningNode]) {
     let is_up = |peer: &&Value| peer["alive"] == true && peer["state"] == "ready";
     for node in nodes {
         eventually("all nodes are ready peers", async || {
@@ -94,45 +94,45 @@ async fn all_meet(nodes: &[RunningNode]) {
     }
 }
 
-async fn logs(node: &RunningNode, text: &str) {
+async fn wait_for_log(node: &RunningNode, text: &str) {
     let what = format!("the log has {text:?}");
     eventually(&what, async || node.log().contains(text)).await;
 }
 
 /// A cold start while the seed name is still empty, then a restart of all at new addresses.
-async fn identical_replicas_meet(prefix: &str) {
+async fn assert_identical_replicas_form_cluster(prefix: &str) {
     let hosts = Hosts::new(2);
     let move_to = |first: usize| -> Vec<String> {
         let addresses = [0, 1].map(|host| format!("{prefix}{}", first + host));
         for (host, address) in addresses.iter().enumerate() {
-            hosts.readdress(host, address);
+            hosts.set_address(host, address);
         }
         addresses.into()
     };
     let addresses = move_to(1);
     let mut nodes = [0, 1].map(|host| hosts.replica(host, 2).launch());
     for node in &nodes {
-        logs(node, "the seed name gateway.test does not resolve").await;
+        wait_for_log(node, "the seed name gateway.test does not resolve").await;
         let (status, _, error) = node.command(&["health"], "");
         assert!(!status.success() && error.contains("not_joined"), "{error}");
     }
-    hosts.publish(&addresses);
-    all_meet(&nodes).await;
+    hosts.publish_seeds(&addresses);
+    wait_for_full_mesh(&nodes).await;
     assert_eq!(peers(&nodes[0])[0]["name"], "pod-1");
 
     for node in &mut nodes {
         node.wait_until_listening().await;
-        assert!(!node.log().contains(SECRET));
+        assert!(!node.log().contains(CLUSTER_SECRET));
         node.kill9();
     }
-    hosts.publish(&move_to(11));
+    hosts.publish_seeds(&move_to(11));
     join_all(nodes.iter_mut().map(RunningNode::start_again)).await;
-    all_meet(&nodes).await;
+    wait_for_full_mesh(&nodes).await;
 }
 
 cases! {
-    identical_replicas_meet_over_ipv4: identical_replicas_meet("10.9.9."),
-    identical_replicas_meet_over_ipv6_only: identical_replicas_meet("fd00:9::"),
+    identical_replicas_form_cluster_over_ipv4: assert_identical_replicas_form_cluster("10.9.9."),
+    identical_replicas_form_cluster_over_ipv6_only: assert_identical_replicas_form_cluster("fd00:9::"),
 }
 
 #[tokio::test]
@@ -141,19 +141,19 @@ async fn founders_merge_once_the_seed_name_lists_both() {
     let addresses = [0, 1].map(|host| hosts.network.address(host).to_string());
     let mut nodes = Vec::new();
     for host in [0, 1] {
-        hosts.publish(&addresses[host..=host]);
+        hosts.publish_seeds(&addresses[host..=host]);
         let node = hosts.replica(host, 1);
         hosts.network.isolate(host);
         nodes.push(node.start().await);
     }
     assert!(nodes.iter().all(|node| peers(node).is_empty()));
     hosts.network.heal();
-    hosts.publish(&addresses);
-    all_meet(&nodes).await;
+    hosts.publish_seeds(&addresses);
+    wait_for_full_mesh(&nodes).await;
 }
 
 #[tokio::test]
-async fn log_and_doctor_name_why_a_seed_is_out_of_reach() {
+async fn log_and_doctor_explain_unreachable_seeds() {
     let hosts = Hosts::new(2);
     hosts.ip(0, "route add 10.9.8.0/24 dev eth0 mtu 1000");
     let silent = hosts.network.address(1);
@@ -167,11 +167,13 @@ async fn log_and_doctor_name_why_a_seed_is_out_of_reach() {
         &format!("{silent}:7946: no answer"),
     ];
     for cause in causes {
-        logs(&node, cause).await;
+        wait_for_log(&node, cause).await;
     }
     // `doctor` runs outside the namespace, so it is given no seeds to probe from there.
     let mut doctor = Command::new(tidings_tests::node::binary());
-    doctor.env_clear().env("TIDINGS_CLUSTER__KEY", SECRET);
+    doctor
+        .env_clear()
+        .env("TIDINGS_CLUSTER__KEY", CLUSTER_SECRET);
     doctor.env("TIDINGS_NODE__NAME", "pod-0");
     let output = doctor
         .args(["doctor", "--data-dir"])
@@ -179,38 +181,38 @@ async fn log_and_doctor_name_why_a_seed_is_out_of_reach() {
         .output();
     let findings = String::from_utf8(output.expect("it runs").stdout).expect("it is UTF-8");
     assert!(causes.iter().all(|it| findings.contains(it)), "{findings}");
-    assert!(!findings.contains(SECRET), "{findings}");
+    assert!(!findings.contains(CLUSTER_SECRET), "{findings}");
 }
 
 #[tokio::test]
-async fn a_node_that_its_peers_cannot_reach_says_so() {
+async fn node_logs_unreachable_advertise_address() {
     let key = new_key();
-    let mut first = member("a", &key).start().await;
+    let mut first = cluster_node("a", &key).start().await;
     let wrong = port::address();
-    let node = member("b", &key).config("cluster.seeds", json!([first.cluster_address()]));
+    let node = cluster_node("b", &key).config("cluster.seeds", json!([first.cluster_address()]));
     let node = node.config("cluster.advertise", wrong.as_str()).launch();
-    logs(&node, &format!("must reach this one at {wrong}")).await;
+    wait_for_log(&node, &format!("must reach this one at {wrong}")).await;
     // A drain would wait in vain to hand its cookie secret to the unreachable peer.
     first.kill9();
 }
 
 #[tokio::test]
-async fn a_killed_node_comes_back_at_another_address() {
+async fn killed_node_rejoins_at_new_address() {
     let mut cluster = Cluster::of(["a", "b"]).start().await;
     let moved = port::address();
     cluster["b"].kill9();
     cluster["b"].reconfigure("cluster.listen", moved.as_str());
     cluster["b"].start_again().await;
-    cluster.in_step().await;
-    assert_eq!(cluster["a"].sees("b").await["address"], moved);
+    cluster.wait_for_sync().await;
+    assert_eq!(cluster["a"].peer_status("b").await["address"], moved);
 }
 
 /// Replaces the peer of a node again and again, each time under a new name.
-async fn replace(count: usize) {
+async fn replace_peer_repeatedly(count: usize) {
     let key = new_key();
-    let witness = member("witness", &key).start().await;
+    let witness = cluster_node("witness", &key).start().await;
     let start = async |number: usize| {
-        let node = member(&format!("pod-{number}"), &key);
+        let node = cluster_node(&format!("pod-{number}"), &key);
         let seeds = json!([witness.cluster_address()]);
         node.config("cluster.seeds", seeds).start().await
     };
@@ -218,15 +220,15 @@ async fn replace(count: usize) {
     for number in 1..=count {
         let next = start(number).await;
         assert!(node.term().await.success());
-        logs(
+        wait_for_log(
             &witness,
             &format!("a peer has left peer=pod-{}", number - 1),
         )
         .await;
         node = next;
     }
-    let newcomer = start(count + 1).await;
-    let names: Vec<_> = peers(&newcomer)
+    let new_node = start(count + 1).await;
+    let names: Vec<_> = peers(&new_node)
         .iter()
         .map(|it| it["name"].clone())
         .collect();
@@ -243,11 +245,11 @@ async fn replace(count: usize) {
 
 #[tokio::test]
 async fn a_new_node_does_not_inherit_departed_ones() {
-    replace(1).await;
+    replace_peer_repeatedly(1).await;
 }
 
 #[tokio::test]
 #[ignore = "five minutes; tests/run --long runs it"]
-async fn more_replacements_than_peer_slots_leave_few_traces() {
-    replace(70).await;
+async fn departed_peers_stay_bounded_after_many_replacements() {
+    replace_peer_repeatedly(70).await;
 }

@@ -8,31 +8,31 @@ use super::fleet::Fleet;
 
 /// Replaces the oldest replica. Even rounds start the new one first and send SIGTERM, as a rolling
 /// update does. Odd rounds kill it and start the new one afterwards, as after a crash.
-async fn replace(fleet: &mut Fleet, round: usize) {
+async fn replace_oldest(fleet: &mut Fleet, round: usize) {
     if round.is_multiple_of(2) {
         fleet.add(1).await;
         fleet.terminate(0..1).await;
     } else {
         // One failure at a time is what two copies can bear.
-        fleet.copied().await;
+        fleet.wait_until_replicated().await;
         fleet.kill_oldest().await;
         fleet.add(1).await;
     }
 }
 
 async fn partition_and_heal(fleet: &Fleet, minority: usize) {
-    fleet.settled().await;
+    fleet.wait_until_settled().await;
     fleet.partition(minority).await;
     fleet.heal();
-    fleet.settled().await;
+    fleet.wait_until_settled().await;
 }
 
 #[tokio::test]
-async fn nodes_come_and_go_and_nothing_is_lost() {
-    let mut fleet = Fleet::of_three(8).await;
+async fn node_churn_loses_no_events() {
+    let mut fleet = Fleet::with_three_replicas(8).await;
     fleet.start_clients(12).await;
     for round in 0..3 {
-        replace(&mut fleet, round).await;
+        replace_oldest(&mut fleet, round).await;
     }
     fleet.add(2).await;
     // Some slots have both copies in a minority of two.
@@ -46,10 +46,10 @@ async fn nodes_come_and_go_and_nothing_is_lost() {
 #[tokio::test]
 #[ignore = "minutes; tests/run --long runs it"]
 async fn fifty_replacements_and_scaling_to_twelve_lose_nothing() {
-    let mut fleet = Fleet::of_three(62).await;
+    let mut fleet = Fleet::with_three_replicas(62).await;
     fleet.start_clients(24).await;
     for round in 0..50 {
-        replace(&mut fleet, round).await;
+        replace_oldest(&mut fleet, round).await;
         match round {
             9 | 39 => partition_and_heal(&fleet, 1).await,
             19 => {
@@ -57,14 +57,14 @@ async fn fifty_replacements_and_scaling_to_twelve_lose_nothing() {
                 partition_and_heal(&fleet, 5).await;
             }
             25 => {
-                fleet.settled().await;
+                fleet.wait_until_settled().await;
                 fleet.terminate(0..9).await;
             }
             _ => {}
         }
         eprintln!("round {round}: {} nodes", fleet.replicas.len());
     }
-    fleet.settled().await;
+    fleet.wait_until_settled().await;
     assert_eq!(fleet.replicas.len(), 3);
     let result = fleet.audit().await;
     assert!(result["notKept"].as_u64() > Some(0), "{result}");
@@ -72,12 +72,12 @@ async fn fifty_replacements_and_scaling_to_twelve_lose_nothing() {
 
 /// Three nodes of commit d454573, the last with a fixed roster, under load. Nodes that start from
 /// now on run the current program.
-async fn previous_version(capacity: usize) -> Fleet {
+async fn previous_version_fleet(capacity: usize) -> Fleet {
     let previous = std::env::var_os("TIDINGS_PREVIOUS").expect("tests/run --long sets it");
     let mut fleet = Fleet::new(capacity);
     fleet.use_program(&PathBuf::from(previous));
     fleet.add(3).await;
-    fleet.settled().await;
+    fleet.wait_until_settled().await;
     fleet.start_clients(24).await;
     fleet.use_program(&binary());
     fleet
@@ -86,30 +86,30 @@ async fn previous_version(capacity: usize) -> Fleet {
 #[tokio::test]
 #[ignore = "needs the previous version; tests/run --long runs it"]
 async fn an_upgrade_in_place_loses_nothing() {
-    let mut fleet = previous_version(4).await;
+    let mut fleet = previous_version_fleet(4).await;
     for at in 0..3 {
         fleet.replicas[at].node.restart().await;
-        fleet.settled().await;
+        fleet.wait_until_settled().await;
     }
     // The upgraded cluster maintains its roster.
-    replace(&mut fleet, 0).await;
-    fleet.settled().await;
+    replace_oldest(&mut fleet, 0).await;
+    fleet.wait_until_settled().await;
     assert_eq!(fleet.audit().await["toldFalse"], 0);
 }
 
 #[tokio::test]
 #[ignore = "needs the previous version; tests/run --long runs it"]
 async fn an_upgrade_by_replacement_loses_nothing() {
-    let mut fleet = previous_version(5).await;
+    let mut fleet = previous_version_fleet(5).await;
     // The previous version cannot list its sessions, so one node brings them along on its disk.
     fleet.replicas[2].node.restart().await;
-    fleet.settled().await;
+    fleet.wait_until_settled().await;
     for _ in 0..2 {
         fleet.add(1).await;
-        fleet.copied().await;
+        fleet.wait_until_replicated().await;
         fleet.terminate(0..1).await;
-        fleet.copied().await;
+        fleet.wait_until_replicated().await;
     }
-    fleet.settled().await;
+    fleet.wait_until_settled().await;
     fleet.audit().await;
 }

@@ -16,22 +16,22 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 const STOP_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Gives the daemon a hosts file of its own: `sh -c SCRIPT HOSTS PROGRAM ARGS…`.
-const WITH_HOSTS: &str = r#"mount --bind "$0" /etc/hosts && exec "$@""#;
+const BIND_HOSTS_SCRIPT: &str = r#"mount --bind "$0" /etc/hosts && exec "$@""#;
 /// Runs another program in the daemon's place: `sh -c SCRIPT OTHER PROGRAM ARGS…`.
-const WITH_PROGRAM: &str = r#"shift && exec "$0" "$@""#;
+const SWAP_PROGRAM_SCRIPT: &str = r#"shift && exec "$0" "$@""#;
 
 pub(super) struct Replica {
     pub(super) node: RunningNode,
-    place: usize,
+    netns_index: usize,
 }
 
 pub(super) struct Fleet {
     /// From the oldest to the newest.
     pub(super) replicas: Vec<Replica>,
     clients: Option<RunningScript>,
-    next_place: usize,
+    next_netns_index: usize,
     key: String,
-    home: tempfile::TempDir,
+    dir: tempfile::TempDir,
     network: Network,
 }
 
@@ -41,23 +41,23 @@ impl Fleet {
         Fleet {
             replicas: Vec::new(),
             clients: None,
-            next_place: 0,
+            next_netns_index: 0,
             key: new_key(),
-            home: tempfile::tempdir().expect("a temporary directory can be made"),
+            dir: tempfile::tempdir().expect("a temporary directory can be made"),
             network: Network::of(capacity),
         }
     }
 
     /// Starts three replicas, and waits until they keep events.
-    pub(super) async fn of_three(capacity: usize) -> Fleet {
+    pub(super) async fn with_three_replicas(capacity: usize) -> Fleet {
         let mut fleet = Fleet::new(capacity);
         fleet.add(3).await;
-        fleet.settled().await;
+        fleet.wait_until_settled().await;
         fleet
     }
 
     fn path(&self, name: &str) -> String {
-        self.home.path().join(name).display().to_string()
+        self.dir.path().join(name).display().to_string()
     }
 
     /// Sets the program that replicas run from their next start on.
@@ -69,19 +69,19 @@ impl Fleet {
 
     /// The settings of the next replica. Only its name and address are its own.
     pub(super) fn next_node(&mut self) -> (usize, Node) {
-        let place = self.next_place;
-        self.next_place += 1;
-        let address = self.network.address(place);
+        let netns_index = self.next_netns_index;
+        self.next_netns_index += 1;
+        let address = self.network.address(netns_index);
         let (hosts, program) = (self.path("hosts"), self.path("tidings"));
-        let mut through = vec!["ip", "netns", "exec", self.network.namespace(place)];
-        through.extend(["sh", "-c", WITH_HOSTS, &hosts]);
+        let mut wrapper = vec!["ip", "netns", "exec", self.network.namespace(netns_index)];
+        wrapper.extend(["sh", "-c", BIND_HOSTS_SCRIPT, &hosts]);
         if fs::exists(&program).unwrap_or(false) {
-            through.extend(["sh", "-c", WITH_PROGRAM, &program]);
+            wrapper.extend(["sh", "-c", SWAP_PROGRAM_SCRIPT, &program]);
         }
-        let node = Node::in_memory().through(&through);
+        let node = Node::in_memory().wrapper(&wrapper);
         let key = node.file("cluster.key", &self.key);
         let node = node
-            .config("node.name", format!("replica-{place}"))
+            .config("node.name", format!("replica-{netns_index}"))
             .config("listen.public", format!("{address}:8080"))
             .config("listen.private", format!("{address}:8081"))
             .config("listen.insecure_private", true)
@@ -95,7 +95,7 @@ impl Fleet {
             .config("recovery.entries_per_room", 100_000)
             .config("channels.trades.rooms", json!(["trades:{user}"]))
             .config("channels.trades.class", "recoverable");
-        (place, node)
+        (netns_index, node)
     }
 
     /// Starts replicas at once, and waits until they are ready.
@@ -115,23 +115,23 @@ impl Fleet {
 
     /// Lists these replicas under the seed name, and starts them without waiting.
     pub(super) fn launch(&self, nodes: Vec<(usize, Node)>) -> Vec<Replica> {
-        let running = self.replicas.iter().map(|replica| replica.place);
-        let places = running.chain(nodes.iter().map(|(place, _)| *place));
-        let line = |place| format!("{} gateway.test\n", self.network.address(place));
-        fs::write(self.path("hosts"), places.map(line).collect::<String>())
+        let running = self.replicas.iter().map(|replica| replica.netns_index);
+        let indices = running.chain(nodes.iter().map(|(netns_index, _)| *netns_index));
+        let line = |netns_index| format!("{} gateway.test\n", self.network.address(netns_index));
+        fs::write(self.path("hosts"), indices.map(line).collect::<String>())
             .expect("the hosts file can be written");
-        let launched = nodes.into_iter().map(|(place, node)| {
+        let launched = nodes.into_iter().map(|(netns_index, node)| {
             let node = node.launch();
-            Replica { node, place }
+            Replica { node, netns_index }
         });
         launched.collect()
     }
 
     /// Lets nothing pass between these future replicas and the running ones.
     pub(super) fn cut_off_from_replicas(&self, nodes: &[(usize, Node)]) {
-        for (place, _) in nodes {
+        for (netns_index, _) in nodes {
             for replica in &self.replicas {
-                self.network.cut(*place, replica.place);
+                self.network.cut(*netns_index, replica.netns_index);
             }
         }
     }
@@ -142,7 +142,7 @@ impl Fleet {
         stopped.iter().for_each(|it| it.node.signal_term());
         self.update_balancer().await;
         for Replica { node, .. } in &mut stopped {
-            let status = node.ended(STOP_TIMEOUT).await;
+            let status = node.wait_for_exit(STOP_TIMEOUT).await;
             assert!(status.success(), "{status}:\n{}", node.log());
         }
         stopped
@@ -159,14 +159,14 @@ impl Fleet {
         let (minority, majority) = self.replicas.split_at(count);
         for one in minority {
             for other in majority {
-                self.network.cut(one.place, other.place);
+                self.network.cut(one.netns_index, other.netns_index);
             }
         }
-        self.until("the minority accepts events", async |fleet| {
+        self.wait_until("the minority accepts events", async |fleet| {
             let views = join_all(fleet.replicas[..count].iter().map(|it| it.node.slots())).await;
             let sum = |key: &str| -> f64 {
-                let figures = views.iter().map(|view| view["figures"][key].as_f64());
-                figures.flatten().sum()
+                let metrics = views.iter().map(|view| view["figures"][key].as_f64());
+                metrics.flatten().sum()
             };
             let has_lost_quorum = sum("underCopiedSlots") == 256.0;
             has_lost_quorum && (fleet.clients.is_none() || sum("unconfirmedRooms") >= 5.0)
@@ -179,22 +179,22 @@ impl Fleet {
     }
 
     /// Waits until exactly the running replicas are counted, and hold all slots with two copies.
-    pub(super) async fn settled(&self) {
-        self.until("the cluster is settled", async |fleet| {
+    pub(super) async fn wait_until_settled(&self) {
+        self.wait_until("the cluster is settled", async |fleet| {
             let views = fleet.views().await;
             let is_complete = |view: &Value| {
                 let counted = view["counted"].as_array().expect("a list");
                 counted.len() == views.len() && counted.iter().all(|node| node["ready"] == true)
             };
-            views.iter().all(is_complete) && is_copied(&views)
+            views.iter().all(is_complete) && is_fully_replicated(&views)
         })
         .await;
     }
 
     /// Waits until the running replicas hold all slots with two copies, so that another may fail.
-    pub(super) async fn copied(&self) {
-        self.until("all slots have two copies", async |fleet| {
-            is_copied(&fleet.views().await)
+    pub(super) async fn wait_until_replicated(&self) {
+        self.wait_until("all slots have two copies", async |fleet| {
+            is_fully_replicated(&fleet.views().await)
         })
         .await;
     }
@@ -203,10 +203,10 @@ impl Fleet {
         join_all(self.replicas.iter().map(|it| it.node.slots())).await
     }
 
-    async fn until(&self, what: &str, condition: impl AsyncFn(&Fleet) -> bool) {
-        let begun = Instant::now();
+    async fn wait_until(&self, what: &str, condition: impl AsyncFn(&Fleet) -> bool) {
+        let started_at = Instant::now();
         while !condition(self).await {
-            if begun.elapsed() > SETTLE_TIMEOUT {
+            if started_at.elapsed() > SETTLE_TIMEOUT {
                 let mut views = self.views().await;
                 views
                     .iter_mut()
@@ -227,7 +227,7 @@ impl Fleet {
     async fn update_balancer(&mut self) {
         let line = format!("NODES {}", self.urls().join(" "));
         if let Some(clients) = &mut self.clients {
-            clients.tell(&line).await;
+            clients.send_line(&line).await;
         }
     }
 
@@ -238,25 +238,26 @@ impl Fleet {
             .deadline(Duration::from_secs(3600))
             .arg(count.to_string());
         let mut script = script.args(self.urls().iter().map(String::as_str)).start();
-        script.says("SUBSCRIBED").await;
+        script.wait_for_line("SUBSCRIBED").await;
         self.clients = Some(script);
     }
 
     /// Ends the clients, asserts what must hold whatever happened, and returns their counts.
     pub(super) async fn audit(&mut self) -> Value {
         let mut clients = self.clients.take().expect("the clients were started");
-        clients.tell("END").await;
-        let result: Value = serde_json::from_str(&clients.says("RESULT").await).expect("JSON");
+        clients.send_line("END").await;
+        let result: Value =
+            serde_json::from_str(&clients.wait_for_line("RESULT").await).expect("JSON");
         eprintln!("{result}");
-        clients.ended().await;
-        for none in [
+        clients.wait_for_success().await;
+        for counter in [
             "loggedOut",
             "keptLost",
             "lostSilently",
             "repeated",
             "reordered",
         ] {
-            assert_eq!(result[none], 0, "{none}: {result}");
+            assert_eq!(result[counter], 0, "{counter}: {result}");
         }
         assert_eq!(result["isSettled"], true, "{result}");
         assert!(result["recovered"].as_u64() > Some(0), "{result}");
@@ -267,12 +268,14 @@ impl Fleet {
 impl Drop for Fleet {
     /// All drain at once, so that none hands its slots to another.
     fn drop(&mut self) {
-        self.replicas.iter().for_each(|it| it.node.dismiss());
+        self.replicas
+            .iter()
+            .for_each(|it| it.node.signal_term_if_running());
     }
 }
 
 /// Whether these views of the slots, one of each running node, show all slots kept by those nodes.
-fn is_copied(views: &[Value]) -> bool {
+fn is_fully_replicated(views: &[Value]) -> bool {
     let is_running = |id: &Value| views.iter().any(|view| view["node"] == *id);
     let owned = views.iter().flat_map(|view| {
         let slots = view["slots"].as_array().expect("a list").iter();
@@ -283,8 +286,8 @@ fn is_copied(views: &[Value]) -> bool {
         owned["kept"] == true && copies.len() == 2 && copies.iter().all(is_running)
     };
     let is_idle = |view: &Value| {
-        let figures = &view["figures"];
-        let is_zero = |key: &str| figures[key].as_f64().unwrap_or(0.0) == 0.0;
+        let metrics = &view["figures"];
+        let is_zero = |key: &str| metrics[key].as_f64().unwrap_or(0.0) == 0.0;
         ["underCopiedSlots", "openingSlots", "unconfirmedRooms"]
             .into_iter()
             .all(is_zero)

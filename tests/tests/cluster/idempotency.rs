@@ -1,9 +1,9 @@
 //! An emit that is repeated at another node: whoever had it does not get it again.
 
 use serde_json::json;
-use tidings_tests::{Cluster, SILENCE};
+use tidings_tests::{Cluster, SILENCE_PERIOD};
 
-const CHANNELS: &str = "
+const CHANNELS_CONFIG: &str = "
 [channels.kept]
 rooms = ['kept']
 class = 'recoverable'
@@ -12,15 +12,18 @@ rooms = ['chat']
 ";
 
 #[tokio::test]
-async fn of_an_emit_to_live_and_recoverable_rooms_reach_nobody_twice() {
-    let cluster = Cluster::of(["a", "b", "c"]).tables(CHANNELS).start().await;
-    cluster.owned_by(&cluster.names()).await;
+async fn emit_retried_on_other_nodes_is_delivered_once() {
+    let cluster = Cluster::of(["a", "b", "c"])
+        .tables(CHANNELS_CONFIG)
+        .start()
+        .await;
+    cluster.wait_for_slot_owners(&cluster.names()).await;
     let mut clients = Vec::new();
     for name in cluster.names() {
         for channel in ["kept", "chat"] {
-            let mut client = cluster[name].guest(&format!("{name}-{channel}")).await;
+            let mut client = cluster[name].connect_as(&format!("{name}-{channel}")).await;
             let subscribe = format!("subscribe:{channel}");
-            assert_eq!(client.ask(&subscribe, json!({})).await["ok"], true);
+            assert_eq!(client.call(&subscribe, json!({})).await["ok"], true);
             clients.push(client);
         }
     }
@@ -32,6 +35,6 @@ async fn of_an_emit_to_live_and_recoverable_rooms_reach_nobody_twice() {
         client.expect("e").await;
     }
     for client in &mut clients {
-        client.silent_for(SILENCE).await;
+        client.assert_silent_for(SILENCE_PERIOD).await;
     }
 }

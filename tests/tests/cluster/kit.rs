@@ -5,34 +5,34 @@ use std::path::Path;
 
 use futures_util::future::join_all;
 use tidings_tests::cluster::new_key;
-use tidings_tests::{Conformance, Profile, Script, cases, port};
+use tidings_tests::{ConformanceServer, Profile, Script, cases, port};
 
-const NODES: usize = 3;
+const NODE_COUNT: usize = 3;
 
 /// Three conformance servers that are one cluster.
-async fn three(home: &Path) -> Vec<Conformance> {
-    let key = home.join("cluster.key");
+async fn three_servers(dir: &Path) -> Vec<ConformanceServer> {
+    let key = dir.join("cluster.key");
     std::fs::write(&key, new_key()).expect("the test's folder can be written");
-    let addresses: Vec<String> = (0..NODES).map(|_| port::address()).collect();
+    let addresses: Vec<String> = (0..NODE_COUNT).map(|_| port::address()).collect();
     let nodes = addresses.iter().enumerate().map(|(n, address)| {
-        let file = home.join(format!("node-{n}.toml"));
+        let file = dir.join(format!("node-{n}.toml"));
         let config = format!(
             "[node]\nname = \"node-{n}\"\ndata_dir = {:?}\n[auth]\nmode = \"none\"\n\
              [cluster]\nkey = {key:?}\nlisten = {address:?}\nseeds = {addresses:?}\n",
-            home.join(format!("data-{n}"))
+            dir.join(format!("data-{n}"))
         );
         std::fs::write(&file, config).expect("the test's folder can be written");
         async move {
             let file = file.to_str().expect("a path in UTF-8");
-            Conformance::start_with(Profile::Kit, &["--config", file]).await
+            ConformanceServer::start_with(Profile::Kit, &["--config", file]).await
         }
     });
     join_all(nodes).await
 }
 
-async fn driven(transports: &str) {
-    let home = tempfile::tempdir().expect("a temporary folder can be made");
-    let servers = three(home.path()).await;
+async fn run_driver(transports: &str) {
+    let dir = tempfile::tempdir().expect("a temporary folder can be made");
+    let servers = three_servers(dir.path()).await;
     let mut script = Script::node("kit-cluster.mjs").args(["--transports", transports]);
     for server in &servers {
         script = script.arg(server.url());
@@ -41,6 +41,6 @@ async fn driven(transports: &str) {
 }
 
 cases! {
-    over_websocket: driven("websocket"),
-    upgrading: driven("polling,websocket"),
+    driver_passes_over_websocket: run_driver("websocket"),
+    driver_passes_with_upgrade: run_driver("polling,websocket"),
 }

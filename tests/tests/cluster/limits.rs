@@ -7,66 +7,69 @@ use futures_util::future::join_all;
 use serde_json::json;
 use tidings_tests::{Cluster, RawHttp, RunningCluster, RunningNode, SioClient};
 
-const EVENTS: &str = "limits.events_per_minute_per_user";
+const EVENT_LIMIT_KEY: &str = "limits.events_per_minute_per_user";
 
 /// How long it may take until all nodes know what one has counted: it tells after at most 100 ms,
 /// the cluster passes it on after at most 100 ms, and so does the key's owner; twice that, as the
 /// machine may be busy.
-const EXCHANGE: Duration = Duration::from_millis(600);
+const COUNTER_SYNC_DELAY: Duration = Duration::from_millis(600);
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
 /// Three nodes with a limit.
-async fn limited(key: &str, limit: usize) -> RunningCluster {
+async fn cluster_with_limit(key: &str, limit: usize) -> RunningCluster {
     let cluster = Cluster::of(NAMES).config(key, limit).start().await;
-    cluster.agreed().await;
+    cluster.wait_for_counter_owners().await;
     cluster
 }
 
 /// One client of a user at each node.
-async fn everywhere(cluster: &RunningCluster, user: &str) -> Vec<SioClient> {
-    let clients = NAMES.map(|name| cluster[name].guest(user));
+async fn connect_to_each_node(cluster: &RunningCluster, user: &str) -> Vec<SioClient> {
+    let clients = NAMES.map(|name| cluster[name].connect_as(user));
     join_all(clients).await
 }
 
 /// Whether an event is let pass.
-async fn passes(client: &mut SioClient) -> bool {
-    let answer = client.ask("subscribe:news", json!({"topic": "all"})).await;
-    if answer["ok"] == false {
-        assert_eq!(answer["error"]["code"], "rate_limited", "{answer}");
+async fn is_event_allowed(client: &mut SioClient) -> bool {
+    let reply = client.call("subscribe:news", json!({"topic": "all"})).await;
+    if reply["ok"] == false {
+        assert_eq!(reply["error"]["code"], "rate_limited", "{reply}");
     }
-    answer["ok"] == true
+    reply["ok"] == true
 }
 
 #[tokio::test]
-async fn a_user_that_changes_nodes_slowly_gets_exactly_the_limit() {
-    let cluster = limited(EVENTS, 7).await;
-    let mut clients = everywhere(&cluster, "alice").await;
+async fn slow_user_across_nodes_gets_exactly_the_limit() {
+    let cluster = cluster_with_limit(EVENT_LIMIT_KEY, 7).await;
+    let mut clients = connect_to_each_node(&cluster, "alice").await;
     let mut passed = 0;
     for turn in 0..12 {
-        passed += usize::from(passes(&mut clients[turn % 3]).await);
-        tokio::time::sleep(EXCHANGE).await;
+        passed += usize::from(is_event_allowed(&mut clients[turn % 3]).await);
+        tokio::time::sleep(COUNTER_SYNC_DELAY).await;
     }
     assert_eq!(passed, 7);
-    let mut bob = everywhere(&cluster, "bob").await;
-    assert!(passes(&mut bob[2]).await, "others are not concerned");
+    let mut bob = connect_to_each_node(&cluster, "bob").await;
+    assert!(
+        is_event_allowed(&mut bob[2]).await,
+        "others are not concerned"
+    );
 }
 
 #[tokio::test]
-async fn a_user_that_hammers_all_nodes_at_once_gets_little_more_than_the_limit() {
+async fn concurrent_burst_overshoots_limit_by_bounded_amount() {
     const LIMIT: usize = 100;
-    const PAUSE: Duration = Duration::from_millis(40);
-    let cluster = limited(EVENTS, LIMIT).await;
-    let hammered = everywhere(&cluster, "alice")
+    const EVENT_INTERVAL: Duration = Duration::from_millis(40);
+    let cluster = cluster_with_limit(EVENT_LIMIT_KEY, LIMIT).await;
+    let hammered = connect_to_each_node(&cluster, "alice")
         .await
         .into_iter()
         .map(|mut client| {
             tokio::spawn(async move {
-                let (begun, mut passed) = (Instant::now(), 0);
-                let mut due = tokio::time::interval(PAUSE);
-                while begun.elapsed() < 110 * PAUSE {
-                    due.tick().await;
-                    passed += usize::from(passes(&mut client).await);
+                let (started_at, mut passed) = (Instant::now(), 0);
+                let mut ticker = tokio::time::interval(EVENT_INTERVAL);
+                while started_at.elapsed() < 110 * EVENT_INTERVAL {
+                    ticker.tick().await;
+                    passed += usize::from(is_event_allowed(&mut client).await);
                 }
                 passed
             })
@@ -76,7 +79,7 @@ async fn a_user_that_hammers_all_nodes_at_once_gets_little_more_than_the_limit()
         passed += client.await.expect("a client that counts");
     }
     // Three nodes that knew nothing of each other would let 300 pass.
-    let bound = LIMIT + 3 * (EXCHANGE.as_millis() / PAUSE.as_millis()) as usize;
+    let bound = LIMIT + 3 * (COUNTER_SYNC_DELAY.as_millis() / EVENT_INTERVAL.as_millis()) as usize;
     println!("{passed} of {LIMIT} passed, {bound} might");
     assert!(
         (LIMIT..=bound).contains(&passed),
@@ -85,17 +88,17 @@ async fn a_user_that_hammers_all_nodes_at_once_gets_little_more_than_the_limit()
 }
 
 #[tokio::test]
-async fn connections_of_an_address_count_together() {
-    let cluster = limited("limits.connections_per_minute_per_ip", 6).await;
+async fn connection_rate_limit_is_cluster_wide() {
+    let cluster = cluster_with_limit("limits.connections_per_minute_per_ip", 6).await;
     let mut passed = 0;
     for turn in 0..12 {
-        passed += usize::from(opens(&cluster[NAMES[turn % 3]]).await);
-        tokio::time::sleep(EXCHANGE).await;
+        passed += usize::from(is_handshake_allowed(&cluster[NAMES[turn % 3]]).await);
+        tokio::time::sleep(COUNTER_SYNC_DELAY).await;
     }
     assert_eq!(passed, 6);
 }
 
-async fn opens(node: &RunningNode) -> bool {
+async fn is_handshake_allowed(node: &RunningNode) -> bool {
     let target = "/socket.io/?EIO=4&transport=polling";
     let status = RawHttp::get(node.public(), target).await.status;
     assert!(status == 200 || status == 429, "{status}");
@@ -103,13 +106,13 @@ async fn opens(node: &RunningNode) -> bool {
 }
 
 #[tokio::test]
-async fn logins_count_together() {
-    let cluster = limited("limits.logins_per_minute_per_user", 4).await;
+async fn login_rate_limit_is_cluster_wide() {
+    let cluster = cluster_with_limit("limits.logins_per_minute_per_user", 4).await;
     let mut statuses = Vec::new();
     for turn in 0..9 {
         let node = &cluster[NAMES[turn % 3]];
         statuses.push(node.log_in("alice", "wrong").await.status);
-        tokio::time::sleep(EXCHANGE).await;
+        tokio::time::sleep(COUNTER_SYNC_DELAY).await;
     }
     assert_eq!(statuses, [401, 401, 401, 401, 429, 429, 429, 429, 429]);
 }
@@ -117,25 +120,25 @@ async fn logins_count_together() {
 mod subscriptions {
     use super::*;
 
-    const LIMIT: &str = "limits.subscriptions_per_user";
+    const SUBSCRIPTION_LIMIT_KEY: &str = "limits.subscriptions_per_user";
 
     /// Subscribes to a topic; gives the code of the refusal.
-    async fn watch(client: &mut SioClient, topic: &str) -> Option<String> {
-        let ask = json!({"topic": topic});
-        let answer = client.ask("subscribe:news", ask).await;
-        answer["error"]["code"].as_str().map(str::to_owned)
+    async fn try_subscribe(client: &mut SioClient, topic: &str) -> Option<String> {
+        let params = json!({"topic": topic});
+        let reply = client.call("subscribe:news", params).await;
+        reply["error"]["code"].as_str().map(str::to_owned)
     }
 
     #[tokio::test]
-    async fn count_together_and_make_room_when_they_end() {
-        let cluster = limited(LIMIT, 3).await;
-        let mut clients = everywhere(&cluster, "alice").await;
+    async fn limit_is_cluster_wide_and_freed_on_disconnect() {
+        let cluster = cluster_with_limit(SUBSCRIPTION_LIMIT_KEY, 3).await;
+        let mut clients = connect_to_each_node(&cluster, "alice").await;
         for (at, topic) in ["A", "B", "C"].iter().enumerate() {
-            assert_eq!(watch(&mut clients[at], topic).await, None);
-            tokio::time::sleep(EXCHANGE).await;
+            assert_eq!(try_subscribe(&mut clients[at], topic).await, None);
+            tokio::time::sleep(COUNTER_SYNC_DELAY).await;
         }
         for client in &mut clients {
-            let refused = watch(client, "D").await;
+            let refused = try_subscribe(client, "D").await;
             assert_eq!(refused.as_deref(), Some("subscription_limit"));
         }
         let first = clients.remove(0);
@@ -143,45 +146,45 @@ mod subscriptions {
         let [second, third] = &mut clients[..] else {
             panic!("two are left")
         };
-        tokio::time::sleep(EXCHANGE).await;
-        assert_eq!(watch(second, "D").await, None);
-        tokio::time::sleep(EXCHANGE).await;
-        assert!(watch(third, "E").await.is_some());
+        tokio::time::sleep(COUNTER_SYNC_DELAY).await;
+        assert_eq!(try_subscribe(second, "D").await, None);
+        tokio::time::sleep(COUNTER_SYNC_DELAY).await;
+        assert!(try_subscribe(third, "E").await.is_some());
     }
 
     /// They are told again and again, for longer than what is told counts.
     #[tokio::test]
-    async fn are_held_as_long_as_they_last() {
-        let cluster = limited(LIMIT, 2).await;
-        let mut clients = everywhere(&cluster, "alice").await;
-        assert_eq!(watch(&mut clients[0], "A").await, None);
-        assert_eq!(watch(&mut clients[1], "B").await, None);
+    async fn counts_do_not_expire_while_subscribed() {
+        let cluster = cluster_with_limit(SUBSCRIPTION_LIMIT_KEY, 2).await;
+        let mut clients = connect_to_each_node(&cluster, "alice").await;
+        assert_eq!(try_subscribe(&mut clients[0], "A").await, None);
+        assert_eq!(try_subscribe(&mut clients[1], "B").await, None);
         tokio::time::sleep(Duration::from_secs(35)).await;
-        assert!(watch(&mut clients[1], "C").await.is_some());
+        assert!(try_subscribe(&mut clients[1], "C").await.is_some());
     }
 
     /// What a node had that died is forgotten after half a minute.
     #[tokio::test]
-    async fn of_a_node_that_died_are_forgotten() {
-        let mut cluster = limited(LIMIT, 2).await;
-        let mut clients = everywhere(&cluster, "alice").await;
-        assert_eq!(watch(&mut clients[0], "A").await, None);
-        assert_eq!(watch(&mut clients[1], "B").await, None);
-        tokio::time::sleep(EXCHANGE).await;
+    async fn counts_of_dead_node_expire() {
+        let mut cluster = cluster_with_limit(SUBSCRIPTION_LIMIT_KEY, 2).await;
+        let mut clients = connect_to_each_node(&cluster, "alice").await;
+        assert_eq!(try_subscribe(&mut clients[0], "A").await, None);
+        assert_eq!(try_subscribe(&mut clients[1], "B").await, None);
+        tokio::time::sleep(COUNTER_SYNC_DELAY).await;
         cluster["a"].kill9();
-        assert!(watch(&mut clients[1], "C").await.is_some());
+        assert!(try_subscribe(&mut clients[1], "C").await.is_some());
         tokio::time::sleep(Duration::from_secs(31)).await;
-        assert_eq!(watch(&mut clients[1], "C").await, None);
+        assert_eq!(try_subscribe(&mut clients[1], "C").await, None);
         cluster["a"].start_again().await;
     }
 }
 
 #[tokio::test]
-async fn counts_that_outlive_a_restart_are_told_again() {
-    let mut cluster = limited(EVENTS, 5).await;
-    let mut clients = everywhere(&cluster, "alice").await;
+async fn persisted_counts_are_resynced_after_restart() {
+    let mut cluster = cluster_with_limit(EVENT_LIMIT_KEY, 5).await;
+    let mut clients = connect_to_each_node(&cluster, "alice").await;
     for _ in 0..5 {
-        assert!(passes(&mut clients[0]).await);
+        assert!(is_event_allowed(&mut clients[0]).await);
     }
     drop(clients);
     // All are gone at once, so that nobody remembers for them.
@@ -191,11 +194,11 @@ async fn counts_that_outlive_a_restart_are_told_again() {
     for name in NAMES {
         cluster[name].start_again().await;
     }
-    cluster.in_step().await;
-    cluster.agreed().await;
-    let mut alice = cluster["b"].guest("alice").await;
+    cluster.wait_for_sync().await;
+    cluster.wait_for_counter_owners().await;
+    let mut alice = cluster["b"].connect_as("alice").await;
     // The first is counted before anything is known of the others.
-    passes(&mut alice).await;
-    tokio::time::sleep(EXCHANGE).await;
-    assert!(!passes(&mut alice).await);
+    is_event_allowed(&mut alice).await;
+    tokio::time::sleep(COUNTER_SYNC_DELAY).await;
+    assert!(!is_event_allowed(&mut alice).await);
 }

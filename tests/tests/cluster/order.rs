@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tidings_tests::{Cluster, SioClient};
 
-const CHANNELS: &str = "
+const CHANNELS_CONFIG: &str = "
 [channels.kept]
 rooms = ['kept:{topic}']
 class = 'recoverable'
@@ -20,37 +20,45 @@ rooms = ['chat']
 const TOPICS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 
 /// In one request: an event of a recoverable room, then one of a live room, and so on.
-const EVENTS: usize = 40;
+const EVENTS_PER_BATCH: usize = 40;
 
 const ROUNDS: usize = 10;
 
 /// How long a live event waits at a peer, which a busy machine may need now and then.
-const WAITS: Duration = Duration::from_millis(50);
+const ORDERING_WAIT: Duration = Duration::from_millis(50);
 
 /// Says whether all came in order. None may overtake before it has waited.
-async fn expect_all(client: &mut SioClient, round: usize, sent: Instant) -> bool {
-    let (mut came, mut is_in_order) = (Vec::new(), true);
-    for _ in 0..EVENTS {
+async fn receive_round(client: &mut SioClient, round: usize, sent_at: Instant) -> bool {
+    let (mut received, mut is_in_order) = (Vec::new(), true);
+    for _ in 0..EVENTS_PER_BATCH {
         let event = client.expect("e").await;
         assert_eq!(event.args[0][0], json!(round));
         let n = event.args[0][1].as_u64().expect("a number");
-        let earlier = (0..n).step_by(2).all(|kept| came.contains(&kept));
+        let earlier = (0..n)
+            .step_by(2)
+            .all(|recoverable| received.contains(&recoverable));
         if n % 2 == 1 && !earlier {
-            assert!(sent.elapsed() >= WAITS, "{n} came after {came:?} only");
+            assert!(
+                sent_at.elapsed() >= ORDERING_WAIT,
+                "{n} came after {received:?} only"
+            );
             is_in_order = false;
         }
-        came.push(n);
+        received.push(n);
     }
     is_in_order
 }
 
 #[tokio::test]
-async fn of_an_emitter_holds_on_all_nodes() {
-    let cluster = Cluster::of(["a", "b", "c"]).tables(CHANNELS).start().await;
-    cluster.owned_by(&cluster.names()).await;
+async fn emitter_order_is_preserved_on_all_nodes() {
+    let cluster = Cluster::of(["a", "b", "c"])
+        .tables(CHANNELS_CONFIG)
+        .start()
+        .await;
+    cluster.wait_for_slot_owners(&cluster.names()).await;
     let mut clients = Vec::new();
     for name in cluster.names() {
-        let mut client = cluster[name].guest(name).await;
+        let mut client = cluster[name].connect_as(name).await;
         for topic in TOPICS {
             client.subscribe("kept", json!({"topic": topic})).await;
         }
@@ -59,7 +67,7 @@ async fn of_an_emitter_holds_on_all_nodes() {
     }
     let mut overtaken = Vec::new();
     for round in 0..ROUNDS {
-        let emits = (0..EVENTS).map(|n| {
+        let emits = (0..EVENTS_PER_BATCH).map(|n| {
             let room = match n % 2 {
                 0 => format!("kept:{}", TOPICS[n / 2 % TOPICS.len()]),
                 _ => "chat".to_owned(),
@@ -67,9 +75,11 @@ async fn of_an_emitter_holds_on_all_nodes() {
             json!({"room": room, "event": "e", "data": [round, n]})
         });
         let batch: Value = emits.collect();
-        let sent = Instant::now();
+        let sent_at = Instant::now();
         let post = cluster["a"].post("emit/batch", batch);
-        let expected = clients.iter_mut().map(|it| expect_all(it, round, sent));
+        let expected = clients
+            .iter_mut()
+            .map(|it| receive_round(it, round, sent_at));
         let (_, in_order) = tokio::join!(post, join_all(expected));
         if in_order.contains(&false) {
             overtaken.push(round);

@@ -5,52 +5,66 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use tidings_tests::{Cluster, SioClient};
 
-const CHAT: &str = "[channels.chat]\nrooms = ['chat']\npresence = true\n";
+const CHAT_CHANNEL_CONFIG: &str = "[channels.chat]\nrooms = ['chat']\npresence = true\n";
 
-async fn told(client: &mut SioClient, event: &str) -> Value {
+async fn expect_presence_user(client: &mut SioClient, event: &str) -> Value {
     client.expect(event).await.args[0]["user"].clone()
 }
 
 #[tokio::test]
-async fn users_come_and_go_once_though_their_node_dies() {
-    let mut cluster = Cluster::of(["a", "b", "c"]).tables(CHAT).start().await;
+async fn join_and_leave_fire_once_across_node_crash() {
+    let mut cluster = Cluster::of(["a", "b", "c"])
+        .tables(CHAT_CHANNEL_CONFIG)
+        .start()
+        .await;
     let mut clients = Vec::new();
     for (node, user) in [("a", "ann"), ("b", "bob"), ("c", "cleo"), ("b", "ann")] {
         let node = &cluster[node];
-        let mut client = node.client_of(user).await;
+        let mut client = node.connect_new_session(user).await;
         client.subscribe("chat", json!({})).await;
         clients.push(client);
         tokio::time::sleep(Duration::from_millis(300)).await;
     }
     let ann = &mut clients[0];
-    assert_eq!(told(ann, "presence:join").await, "ann");
+    assert_eq!(expect_presence_user(ann, "presence:join").await, "ann");
     ann.expect("presence:here").await;
-    assert_eq!(told(ann, "presence:join").await, "bob");
-    assert_eq!(told(ann, "presence:join").await, "cleo");
+    assert_eq!(expect_presence_user(ann, "presence:join").await, "bob");
+    assert_eq!(expect_presence_user(ann, "presence:join").await, "cleo");
     let cleo = &mut clients[2];
     while cleo.next_event().await.name != "presence:here" {}
     let path = "/api/v1/rooms/chat/presence";
-    let answer = cluster["c"].get(path).await;
-    assert_eq!(answer["count"], 3);
+    let response = cluster["c"].get(path).await;
+    assert_eq!(response["count"], 3);
     assert_eq!(
-        answer["users"][0]["connections"].as_array().map(Vec::len),
+        response["users"][0]["connections"].as_array().map(Vec::len),
         Some(2)
     );
 
     cluster["b"].kill9();
-    let begun = Instant::now();
+    let started_at = Instant::now();
     for client in [0, 2] {
-        assert_eq!(told(&mut clients[client], "presence:leave").await, "bob");
-        let took = begun.elapsed();
-        assert!(took < Duration::from_secs(10), "{took:?}");
+        assert_eq!(
+            expect_presence_user(&mut clients[client], "presence:leave").await,
+            "bob"
+        );
+        let elapsed = started_at.elapsed();
+        assert!(elapsed < Duration::from_secs(10), "{elapsed:?}");
     }
     // Ann has another connection.
-    clients[2].silent_for(Duration::from_secs(2)).await;
+    clients[2].assert_silent_for(Duration::from_secs(2)).await;
     cluster["b"].start_again().await;
     let node = &cluster["b"];
-    let mut bob = node.client_of("bob").await;
-    bob.ask("subscribe:chat", json!({})).await;
-    assert_eq!(told(&mut clients[0], "presence:join").await, "bob");
-    assert_eq!(told(&mut clients[2], "presence:join").await, "bob");
-    clients[0].silent_for(Duration::from_millis(500)).await;
+    let mut bob = node.connect_new_session("bob").await;
+    bob.call("subscribe:chat", json!({})).await;
+    assert_eq!(
+        expect_presence_user(&mut clients[0], "presence:join").await,
+        "bob"
+    );
+    assert_eq!(
+        expect_presence_user(&mut clients[2], "presence:join").await,
+        "bob"
+    );
+    clients[0]
+        .assert_silent_for(Duration::from_millis(500))
+        .await;
 }

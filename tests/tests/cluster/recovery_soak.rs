@@ -12,52 +12,53 @@ use tidings_tests::{Cluster, Network, RunningCluster, RunningScript, Script, cas
 use tokio::time::sleep;
 
 /// The clients of one story, and what happens to them.
-struct Form {
+struct Workload {
     clients: u32,
     /// Trades a second, over all users.
     rate: u32,
     /// Seconds between cuts of one client, on average; 0 for none.
-    cut: u32,
+    disconnect_interval_secs: u32,
     /// Seconds before each try to come back.
-    offline: f32,
+    offline_secs: f32,
     /// How long the story lasts.
-    lasts: Duration,
+    duration: Duration,
     /// From one fault to the next, or how long one lasts.
-    every: Duration,
+    fault_interval: Duration,
 }
 
 /// For every run: a few clients, seldom left in peace.
-const SHORT: Form = Form {
+const SHORT_WORKLOAD: Workload = Workload {
     clients: 36,
     rate: 40,
-    cut: 5,
-    offline: 1.0,
-    lasts: Duration::from_secs(20),
-    every: Duration::from_secs(8),
+    disconnect_interval_secs: 5,
+    offline_secs: 1.0,
+    duration: Duration::from_secs(20),
+    fault_interval: Duration::from_secs(8),
 };
 
 /// As the promise was put; `TIDINGS_SOAK_SECONDS` sets another length.
-fn long() -> Form {
-    let lasts = std::env::var("TIDINGS_SOAK_SECONDS").map(|it| it.parse().expect("seconds"));
-    Form {
+fn long_workload() -> Workload {
+    let duration_secs =
+        std::env::var("TIDINGS_SOAK_SECONDS").map(|it| it.parse().expect("seconds"));
+    Workload {
         clients: 500,
         rate: 100,
-        cut: 15,
-        offline: 2.0,
-        lasts: Duration::from_secs(lasts.unwrap_or(300)),
-        every: Duration::from_secs(30),
+        disconnect_interval_secs: 15,
+        offline_secs: 2.0,
+        duration: Duration::from_secs(duration_secs.unwrap_or(300)),
+        fault_interval: Duration::from_secs(30),
     }
 }
 
 /// Nobody may be told `false` where there is but one failure at a time.
-const STRICT: &[&str] = &["--strict"];
+const STRICT_ARGS: &[&str] = &["--strict"];
 
-impl Form {
+impl Workload {
     /// Lets the clients connect; returns when trades flow.
-    async fn begin(&self, cluster: &RunningCluster, more: &[&str]) -> RunningScript {
+    async fn start_clients(&self, cluster: &RunningCluster, more: &[&str]) -> RunningScript {
         let mut script = Script::node("nothing-lost.mjs")
             .env("TIDINGS_API_KEY", API_KEY)
-            .deadline(self.lasts + Duration::from_secs(180));
+            .deadline(self.duration + Duration::from_secs(180));
         for name in cluster.names() {
             let node = &cluster[name];
             script = script.arg(format!("{},{}", node.public_url(), node.private_url()));
@@ -65,225 +66,229 @@ impl Form {
         let options = [
             ("--clients", self.clients.to_string()),
             ("--rate", self.rate.to_string()),
-            ("--cut", self.cut.to_string()),
-            ("--offline", self.offline.to_string()),
+            ("--cut", self.disconnect_interval_secs.to_string()),
+            ("--offline", self.offline_secs.to_string()),
         ];
         for (name, value) in &options {
             script = script.args([name, value.as_str()]);
         }
         let mut script = script.args(more.iter().copied()).start();
-        script.says("SUBSCRIBED").await;
+        script.wait_for_line("SUBSCRIBED").await;
         script
     }
 }
 
 /// Lets the clients settle; returns the table, of which what must be so is so.
-async fn end(mut script: RunningScript, story: &str) -> Value {
-    script.tell("end").await;
-    let figures = script.says("FIGURES").await;
-    eprintln!("{story}: {figures}");
-    script.ended().await;
-    let figures: Value = serde_json::from_str(&figures).expect("a line of JSON");
-    for none in ["repeated", "outOfOrder", "silentlyMissed"] {
-        assert_eq!(figures[none], 0, "{figures}");
+async fn finish_clients(mut script: RunningScript, label: &str) -> Value {
+    script.send_line("end").await;
+    let stats = script.wait_for_line("FIGURES").await;
+    eprintln!("{label}: {stats}");
+    script.wait_for_success().await;
+    let stats: Value = serde_json::from_str(&stats).expect("a line of JSON");
+    for counter in ["repeated", "outOfOrder", "silentlyMissed"] {
+        assert_eq!(stats[counter], 0, "{stats}");
     }
-    assert!(figures["delivered"].as_u64() > Some(0), "{figures}");
-    figures
+    assert!(stats["delivered"].as_u64() > Some(0), "{stats}");
+    stats
 }
 
 /// Nobody was told `false`, and nothing at all was missed, of which nearly all was promised.
-fn assert_all_came(figures: &Value) {
-    let count = |key: &str| figures[key].as_u64().expect("a number");
-    assert!(count("unkept") * 10 < count("emitted"), "{figures}");
-    for none in ["toldFalse", "unkeptMissed", "missedWhereToldFalse"] {
-        assert_eq!(figures[none], 0, "{figures}");
+fn assert_all_delivered(stats: &Value) {
+    let count = |key: &str| stats[key].as_u64().expect("a number");
+    assert!(count("unkept") * 10 < count("emitted"), "{stats}");
+    for counter in ["toldFalse", "unkeptMissed", "missedWhereToldFalse"] {
+        assert_eq!(stats[counter], 0, "{stats}");
     }
-    assert!(figures["recoveries"].as_u64() > Some(0), "{figures}");
+    assert!(stats["recoveries"].as_u64() > Some(0), "{stats}");
 }
 
-async fn started(cluster: Cluster) -> RunningCluster {
+async fn start_with_trades(cluster: Cluster) -> RunningCluster {
     let cluster = cluster
         .config("channels.trades.rooms", json!(["trades:{user}"]))
         .config("channels.trades.class", "recoverable")
         .config("drain.spread", "500ms")
         .start()
         .await;
-    cluster.owned_by(&cluster.names()).await;
+    cluster.wait_for_slot_owners(&cluster.names()).await;
     cluster
 }
 
-async fn three() -> RunningCluster {
-    started(Cluster::of(["a", "b", "c"])).await
+async fn three_nodes() -> RunningCluster {
+    start_with_trades(Cluster::of(["a", "b", "c"])).await
 }
 
-mod clients_that_are_cut_off {
+mod client_disconnects {
     use super::*;
 
     cases! {
-        miss_nothing: story(SHORT),
+        reconnecting_clients_miss_no_events: run_scenario(SHORT_WORKLOAD),
         #[ignore = "five minutes; tests/run --long runs it"]
-        miss_nothing_for_minutes: story(long()),
+        reconnecting_clients_miss_no_events_long: run_scenario(long_workload()),
     }
 
-    async fn story(form: Form) {
-        let cluster = three().await;
-        let mut script = form.begin(&cluster, STRICT).await;
-        script.meanwhile(sleep(form.lasts)).await;
-        assert_all_came(&end(script, "cut off").await);
+    async fn run_scenario(workload: Workload) {
+        let cluster = three_nodes().await;
+        let mut script = workload.start_clients(&cluster, STRICT_ARGS).await;
+        script.while_running(sleep(workload.duration)).await;
+        assert_all_delivered(&finish_clients(script, "cut off").await);
     }
 }
 
-mod nodes_that_are_killed {
+mod node_crashes {
     use super::*;
 
     cases! {
-        take_nothing_with_them: story(three().await, SHORT),
+        node_crashes_lose_no_events: run_scenario(three_nodes().await, SHORT_WORKLOAD),
         #[ignore = "five minutes; tests/run --long runs it"]
-        take_nothing_with_them_for_minutes: story(three().await, long()),
-        one_alone_comes_back_with_everything: story(started(Cluster::of(["a"])).await, SHORT),
+        node_crashes_lose_no_events_long: run_scenario(three_nodes().await, long_workload()),
+        single_node_crash_loses_no_events: run_scenario(start_with_trades(Cluster::of(["a"])).await, SHORT_WORKLOAD),
     }
 
     /// One after the other, each when what the one before held has its copies again.
-    async fn story(mut cluster: RunningCluster, form: Form) {
-        let mut script = form.begin(&cluster, STRICT).await;
+    async fn run_scenario(mut cluster: RunningCluster, workload: Workload) {
+        let mut script = workload.start_clients(&cluster, STRICT_ARGS).await;
         let faults = async {
-            let (begun, names) = (Instant::now(), cluster.names());
+            let (started_at, names) = (Instant::now(), cluster.names());
             for name in names.iter().cycle() {
                 let killed = Instant::now();
                 cluster[name].kill9();
-                sleep(form.every / 4).await;
+                sleep(workload.fault_interval / 4).await;
                 cluster[name].start_again().await;
-                let copied = cluster.owned_by(&names).await;
+                let copied = cluster.wait_for_slot_owners(&names).await;
                 eprintln!("{name} was killed; copied {copied:?} after it was back");
-                sleep(form.every.saturating_sub(killed.elapsed())).await;
-                if begun.elapsed() > form.lasts {
+                sleep(workload.fault_interval.saturating_sub(killed.elapsed())).await;
+                if started_at.elapsed() > workload.duration {
                     break;
                 }
             }
         };
-        script.meanwhile(faults).await;
-        assert_all_came(&end(script, "killed").await);
+        script.while_running(faults).await;
+        assert_all_delivered(&finish_clients(script, "killed").await);
     }
 }
 
-mod a_rolling_restart {
+mod rolling_restart {
     use super::*;
 
     cases! {
-        loses_nothing: story(SHORT),
+        rolling_restart_loses_no_events: run_scenario(SHORT_WORKLOAD),
         #[ignore = "minutes; tests/run --long runs it"]
-        loses_nothing_of_many_clients: story(long()),
+        rolling_restart_loses_no_events_long: run_scenario(long_workload()),
     }
 
-    async fn story(form: Form) {
-        let mut cluster = three().await;
-        let mut script = form.begin(&cluster, STRICT).await;
+    async fn run_scenario(workload: Workload) {
+        let mut cluster = three_nodes().await;
+        let mut script = workload.start_clients(&cluster, STRICT_ARGS).await;
         let faults = async {
             let names = cluster.names();
             for name in &names {
                 cluster[name].restart().await;
-                let copied = cluster.owned_by(&names).await;
+                let copied = cluster.wait_for_slot_owners(&names).await;
                 eprintln!("{name} was restarted; copied {copied:?} after it was back");
-                sleep(form.every / 8).await;
+                sleep(workload.fault_interval / 8).await;
             }
         };
-        script.meanwhile(faults).await;
-        assert_all_came(&end(script, "restarted").await);
+        script.while_running(faults).await;
+        assert_all_delivered(&finish_clients(script, "restarted").await);
     }
 }
 
-mod a_partition {
+mod partition {
     use super::*;
 
     #[tokio::test]
-    async fn hides_no_gap() {
-        story(SHORT).await;
+    async fn partition_causes_no_silent_gap() {
+        run_scenario(SHORT_WORKLOAD).await;
     }
 
     #[tokio::test]
     #[ignore = "minutes; tests/run --long runs it"]
-    async fn hides_no_gap_after_a_minute() {
-        let every = Duration::from_secs(60);
-        story(Form { every, ..long() }).await;
+    async fn partition_causes_no_silent_gap_long() {
+        let fault_interval = Duration::from_secs(60);
+        run_scenario(Workload {
+            fault_interval,
+            ..long_workload()
+        })
+        .await;
     }
 
     /// Both sides go on, and clients hop between them.
-    async fn story(form: Form) {
+    async fn run_scenario(workload: Workload) {
         let network = Network::of(3);
-        let cluster = started(Cluster::of(["a", "b", "c"]).on(&network)).await;
-        let mut script = form.begin(&cluster, &[]).await;
+        let cluster = start_with_trades(Cluster::of(["a", "b", "c"]).in_network(&network)).await;
+        let mut script = workload.start_clients(&cluster, &[]).await;
         let faults = async {
-            sleep(form.every / 4).await;
+            sleep(workload.fault_interval / 4).await;
             network.isolate(2);
-            sleep(form.every).await;
+            sleep(workload.fault_interval).await;
             network.heal();
-            let healed = cluster.in_step().await;
-            let copied = cluster.owned_by(&cluster.names()).await;
+            let healed = cluster.wait_for_sync().await;
+            let copied = cluster.wait_for_slot_owners(&cluster.names()).await;
             eprintln!("in step {healed:?} after the heal, copied {copied:?} later");
-            sleep(form.every / 4).await;
+            sleep(workload.fault_interval / 4).await;
         };
-        script.meanwhile(faults).await;
-        let figures = end(script, "parted").await;
-        assert!(figures["recoveries"].as_u64() > Some(0), "{figures}");
+        script.while_running(faults).await;
+        let stats = finish_clients(script, "parted").await;
+        assert!(stats["recoveries"].as_u64() > Some(0), "{stats}");
     }
 }
 
-mod an_owner_that_is_stopped {
+mod frozen_owner {
     use super::*;
 
     cases! {
-        loses_nothing: story(SHORT),
+        frozen_owner_loses_no_events: run_scenario(SHORT_WORKLOAD),
         #[ignore = "a minute; tests/run --long runs it"]
-        loses_nothing_after_half_a_minute: story(long()),
+        frozen_owner_loses_no_events_long: run_scenario(long_workload()),
     }
 
-    async fn story(form: Form) {
-        let cluster = three().await;
-        let more = [STRICT, &["--timeout", "3"]].concat();
-        let mut script = form.begin(&cluster, &more).await;
+    async fn run_scenario(workload: Workload) {
+        let cluster = three_nodes().await;
+        let more = [STRICT_ARGS, &["--timeout", "3"]].concat();
+        let mut script = workload.start_clients(&cluster, &more).await;
         let faults = async {
-            sleep(form.every / 4).await;
+            sleep(workload.fault_interval / 4).await;
             // Each node owns a third of all slots.
             cluster["a"].freeze();
-            sleep(form.every).await;
+            sleep(workload.fault_interval).await;
             cluster["a"].thaw();
-            let healed = cluster.in_step().await;
-            let copied = cluster.owned_by(&cluster.names()).await;
+            let healed = cluster.wait_for_sync().await;
+            let copied = cluster.wait_for_slot_owners(&cluster.names()).await;
             eprintln!("in step {healed:?} after it went on, copied {copied:?} later");
-            sleep(form.every / 4).await;
+            sleep(workload.fault_interval / 4).await;
         };
-        script.meanwhile(faults).await;
-        assert_all_came(&end(script, "stopped").await);
+        script.while_running(faults).await;
+        assert_all_delivered(&finish_clients(script, "stopped").await);
     }
 }
 
-mod all_clients_of_a_killed_node {
+mod reconnect_storm {
     use super::*;
 
     cases! {
-        are_back_at_once: story(200),
+        all_clients_of_killed_node_recover: run_scenario(200),
         #[ignore = "a minute; tests/run --long runs it"]
-        are_back_by_the_thousand: story(3000),
+        thousands_of_clients_of_killed_node_recover: run_scenario(3000),
     }
 
-    async fn story(clients: u32) {
-        let mut cluster = three().await;
-        let form = Form {
+    async fn run_scenario(clients: u32) {
+        let mut cluster = three_nodes().await;
+        let workload = Workload {
             clients,
-            cut: 0,
-            offline: 0.2,
-            ..SHORT
+            disconnect_interval_secs: 0,
+            offline_secs: 0.2,
+            ..SHORT_WORKLOAD
         };
-        let more = [STRICT, &["--together", "--transports", "websocket"]].concat();
-        let mut script = form.begin(&cluster, &more).await;
+        let more = [STRICT_ARGS, &["--together", "--transports", "websocket"]].concat();
+        let mut script = workload.start_clients(&cluster, &more).await;
         let faults = async {
-            sleep(form.every / 4).await;
+            sleep(workload.fault_interval / 4).await;
             cluster["a"].kill9();
-            sleep(form.every).await;
+            sleep(workload.fault_interval).await;
         };
-        script.meanwhile(faults).await;
-        let figures = end(script, "all at once").await;
-        assert_all_came(&figures);
-        assert_eq!(figures["recoveries"], clients, "{figures}");
+        script.while_running(faults).await;
+        let stats = finish_clients(script, "all at once").await;
+        assert_all_delivered(&stats);
+        assert_eq!(stats["recoveries"], clients, "{stats}");
     }
 }

@@ -5,28 +5,32 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tidings_tests::{
-    Cluster, EnginePolling, Network, PATIENCE, RunningCluster, RunningNode, Traffic, assert_within,
-    cases, eventually,
+    Cluster, DEFAULT_TIMEOUT, EnginePolling, Network, RunningCluster, RunningNode, Traffic,
+    assert_within, cases, eventually,
 };
 
 /// Time within which service is back after a link has failed.
-const RESTORED: Duration = Duration::from_secs(10);
+const FAILOVER_LIMIT: Duration = Duration::from_secs(10);
 
 /// Time within which a node that nobody reaches counts as dead.
-const NOTICED: Duration = Duration::from_secs(3);
+const FAILURE_DETECTION_LIMIT: Duration = Duration::from_secs(3);
 
 /// Number of recoverable rooms in use: enough that every node owns some.
-const ROOMS: usize = 24;
+const ROOM_COUNT: usize = 24;
 
-const STARTED: &str = "relaying started";
-const STOPPED: &str = "relaying stopped";
+const RELAY_STARTED_LOG: &str = "relaying started";
+const RELAY_STOPPED_LOG: &str = "relaying stopped";
 
-const CHANNELS: &str = "[channels.chat]\nrooms = ['chat']\npresence = true\n\
+const CHANNELS_CONFIG: &str = "[channels.chat]\nrooms = ['chat']\npresence = true\n\
                         [channels.trades]\nrooms = ['trades:{user}']\nclass = 'recoverable'\n";
 
 async fn start(cluster: Cluster, network: &Network) -> RunningCluster {
-    let cluster = cluster.tables(CHANNELS).on(network).start().await;
-    cluster.owned_by(&cluster.names()).await;
+    let cluster = cluster
+        .tables(CHANNELS_CONFIG)
+        .in_network(network)
+        .start()
+        .await;
+    cluster.wait_for_slot_owners(&cluster.names()).await;
     cluster
 }
 
@@ -35,12 +39,12 @@ async fn wait_for_path(cluster: &RunningCluster, relays: &[&str]) {
     for (node, peer) in [("a", "b"), ("b", "a")] {
         let what = format!("{node} reaches {peer} via {relays:?}");
         eventually(&what, async || {
-            let seen = cluster[node].sees(peer).await;
-            let is_right = match seen["relayedVia"].as_str() {
+            let status = cluster[node].peer_status(peer).await;
+            let is_right = match status["relayedVia"].as_str() {
                 Some(via) => relays.contains(&via),
                 None => relays.is_empty(),
             };
-            is_right && seen["linked"] == true
+            is_right && status["linked"] == true
         })
         .await;
     }
@@ -59,14 +63,14 @@ async fn emit_recoverable(cluster: &RunningCluster, id: &str) {
         .await;
     };
     for node in ["a", "b"] {
-        join_all((0..ROOMS).map(|room| emit(node, room))).await;
+        join_all((0..ROOM_COUNT).map(|room| emit(node, room))).await;
     }
 }
 
 /// Uses subscribes, live emits, presence, queries, sessions and proxied polling across two nodes.
 async fn assert_service(here: &RunningNode, there: &RunningNode, user: &str) {
-    let mut client = there.reader(user, user).await;
-    here.tell(&format!("news:{user}"), "live", 1).await;
+    let mut client = there.news_subscriber(user, user).await;
+    here.emit_to_room(&format!("news:{user}"), "live", 1).await;
     client.expect("live").await;
 
     client.subscribe("chat", json!({})).await;
@@ -86,21 +90,21 @@ async fn assert_service(here: &RunningNode, there: &RunningNode, user: &str) {
     .await;
 
     let (polling, _) = EnginePolling::open(there.public(), "/socket.io/").await;
-    let polling = polling.at(here.public());
+    let polling = polling.with_address(here.public());
     polling.send(&[r#"40{"userId":"polling"}"#]).await;
     assert!(polling.poll().await[0].starts_with("40{"));
 }
 
 cases! {
-    a_link_that_is_cut_is_relayed_until_it_heals: relayed_until_healed(Network::cut),
+    a_link_that_is_cut_is_relayed_until_it_heals: assert_relayed_until_healed(Network::cut),
     a_link_that_is_cut_one_way_is_relayed_until_it_heals:
-        relayed_until_healed(Network::cut_one_way),
+        assert_relayed_until_healed(Network::cut_one_way),
 }
 
-async fn relayed_until_healed(cut: fn(&Network, usize, usize)) {
+async fn assert_relayed_until_healed(cut: fn(&Network, usize, usize)) {
     let network = Network::of(3);
     let cluster = start(Cluster::of(["a", "b", "c"]), &network).await;
-    let mut trader = cluster["b"].guest("u0").await;
+    let mut trader = cluster["b"].connect_as("u0").await;
     trader.subscribe("trades", Value::Null).await;
     let traffic = Traffic::start(&cluster, &["a", "b"], &["a", "b"], 100).await;
 
@@ -110,7 +114,7 @@ async fn relayed_until_healed(cut: fn(&Network, usize, usize)) {
     assert_service(&cluster["a"], &cluster["b"], "at-b").await;
     assert_service(&cluster["b"], &cluster["a"], "at-a").await;
     eprintln!("service was back after {:?}", cut_at.elapsed());
-    assert_within(RESTORED, cut_at);
+    assert_within(FAILOVER_LIMIT, cut_at);
     for id in ["cut a 0", "cut b 0"] {
         assert_eq!(trader.expect("trade").await.args[0], id);
     }
@@ -118,21 +122,21 @@ async fn relayed_until_healed(cut: fn(&Network, usize, usize)) {
     wait_for_path(&cluster, &["c"]).await;
     assert!(
         cluster["a"]
-            .does(&["cluster", "status"], "")
+            .run_ok(&["cluster", "status"], "")
             .contains(" ms via c")
     );
     let metrics = cluster["a"].metrics().await;
     assert!(metrics.contains("tidings_cluster_peer_relayed{peer=\"b\"} 1\n"));
     assert!(metrics.contains("tidings_cluster_peer_relayed{peer=\"c\"} 0\n"));
-    assert!(cluster["c"].cluster().await["totals"]["relayedBytes"].as_u64() > Some(0));
+    assert!(cluster["c"].cluster_status().await["totals"]["relayedBytes"].as_u64() > Some(0));
 
     network.heal();
     wait_for_path(&cluster, &[]).await;
     emit_recoverable(&cluster, "healed").await;
-    traffic.stop().await.assert_whole();
+    traffic.stop().await.assert_exactly_once();
     for (node, times) in [("a", 1), ("b", 1), ("c", 0)] {
         let log = cluster[node].log();
-        let counts = [STARTED, STOPPED].map(|text| log.matches(text).count());
+        let counts = [RELAY_STARTED_LOG, RELAY_STOPPED_LOG].map(|text| log.matches(text).count());
         assert_eq!(counts, [times; 2], "{log}");
     }
 }
@@ -148,28 +152,31 @@ async fn a_node_joins_although_one_of_its_links_has_never_worked() {
 
     // A relay does not keep a node alive that nobody reaches.
     network.isolate(2);
-    let noticed = cluster.seen("a", "b", false).await;
-    assert!(noticed < NOTICED, "{noticed:?}");
-    assert_eq!(cluster["a"].sees("b").await["relayedVia"], Value::Null);
+    let noticed = cluster.wait_for_peer_liveness("a", "b", false).await;
+    assert!(noticed < FAILURE_DETECTION_LIMIT, "{noticed:?}");
+    assert_eq!(
+        cluster["a"].peer_status("b").await["relayedVia"],
+        Value::Null
+    );
     // A node that drains must not take the isolated one for its successor.
-    for (by, peer) in [("c", "b"), ("b", "a"), ("b", "c")] {
-        cluster.seen(by, peer, false).await;
+    for (observer, peer) in [("c", "b"), ("b", "a"), ("b", "c")] {
+        cluster.wait_for_peer_liveness(observer, peer, false).await;
     }
 }
 
 cases! {
-    a_relay_that_dies_is_replaced: relay_replaced(false),
+    a_relay_that_dies_is_replaced: assert_relay_failover(false),
     #[ignore = "takes as long as the case above; tests/run --long runs it"]
-    a_relay_that_drains_is_replaced: relay_replaced(true),
+    a_relay_that_drains_is_replaced: assert_relay_failover(true),
 }
 
-async fn relay_replaced(drains: bool) {
+async fn assert_relay_failover(drains: bool) {
     let network = Network::of(4);
     let mut cluster = start(Cluster::of(["a", "b", "c", "d"]), &network).await;
     let traffic = Traffic::start(&cluster, &["a", "b"], &["a", "b"], 100).await;
     network.cut(0, 1);
     wait_for_path(&cluster, &["c", "d"]).await;
-    let (relay, other) = match cluster["a"].sees("b").await["relayedVia"] == "c" {
+    let (relay, other) = match cluster["a"].peer_status("b").await["relayedVia"] == "c" {
         true => ("c", "d"),
         false => ("d", "c"),
     };
@@ -183,10 +190,10 @@ async fn relay_replaced(drains: bool) {
     emit_recoverable(&cluster, "replaced").await;
     assert_service(&cluster["a"], &cluster["b"], "at-b").await;
     eprintln!("service was back after {:?}", stopped_at.elapsed());
-    assert_within(RESTORED, stopped_at);
-    traffic.stop().await.assert_whole();
+    assert_within(FAILOVER_LIMIT, stopped_at);
+    traffic.stop().await.assert_exactly_once();
     if drains {
-        cluster[relay].ended(PATIENCE).await;
+        cluster[relay].wait_for_exit(DEFAULT_TIMEOUT).await;
     }
 }
 
@@ -197,10 +204,10 @@ async fn a_node_that_stalls_is_not_relayed() {
         cluster["b"].freeze();
         tokio::time::sleep(Duration::from_millis(stall_ms)).await;
         cluster["b"].thaw();
-        cluster.in_step().await;
+        cluster.wait_for_sync().await;
     }
     for name in cluster.names() {
         let log = cluster[name].log();
-        assert!(!log.contains(STARTED), "{log}");
+        assert!(!log.contains(RELAY_STARTED_LOG), "{log}");
     }
 }

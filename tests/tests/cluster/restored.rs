@@ -7,56 +7,56 @@ use serde_json::{Value, json};
 use tidings_tests::{Cluster, eventually};
 
 #[tokio::test]
-async fn a_node_from_a_backup_is_a_new_one() {
-    let home = tempfile::tempdir().expect("a temporary folder can be made");
-    let file = home.path().join("backup");
+async fn restored_node_rejoins_with_new_id() {
+    let dir = tempfile::tempdir().expect("a temporary folder can be made");
+    let file = dir.path().join("backup");
     let file = file.to_str().expect("a path in UTF-8");
     let names = ["a", "b", "c"];
     let cluster = Cluster::of(names).config("auth.mode", "session");
     let cluster = cluster.config("channels.trades.rooms", json!(["trades:{user}"]));
     let cluster = cluster.config("channels.trades.class", "recoverable");
     let mut cluster = cluster.start().await;
-    cluster.owned_by(&names).await;
-    let (stays, ends) = (
+    cluster.wait_for_slot_owners(&names).await;
+    let (valid, revoked) = (
         cluster["a"].session("alice").await,
         cluster["a"].session("bob").await,
     );
-    let mut client = cluster["c"].connected(&stays).await;
+    let mut client = cluster["c"].connect(&valid).await;
     client.subscribe("trades", Value::Null).await;
     let trade =
         |number: u32| json!({"room": "trades:alice", "event": "trade:executed", "data": number});
     cluster["a"].emit(trade(1)).await;
     client.expect("trade:executed").await;
-    cluster["c"].does(&["backup", file], "");
-    let former = cluster["c"].slots().await["node"].clone();
+    cluster["c"].run_ok(&["backup", file], "");
+    let former_id = cluster["c"].slots().await["node"].clone();
 
     // What the backup does not know of.
-    cluster["a"].end_session(&ends).await;
+    cluster["a"].end_session(&revoked).await;
     cluster["a"].emit(trade(2)).await;
     client.expect("trade:executed").await;
-    let recovery = client.cut();
+    let recovery = client.drop_connection();
     cluster["c"].kill9();
     fs::remove_dir_all(cluster["c"].data_dir()).expect("its data can be lost");
-    let out = cluster["c"].does(&["restore", file, "--json"], "");
-    let said: Value = serde_json::from_str(&out).expect("it is JSON");
+    let out = cluster["c"].run_ok(&["restore", file, "--json"], "");
+    let summary: Value = serde_json::from_str(&out).expect("it is JSON");
     assert_eq!(
-        (&said["sessionsKept"], &said["formerId"]),
-        (&json!(false), &former)
+        (&summary["sessionsKept"], &summary["formerId"]),
+        (&json!(false), &former_id)
     );
-    cluster.owned_by(&["a", "b"]).await;
+    cluster.wait_for_slot_owners(&["a", "b"]).await;
     // With two of three, both sides of what is kept are there.
     assert_eq!(cluster["a"].emit(trade(3)).await["kept"], true);
     cluster["c"].start_again().await;
-    cluster.owned_by(&names).await;
-    assert_ne!(cluster["c"].slots().await["node"], former);
+    cluster.wait_for_slot_owners(&names).await;
+    assert_ne!(cluster["c"].slots().await["node"], former_id);
 
     // It knows what the others do: the history, sessions that live, and those that do not.
-    let mut back = cluster["c"].reconnected(&stays, &recovery).await;
-    assert!(back.recovered(), "the others have it all");
-    assert_eq!(back.expect("trade:executed").await.args[0], json!(3));
+    let mut reconnected = cluster["c"].reconnect(&valid, &recovery).await;
+    assert!(reconnected.recovered(), "the others have it all");
+    assert_eq!(reconnected.expect("trade:executed").await.args[0], json!(3));
     let refused = cluster["c"]
         .client()
-        .auth(ends.auth())
+        .auth(revoked.auth())
         .connect_error()
         .await;
     assert_eq!(refused["data"]["code"], "invalid_session", "{refused}");
@@ -70,5 +70,5 @@ async fn a_node_from_a_backup_is_a_new_one() {
         .await;
     }
     assert_eq!(cluster["b"].emit(trade(4)).await["kept"], true);
-    assert_eq!(back.expect("trade:executed").await.args[0], json!(4));
+    assert_eq!(reconnected.expect("trade:executed").await.args[0], json!(4));
 }

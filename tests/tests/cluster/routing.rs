@@ -5,26 +5,26 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use tidings_tests::{Cluster, RunningCluster, RunningNode, SILENCE, SioClient};
+use tidings_tests::{Cluster, RunningCluster, RunningNode, SILENCE_PERIOD, SioClient};
 
 /// A recoverable room for each item.
-pub(crate) const ALERTS: &str = "
+pub(crate) const ALERTS_CHANNEL_CONFIG: &str = "
 [channels.alerts]
 rooms = ['alert:{item}']
 class = 'recoverable'
 params.item = {}
 ";
 
-async fn three() -> RunningCluster {
+async fn three_nodes() -> RunningCluster {
     Cluster::of(["a", "b", "c"]).start().await
 }
 
 /// A client on each node: alice on a, bob on b, carol on c.
 async fn clients(cluster: &RunningCluster) -> [SioClient; 3] {
     [
-        cluster["a"].guest("alice").await,
-        cluster["b"].guest("bob").await,
-        cluster["c"].guest("carol").await,
+        cluster["a"].connect_as("alice").await,
+        cluster["b"].connect_as("bob").await,
+        cluster["c"].connect_as("carol").await,
     ]
 }
 
@@ -32,22 +32,22 @@ mod nodes {
     use super::*;
 
     #[tokio::test]
-    async fn know_each_other_once_they_are_ready() {
-        let cluster = three().await;
+    async fn ready_nodes_know_each_other() {
+        let cluster = three_nodes().await;
         for name in cluster.names() {
-            let seen = cluster[name].cluster().await;
-            assert_eq!(seen["clustered"], true);
-            assert_eq!(seen["node"]["name"], name);
-            assert_eq!(seen["node"]["state"], "ready");
-            let peers = seen["peers"].as_array().expect("a list");
-            assert_eq!(peers.len(), 2, "{seen:#}");
+            let status = cluster[name].cluster_status().await;
+            assert_eq!(status["clustered"], true);
+            assert_eq!(status["node"]["name"], name);
+            assert_eq!(status["node"]["state"], "ready");
+            let peers = status["peers"].as_array().expect("a list");
+            assert_eq!(peers.len(), 2, "{status:#}");
             for peer in peers {
                 let other = peer["name"].as_str().expect("a name");
                 assert_eq!(peer["address"], cluster[other].cluster_address());
                 assert!(peer["roundTripMs"].as_f64().is_some_and(|ms| ms < 1000.0));
             }
         }
-        let table = cluster["a"].does(&["cluster", "status"], "");
+        let table = cluster["a"].run_ok(&["cluster", "status"], "");
         for row in ["a (this node)", "b", "c"] {
             assert!(
                 table.lines().any(|line| line.starts_with(row)),
@@ -57,28 +57,28 @@ mod nodes {
     }
 
     #[tokio::test]
-    async fn are_added_without_a_restart_elsewhere() {
+    async fn node_joins_without_restarting_others() {
         let mut cluster = Cluster::of(["a", "b"]).start().await;
-        let mut alice = cluster["a"].reader("alice", "x").await;
-        let newcomer = cluster.newcomer("c").start().await;
+        let mut alice = cluster["a"].news_subscriber("alice", "x").await;
+        let new_node = cluster.new_member("c").start().await;
         // Ready means that it knows where the listeners are, and they of its own.
-        let mut carol = newcomer.reader("carol", "x").await;
-        newcomer.tell("news:x", "from-c", 1).await;
+        let mut carol = new_node.news_subscriber("carol", "x").await;
+        new_node.emit_to_room("news:x", "from-c", 1).await;
         alice.expect("from-c").await;
-        cluster["a"].tell("news:x", "from-a", 1).await;
+        cluster["a"].emit_to_room("news:x", "from-a", 1).await;
         carol.expect("from-c").await;
         carol.expect("from-a").await;
-        cluster.add("c", newcomer);
-        cluster.in_step().await;
+        cluster.add("c", new_node);
+        cluster.wait_for_sync().await;
     }
 
     #[tokio::test]
-    async fn tell_how_many_clients_they_have() {
-        let cluster = three().await;
-        let _alice = cluster["a"].guest("alice").await;
-        let _also = cluster["a"].guest("alice").await;
+    async fn nodes_gossip_connection_counts() {
+        let cluster = three_nodes().await;
+        let _alice = cluster["a"].connect_as("alice").await;
+        let _also = cluster["a"].connect_as("alice").await;
         tidings_tests::eventually("b knows of a's two clients", async || {
-            cluster["b"].sees("a").await["connections"] == 2
+            cluster["b"].peer_status("a").await["connections"] == 2
         })
         .await;
     }
@@ -88,11 +88,11 @@ mod emits {
     use super::*;
 
     #[tokio::test]
-    async fn reach_rooms_users_sockets_and_everybody_from_any_node() {
-        let cluster = three().await;
+    async fn emits_reach_every_target_kind_from_any_node() {
+        let cluster = three_nodes().await;
         let [mut alice, mut bob, mut carol] = clients(&cluster).await;
-        alice.read("x").await;
-        carol.read("x").await;
+        alice.subscribe_news("x").await;
+        carol.subscribe_news("x").await;
         for name in cluster.names() {
             for (target, reached) in [
                 (json!({"room": "news:x"}), [true, false, true]),
@@ -131,23 +131,23 @@ mod emits {
             }
         }
         for client in [&mut alice, &mut bob, &mut carol] {
-            client.silent_for(SILENCE).await;
+            client.assert_silent_for(SILENCE_PERIOD).await;
         }
     }
 
     #[tokio::test]
-    async fn reach_a_client_once_by_rooms_of_each_class_in_any_order() {
+    async fn emit_to_mixed_room_classes_is_delivered_once() {
         let cluster = Cluster::of(["a", "b"])
             .config("channels.prices.rooms", json!(["price:{item}"]))
             .config("channels.prices.class", "conflated")
             .config("channels.prices.interval", "1ms")
             .config("channels.prices.params.item", json!({}))
-            .tables(ALERTS)
+            .tables(ALERTS_CHANNEL_CONFIG)
             .start()
             .await;
         let mut clients = [
-            cluster["a"].reader("alice", "x").await,
-            cluster["b"].reader("bob", "x").await,
+            cluster["a"].news_subscriber("alice", "x").await,
+            cluster["b"].news_subscriber("bob", "x").await,
         ];
         for client in &mut clients {
             for channel in ["prices", "alerts"] {
@@ -167,14 +167,14 @@ mod emits {
             }
         }
         for client in &mut clients {
-            client.silent_for(SILENCE).await;
+            client.assert_silent_for(SILENCE_PERIOD).await;
         }
     }
 
     #[tokio::test]
-    async fn keep_the_order_of_their_emitter() {
+    async fn emits_keep_emitter_order() {
         let cluster = Cluster::of(["a", "b"]).start().await;
-        let mut bob = cluster["b"].reader("bob", "x").await;
+        let mut bob = cluster["b"].news_subscriber("bob", "x").await;
         let count = 500;
         for n in 0..count {
             let target = match n % 3 {
@@ -194,17 +194,21 @@ mod emits {
 
     /// A node that has stood still finds both at once, and a live event has the shorter way through it.
     #[tokio::test]
-    async fn that_are_live_follow_recoverable_ones_that_were_answered_before() {
-        let cluster = Cluster::of(["a", "b", "c"]).tables(ALERTS).start().await;
-        let mut carol = cluster["c"].guest("carol").await;
+    async fn live_emit_does_not_overtake_committed_one() {
+        let cluster = Cluster::of(["a", "b", "c"])
+            .tables(ALERTS_CHANNEL_CONFIG)
+            .start()
+            .await;
+        let mut carol = cluster["c"].connect_as("carol").await;
         // A third of them are kept without that node.
         let items: Vec<String> = (0..16).map(|item| item.to_string()).collect();
         for item in &items {
             carol.subscribe("alerts", json!({"item": item})).await;
         }
         let both = async |item: &String| {
-            let kept = json!({"room": format!("alert:{item}"), "event": "kept", "data": item});
-            cluster["a"].emit(kept).await;
+            let recoverable =
+                json!({"room": format!("alert:{item}"), "event": "kept", "data": item});
+            cluster["a"].emit(recoverable).await;
             let live = json!({"user": "carol", "event": "live", "data": item});
             cluster["a"].emit(live).await;
         };
@@ -215,12 +219,12 @@ mod emits {
                 tokio::time::sleep(Duration::from_millis(400)).await;
                 cluster["c"].thaw();
             });
-            let (mut kept, mut is_in_order) = (Vec::new(), true);
+            let (mut recoverable, mut is_in_order) = (Vec::new(), true);
             for _ in 0..2 * items.len() {
                 let event = carol.next_event().await;
                 match event.name == "kept" {
-                    true => kept.push(event.args[0].clone()),
-                    false => is_in_order &= kept.contains(&event.args[0]),
+                    true => recoverable.push(event.args[0].clone()),
+                    false => is_in_order &= recoverable.contains(&event.args[0]),
                 }
             }
             if is_in_order {
@@ -231,9 +235,9 @@ mod emits {
     }
 
     #[tokio::test]
-    async fn carry_attachments_and_large_arguments() {
+    async fn large_arguments_are_forwarded() {
         let cluster = Cluster::of(["a", "b"]).start().await;
-        let mut bob = cluster["b"].guest("bob").await;
+        let mut bob = cluster["b"].connect_as("bob").await;
         let large = "x".repeat(500_000);
         cluster["a"]
             .emit(json!({"user": "bob", "event": "large", "data": large}))
@@ -246,12 +250,13 @@ mod acknowledgements {
     use super::*;
 
     #[tokio::test]
-    async fn are_collected_from_the_clients_of_all_nodes() {
-        let cluster = three().await;
+    async fn acks_are_collected_from_all_nodes() {
+        let cluster = three_nodes().await;
         let [mut alice, mut bob, mut carol] = clients(&cluster).await;
-        let ask = json!({"broadcast": true, "event": "q", "data": 1, "ack": {"timeoutMs": 5000}});
-        let asking = cluster["b"].api("POST", "/api/v1/emit", ask);
-        let answering = async {
+        let request =
+            json!({"broadcast": true, "event": "q", "data": 1, "ack": {"timeoutMs": 5000}});
+        let emitting = cluster["b"].api("POST", "/api/v1/emit", request);
+        let acking = async {
             for client in [&mut alice, &mut bob, &mut carol] {
                 let event = client.expect("q").await;
                 let id = event.id.expect("an answer is wanted");
@@ -259,38 +264,43 @@ mod acknowledgements {
                 client.ack(id, json!([sid])).await;
             }
         };
-        let ((status, answer), ()) = tokio::join!(asking, answering);
-        assert_eq!(status, 200, "{answer}");
-        let mut sids: Vec<&str> = responses(&answer).collect();
-        let mut wanted = [alice.sid(), bob.sid(), carol.sid()];
+        let ((status, response), ()) = tokio::join!(emitting, acking);
+        assert_eq!(status, 200, "{response}");
+        let mut sids: Vec<&str> = responses(&response).collect();
+        let mut expected = [alice.sid(), bob.sid(), carol.sid()];
         sids.sort_unstable();
-        wanted.sort_unstable();
-        assert_eq!(sids, wanted, "{answer}");
-        assert_eq!(answer["missing"], json!([]), "{answer}");
+        expected.sort_unstable();
+        assert_eq!(sids, expected, "{response}");
+        assert_eq!(response["missing"], json!([]), "{response}");
     }
 
     #[tokio::test]
-    async fn that_do_not_come_are_named_and_the_others_given() {
-        let cluster = three().await;
+    async fn missing_acks_are_listed_with_received_ones() {
+        let cluster = three_nodes().await;
         let [mut alice, bob, carol] = clients(&cluster).await;
-        let ask = json!({"broadcast": true, "event": "q", "data": 1, "ack": {"timeoutMs": 700}});
-        let asking = cluster["c"].api("POST", "/api/v1/emit", ask);
-        let answering = async {
+        let request =
+            json!({"broadcast": true, "event": "q", "data": 1, "ack": {"timeoutMs": 700}});
+        let emitting = cluster["c"].api("POST", "/api/v1/emit", request);
+        let acking = async {
             let id = alice.expect("q").await.id.expect("an answer is wanted");
             alice.ack(id, json!(["here"])).await;
         };
-        let ((status, answer), ()) = tokio::join!(asking, answering);
-        assert_eq!(status, 200, "{answer}");
-        assert_eq!(responses(&answer).collect::<Vec<_>>(), ["here"], "{answer}");
-        let missing = answer["missing"].as_array().expect("a list");
+        let ((status, response), ()) = tokio::join!(emitting, acking);
+        assert_eq!(status, 200, "{response}");
+        assert_eq!(
+            responses(&response).collect::<Vec<_>>(),
+            ["here"],
+            "{response}"
+        );
+        let missing = response["missing"].as_array().expect("a list");
         for client in [&bob, &carol] {
-            assert!(missing.contains(&json!(client.sid())), "{answer}");
+            assert!(missing.contains(&json!(client.sid())), "{response}");
         }
-        assert_eq!(missing.len(), 2, "{answer}");
+        assert_eq!(missing.len(), 2, "{response}");
     }
 
-    fn responses(answer: &Value) -> impl Iterator<Item = &str> {
-        let responses = answer["responses"].as_array().expect("a list");
+    fn responses(response: &Value) -> impl Iterator<Item = &str> {
+        let responses = response["responses"].as_array().expect("a list");
         responses
             .iter()
             .map(|response| response.as_str().expect("a text"))
@@ -301,60 +311,60 @@ mod interest {
     use super::*;
 
     /// Bytes of forwards from one node to another.
-    async fn forwarded(from: &RunningNode, to: &str) -> u64 {
-        from.sees(to).await["forwardedBytes"]
+    async fn forwarded_bytes(from: &RunningNode, to: &str) -> u64 {
+        from.peer_status(to).await["forwardedBytes"]
             .as_u64()
             .expect("a number")
     }
 
     #[tokio::test]
-    async fn decides_who_gets_live_traffic() {
-        let cluster = three().await;
-        let mut bob = cluster["b"].reader("bob", "x").await;
-        let mut carol = cluster["c"].reader("carol", "y").await;
-        let before = forwarded(&cluster["a"], "c").await;
-        let total = cluster["c"].cluster().await["totals"]["received"].clone();
+    async fn live_emits_go_only_to_interested_nodes() {
+        let cluster = three_nodes().await;
+        let mut bob = cluster["b"].news_subscriber("bob", "x").await;
+        let mut carol = cluster["c"].news_subscriber("carol", "y").await;
+        let before = forwarded_bytes(&cluster["a"], "c").await;
+        let total = cluster["c"].cluster_status().await["totals"]["received"].clone();
         for n in 0..50 {
-            cluster["a"].tell("news:x", "n", n).await;
+            cluster["a"].emit_to_room("news:x", "n", n).await;
             cluster["a"]
                 .emit(json!({"user": "bob", "event": "n", "data": n}))
                 .await;
-            cluster["a"].tell(bob.sid(), "n", n).await;
+            cluster["a"].emit_to_room(bob.sid(), "n", n).await;
         }
         for n in 0..50 {
             for _ in 0..3 {
                 assert_eq!(bob.expect("n").await.args[0], n);
             }
         }
-        assert!(forwarded(&cluster["a"], "b").await > 150 * 20);
-        assert_eq!(forwarded(&cluster["a"], "c").await, before);
-        let now = cluster["c"].cluster().await["totals"]["received"].clone();
+        assert!(forwarded_bytes(&cluster["a"], "b").await > 150 * 20);
+        assert_eq!(forwarded_bytes(&cluster["a"], "c").await, before);
+        let now = cluster["c"].cluster_status().await["totals"]["received"].clone();
         assert_eq!(now, total, "a node without listeners was forwarded to");
-        cluster["a"].tell("news:y", "y", 0).await;
+        cluster["a"].emit_to_room("news:y", "y", 0).await;
         carol.expect("y").await;
-        assert!(forwarded(&cluster["a"], "c").await > before);
+        assert!(forwarded_bytes(&cluster["a"], "c").await > before);
     }
 
     #[tokio::test]
-    async fn ends_some_time_after_the_last_listener_is_gone() {
+    async fn interest_expires_after_last_subscriber_leaves() {
         let cluster = Cluster::of(["a", "b"]).start().await;
-        let bob = cluster["b"].reader("bob", "x").await;
-        let mut stays = cluster["b"].reader("ben", "y").await;
-        let rooms = || async { cluster["a"].sees("b").await["rooms"].as_u64() };
+        let bob = cluster["b"].news_subscriber("bob", "x").await;
+        let mut remaining = cluster["b"].news_subscriber("ben", "y").await;
+        let rooms = || async { cluster["a"].peer_status("b").await["rooms"].as_u64() };
         let with_both = rooms().await.expect("a number");
         bob.disconnect().await;
         tidings_tests::eventually("a has forgotten b's rooms", async || {
             rooms().await.is_some_and(|now| now + 1 < with_both)
         })
         .await;
-        let before = forwarded(&cluster["a"], "b").await;
-        cluster["a"].tell("news:x", "gone", 1).await;
+        let before = forwarded_bytes(&cluster["a"], "b").await;
+        cluster["a"].emit_to_room("news:x", "gone", 1).await;
         cluster["a"]
             .emit(json!({"user": "bob", "event": "gone", "data": 1}))
             .await;
-        tokio::time::sleep(SILENCE).await;
-        assert_eq!(forwarded(&cluster["a"], "b").await, before);
-        cluster["a"].tell("news:y", "y", 1).await;
-        stays.expect("y").await;
+        tokio::time::sleep(SILENCE_PERIOD).await;
+        assert_eq!(forwarded_bytes(&cluster["a"], "b").await, before);
+        cluster["a"].emit_to_room("news:y", "y", 1).await;
+        remaining.expect("y").await;
     }
 }

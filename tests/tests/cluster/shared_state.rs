@@ -4,16 +4,18 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
-use tidings_storage::{Record, SYNCHRONIZED, Session, Store, StoreConfig};
+use tidings_storage::{ReplicatedRecord, SYNCHRONIZED_KEY, Session, Store, StoreConfig};
 use tidings_tests::raw_http::Response;
-use tidings_tests::sio::{End, Failure};
-use tidings_tests::{Cluster, Network, PATIENCE, RawHttp, RunningCluster, RunningNode, eventually};
+use tidings_tests::sio::{ConnectFailure, SocketEnd};
+use tidings_tests::{
+    Cluster, DEFAULT_TIMEOUT, Network, RawHttp, RunningCluster, RunningNode, eventually,
+};
 
 const PASSWORD: &str = "correct horse battery";
 const OTHER_PASSWORD: &str = "another long password";
 
 /// How soon a change holds on all nodes.
-const PROMISED: Duration = Duration::from_secs(2);
+const PROPAGATION_LIMIT: Duration = Duration::from_secs(2);
 
 async fn start<const N: usize>(names: [&'static str; N]) -> RunningCluster {
     let cluster = Cluster::of(names).config("auth.mode", "session");
@@ -22,20 +24,22 @@ async fn start<const N: usize>(names: [&'static str; N]) -> RunningCluster {
 
 /// Runs `tidings user|admin add|passwd NAME`.
 fn set_password(node: &RunningNode, [list, verb, name]: [&str; 3], password: &str) {
-    let out = node.does(&[list, verb, name, "--password-stdin"], password);
+    let out = node.run_ok(&[list, verb, name, "--password-stdin"], password);
     assert!(!out.contains("Not on all nodes"), "{out}");
 }
 
 /// Makes an API key; returns its id and its token.
 fn create_key(node: &RunningNode) -> (String, String) {
-    let out = node.does(&["key", "create", "shop", "--scope", "read", "--json"], "");
-    let made: Value = serde_json::from_str(&out).expect("it is JSON");
-    let field = |name: &str| made[name].as_str().expect("a text").to_owned();
+    let out = node.run_ok(&["key", "create", "shop", "--scope", "read", "--json"], "");
+    let created: Value = serde_json::from_str(&out).expect("it is JSON");
+    let field = |name: &str| created[name].as_str().expect("a text").to_owned();
     (field("id"), field("key"))
 }
 
 async fn key_status(node: &RunningNode, token: &str) -> u16 {
-    let response = node.with_key(token, "GET", "/api/v1/cluster", "").await;
+    let response = node
+        .request_with_key(token, "GET", "/api/v1/cluster", "")
+        .await;
     response.status
 }
 
@@ -58,16 +62,19 @@ async fn connects_with(node: &RunningNode, cookie: &str) -> bool {
 }
 
 /// Returns the names or ids that `tidings user|admin|key|session list` shows. They are those in the node's store.
-fn listed(node: &RunningNode, what: &str, field: &str) -> Vec<String> {
-    let out = node.does(&[what, "list", "--json"], "");
+fn list_via_cli(node: &RunningNode, resource: &str, field: &str) -> Vec<String> {
+    let out = node.run_ok(&[resource, "list", "--json"], "");
     let all: Value = serde_json::from_str(&out).expect("it is JSON");
-    let rows = all[format!("{what}s")].as_array().expect("a list").iter();
+    let rows = all[format!("{resource}s")]
+        .as_array()
+        .expect("a list")
+        .iter();
     rows.map(|row| row[field].as_str().expect("a text").to_owned())
         .collect()
 }
 
 #[tokio::test]
-async fn everything_outlives_the_nodes_that_made_it() {
+async fn shared_state_outlives_originating_nodes() {
     let mut cluster = start(["a", "b"]).await;
     set_password(&cluster["a"], ["user", "add", "ann"], PASSWORD);
     set_password(&cluster["b"], ["admin", "add", "root"], PASSWORD);
@@ -76,19 +83,19 @@ async fn everything_outlives_the_nodes_that_made_it() {
     let bob = cluster["a"].session("bob").await;
     let secrets = async |node: &RunningNode| {
         let file = node.data_dir().with_extension("backup");
-        let out = node.does(&["backup", file.to_str().expect("UTF-8"), "--json"], "");
+        let out = node.run_ok(&["backup", file.to_str().expect("UTF-8"), "--json"], "");
         let summary: Value = serde_json::from_str(&out).expect("it is JSON");
         summary["rows"]["cookie_secrets"].as_u64().expect("a count")
     };
     let before = secrets(&cluster["a"]).await;
 
-    let new = cluster.newcomer("c").config("auth.mode", "session");
+    let new = cluster.new_member("c").config("auth.mode", "session");
     cluster.add("c", new.start().await);
     // Ready means that it needs them no more.
     cluster["a"].kill9();
     cluster["b"].kill9();
     let node = &cluster["c"];
-    node.connected(&bob).await;
+    node.connect(&bob).await;
     assert!(connects_with(node, &cookie).await);
     assert_eq!(key_status(node, &token).await, 200);
     assert_eq!(node.log_in("ann", PASSWORD).await.status, 200);
@@ -106,15 +113,15 @@ async fn a_change_clears_the_caches_and_logins_of_other_nodes() {
     let (here, there) = (&cluster["a"], &cluster["b"]);
     let (id, token) = create_key(here);
     assert_eq!(key_status(there, &token).await, 200);
-    here.does(&["key", "revoke", &id], "");
+    here.run_ok(&["key", "revoke", &id], "");
     assert_eq!(key_status(there, &token).await, 401);
 
     set_password(here, ["admin", "add", "root"], PASSWORD);
     let cookie = admin_login(there, PASSWORD).await.cookie();
     let login_status = async || {
         let headers = [("Cookie", cookie.as_str())];
-        let asked = RawHttp::once(there.private(), "GET", "/admin/session", &headers, b"");
-        asked.await.status
+        let request = RawHttp::once(there.private(), "GET", "/admin/session", &headers, b"");
+        request.await.status
     };
     assert_eq!(login_status().await, 200);
     set_password(here, ["admin", "passwd", "root"], OTHER_PASSWORD);
@@ -122,7 +129,7 @@ async fn a_change_clears_the_caches_and_logins_of_other_nodes() {
     assert_eq!(admin_login(there, OTHER_PASSWORD).await.status, 200);
 
     set_password(here, ["user", "add", "ann"], PASSWORD);
-    there.does(&["user", "remove", "ann"], "");
+    there.run_ok(&["user", "remove", "ann"], "");
     assert_eq!(here.log_in("ann", PASSWORD).await.status, 401);
     set_password(here, ["user", "add", "ann"], OTHER_PASSWORD);
     assert_eq!(there.log_in("ann", OTHER_PASSWORD).await.status, 200);
@@ -137,11 +144,11 @@ async fn deleted_rows_do_not_return_with_an_old_disk_or_a_backup() {
     let ended = cluster["a"].session("bob").await;
     let backup = cluster["b"].data_dir().with_extension("backup");
     let backup = backup.to_str().expect("UTF-8");
-    cluster["b"].does(&["backup", backup], "");
+    cluster["b"].run_ok(&["backup", backup], "");
     assert!(cluster["b"].term().await.success());
-    cluster["a"].does(&["user", "remove", "gone"], "");
-    cluster["a"].does(&["admin", "remove", "root"], "");
-    cluster["a"].does(&["key", "revoke", &id], "");
+    cluster["a"].run_ok(&["user", "remove", "gone"], "");
+    cluster["a"].run_ok(&["admin", "remove", "root"], "");
+    cluster["a"].run_ok(&["key", "revoke", &id], "");
     cluster["a"].end_session(&ended).await;
     // On the store of the stopped node.
     set_password(&cluster["b"], ["user", "add", "offline"], PASSWORD);
@@ -150,24 +157,24 @@ async fn deleted_rows_do_not_return_with_an_old_disk_or_a_backup() {
         if is_restored {
             cluster["b"].kill9();
             std::fs::remove_dir_all(cluster["b"].data_dir()).expect("its data can be lost");
-            cluster["b"].does(&["restore", backup, "--sessions", "keep"], "");
+            cluster["b"].run_ok(&["restore", backup, "--sessions", "keep"], "");
         }
         cluster["b"].start_again().await;
         eventually("the change on the stopped node arrives", async || {
-            listed(&cluster["a"], "user", "name") == ["offline"]
+            list_via_cli(&cluster["a"], "user", "name") == ["offline"]
         })
         .await;
         for node in [&cluster["b"], &cluster["a"]] {
-            assert_eq!(listed(node, "user", "name"), ["offline"]);
-            assert_eq!(listed(node, "admin", "name"), [""; 0]);
-            assert_eq!(listed(node, "session", "sessionID"), [""; 0]);
+            assert_eq!(list_via_cli(node, "user", "name"), ["offline"]);
+            assert_eq!(list_via_cli(node, "admin", "name"), [""; 0]);
+            assert_eq!(list_via_cli(node, "session", "sessionID"), [""; 0]);
             assert_eq!(key_status(node, &token).await, 401);
         }
     }
 }
 
 #[tokio::test]
-async fn a_lone_survivor_serves_what_it_has_and_does_not_deny_the_rest() {
+async fn lone_survivor_serves_known_sessions_and_defers_unknown_ones() {
     let mut cluster = start(["a", "b"]).await;
     let known = cluster["a"].session("ann").await;
     let ended = cluster["a"].session("bob").await;
@@ -177,14 +184,17 @@ async fn a_lone_survivor_serves_what_it_has_and_does_not_deny_the_rest() {
     cluster["a"].kill9();
     cluster["a"].start_again().await;
     let node = &cluster["a"];
-    node.connected(&known).await;
+    node.connect(&known).await;
     assert_eq!(session_status(node, &ended.session_id).await, 404);
     assert_eq!(session_status(node, "unknown").await, 503);
     let auth = json!({"sessionID": "unknown", "userId": "ann"});
     let foreign_cookie = node.client().header("Cookie", "connect.sid=s%3Aid.other");
     for client in [node.client().auth(auth), foreign_cookie] {
         // A CONNECT_ERROR would be final.
-        assert!(matches!(client.connect().await, Err(Failure::Closed(_))));
+        assert!(matches!(
+            client.connect().await,
+            Err(ConnectFailure::Closed(_))
+        ));
     }
     cluster["b"].start_again().await;
     eventually("it can tell again", async || {
@@ -196,7 +206,7 @@ async fn a_lone_survivor_serves_what_it_has_and_does_not_deny_the_rest() {
 #[tokio::test]
 async fn a_node_that_ran_alone_is_merged() {
     let mut cluster = start(["a"]).await;
-    let mut alone = cluster.newcomer("b").config("auth.mode", "session");
+    let mut alone = cluster.new_member("b").config("auth.mode", "session");
     alone = alone.config("cluster.seeds", json!([]));
     cluster.add("b", alone.start().await);
     let mut cookies = Vec::new();
@@ -211,10 +221,10 @@ async fn a_node_that_ran_alone_is_merged() {
     cluster["b"].restart().await;
     for node in [&cluster["a"], &cluster["b"]] {
         eventually("the stores are merged", async || {
-            listed(node, "session", "userId").len() == 2
+            list_via_cli(node, "session", "userId").len() == 2
         })
         .await;
-        assert_eq!(listed(node, "user", "name"), ["a", "b", "both"]);
+        assert_eq!(list_via_cli(node, "user", "name"), ["a", "b", "both"]);
         assert_eq!(node.log_in("both", PASSWORD).await.status, 401);
         for cookie in &cookies {
             assert!(connects_with(node, cookie).await);
@@ -231,7 +241,7 @@ async fn a_node_that_ran_alone_is_merged() {
 }
 
 #[tokio::test]
-async fn a_login_with_a_password_that_was_changed_elsewhere_is_ended() {
+async fn login_with_stale_password_is_revoked_after_sync() {
     let mut cluster = start(["a", "b"]).await;
     set_password(&cluster["a"], ["user", "add", "ann"], PASSWORD);
     assert!(cluster["a"].term().await.success());
@@ -243,10 +253,10 @@ async fn a_login_with_a_password_that_was_changed_elsewhere_is_ended() {
         .await
         .expect("this node does not know yet");
     cluster["a"].start_again().await;
-    assert_eq!(client.end().await, End::Disconnected);
+    assert_eq!(client.wait_for_end().await, SocketEnd::Disconnected);
     for node in [&cluster["a"], &cluster["b"]] {
         eventually("the session is gone", async || {
-            listed(node, "session", "userId").is_empty()
+            list_via_cli(node, "session", "userId").is_empty()
         })
         .await;
     }
@@ -256,7 +266,7 @@ async fn a_login_with_a_password_that_was_changed_elsewhere_is_ended() {
 async fn a_draining_node_waits_until_a_peer_has_its_rows() {
     let mut cluster = start(["a", "b"]).await;
     cluster["b"].freeze();
-    cluster.seen("a", "b", false).await;
+    cluster.wait_for_peer_liveness("a", "b", false).await;
     let session = cluster["a"].session("ann").await;
     cluster["a"].signal_term();
     eventually("it waits", async || {
@@ -264,14 +274,14 @@ async fn a_draining_node_waits_until_a_peer_has_its_rows() {
     })
     .await;
     cluster["b"].thaw();
-    cluster["a"].ended(3 * PATIENCE).await;
-    let stored = listed(&cluster["b"], "session", "sessionID");
+    cluster["a"].wait_for_exit(3 * DEFAULT_TIMEOUT).await;
+    let stored = list_via_cli(&cluster["b"], "session", "sessionID");
     assert_eq!(stored, [session.session_id]);
 }
 
 /// More than are pulled window by window, with expiries over many groups of windows.
 #[tokio::test]
-async fn a_new_node_is_ready_only_with_all_of_many_sessions() {
+async fn new_node_is_ready_only_after_full_session_sync() {
     const COUNT: u64 = 21_000;
     let mut cluster = start(["a"]).await;
     assert!(cluster["a"].term().await.success());
@@ -285,14 +295,17 @@ async fn a_new_node_is_ready_only_with_all_of_many_sessions() {
     };
     let config = |node: &RunningNode| StoreConfig::new(node.data_dir().join("store"));
     let (store, _) = Store::open(config(&cluster["a"])).expect("the store opens");
-    let records = (0..COUNT).map(session).map(Record::Session).collect();
+    let records = (0..COUNT)
+        .map(session)
+        .map(ReplicatedRecord::Session)
+        .collect();
     let merged = store.merge(records, now_ms, false).await;
     assert_eq!(merged.expect("the store works").changed, COUNT);
     let expected = store.table_digests().await.expect("the store works");
     store.close().await.expect("the store closes");
     cluster["a"].start_again().await;
 
-    let mut new = cluster.newcomer("b").start().await;
+    let mut new = cluster.new_member("b").start().await;
     new.kill9();
     let (store, _) = Store::open(config(&new)).expect("the store opens");
     assert_eq!(store.table_digests().await, Ok(expected));
@@ -300,7 +313,7 @@ async fn a_new_node_is_ready_only_with_all_of_many_sessions() {
 }
 
 #[tokio::test]
-async fn nodes_that_were_stopped_during_their_first_copy_wait_for_a_complete_one() {
+async fn interrupted_initial_sync_waits_for_synced_peer() {
     let mut cluster = start(["a", "b", "c"]).await;
     set_password(&cluster["c"], ["user", "add", "ann"], PASSWORD);
     for name in ["a", "b", "c"] {
@@ -309,7 +322,7 @@ async fn nodes_that_were_stopped_during_their_first_copy_wait_for_a_complete_one
     for name in ["a", "b"] {
         let config = StoreConfig::new(cluster[name].data_dir().join("store"));
         let (store, _) = Store::open(config).expect("the store opens");
-        let marked = store.put_meta(SYNCHRONIZED, b"copying".to_vec()).await;
+        let marked = store.put_meta(SYNCHRONIZED_KEY, b"copying".to_vec()).await;
         marked.expect("the store works");
         store.close().await.expect("the store closes");
         cluster[name].launch_again();
@@ -329,26 +342,29 @@ async fn nodes_that_were_stopped_during_their_first_copy_wait_for_a_complete_one
 
     cluster["c"].start_again().await;
     cluster["a"].wait_until_listening().await;
-    cluster["a"].does(&add, PASSWORD);
+    cluster["a"].run_ok(&add, PASSWORD);
 }
 
 /// Needs root.
 #[tokio::test]
-async fn a_change_goes_around_a_link_that_is_down() {
+async fn change_is_forwarded_around_broken_link() {
     let network = Network::of(3);
     let cluster = Cluster::of(["a", "b", "c"]).config("auth.mode", "session");
-    let cluster = cluster.on(&network).start().await;
+    let cluster = cluster.in_network(&network).start().await;
     let session = cluster["a"].session("ann").await;
-    let mut client = cluster["c"].connected(&session).await;
+    let mut client = cluster["c"].connect(&session).await;
     network.cut(0, 2);
     let path = format!("/api/v1/sessions/{}", session.session_id);
     let started_at = Instant::now();
     let closed = async {
-        assert_eq!(client.end().await, End::Disconnected);
-        let took = started_at.elapsed();
+        assert_eq!(client.wait_for_end().await, SocketEnd::Disconnected);
+        let elapsed = started_at.elapsed();
         network.heal();
-        took
+        elapsed
     };
-    let (_, took) = tokio::join!(cluster["a"].api("DELETE", &path, Value::Null), closed);
-    assert!(took < PROMISED, "the socket was closed after {took:?}");
+    let (_, elapsed) = tokio::join!(cluster["a"].api("DELETE", &path, Value::Null), closed);
+    assert!(
+        elapsed < PROPAGATION_LIMIT,
+        "the socket was closed after {elapsed:?}"
+    );
 }

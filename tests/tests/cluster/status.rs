@@ -5,15 +5,18 @@ use tidings_tests::node::API_KEY;
 use tidings_tests::{Cluster, RawHttp, RunningNode, eventually};
 
 /// What a node shows of its peer: in the API, as one line of the command, and in the metrics.
-async fn seen(by: &RunningNode, peer: &str) -> (Vec<Value>, Vec<String>, Vec<String>) {
-    let shown = by.cluster().await;
-    let peers = shown["peers"].as_array().cloned().unwrap_or_default();
-    let out = by.does(&["cluster", "status"], "");
+async fn peer_listings(
+    observer: &RunningNode,
+    peer: &str,
+) -> (Vec<Value>, Vec<String>, Vec<String>) {
+    let status = observer.cluster_status().await;
+    let peers = status["peers"].as_array().cloned().unwrap_or_default();
+    let out = observer.run_ok(&["cluster", "status"], "");
     let is_peer = |line: &&str| line.split_whitespace().next() == Some(peer);
     let rows = out.lines().filter(is_peer).map(str::to_owned).collect();
     let key = format!("Bearer {API_KEY}");
     let headers = [("Authorization", key.as_str())];
-    let metrics = RawHttp::once(by.private(), "GET", "/metrics", &headers, b"").await;
+    let metrics = RawHttp::once(observer.private(), "GET", "/metrics", &headers, b"").await;
     let alive = format!("tidings_cluster_peer_alive{{peer=\"{peer}\"}}");
     let series = metrics
         .text()
@@ -23,7 +26,7 @@ async fn seen(by: &RunningNode, peer: &str) -> (Vec<Value>, Vec<String>, Vec<Str
 }
 
 #[tokio::test]
-async fn a_node_is_one_row_however_often_it_was_started() {
+async fn restarted_node_is_listed_once() {
     let mut cluster = Cluster::of(["a", "b"]).start().await;
     let mut states = Vec::new();
     for dies in [true, false, true] {
@@ -31,8 +34,8 @@ async fn a_node_is_one_row_however_often_it_was_started() {
             true => cluster["b"].kill9(),
             false => assert!(cluster["b"].term().await.success()),
         }
-        cluster.seen("a", "b", false).await;
-        let (peers, rows, series) = seen(&cluster["a"], "b").await;
+        cluster.wait_for_peer_liveness("a", "b", false).await;
+        let (peers, rows, series) = peer_listings(&cluster["a"], "b").await;
         assert_eq!(
             (peers.len(), rows.len(), series.len()),
             (1, 1, 1),
@@ -46,8 +49,8 @@ async fn a_node_is_one_row_however_often_it_was_started() {
         assert_eq!([clients, rooms, in_step], ["-"; 3], "{rows:?}");
         states.push(state.to_owned());
         cluster["b"].start_again().await;
-        cluster.in_step().await;
-        let (peers, rows, series) = seen(&cluster["a"], "b").await;
+        cluster.wait_for_sync().await;
+        let (peers, rows, series) = peer_listings(&cluster["a"], "b").await;
         assert_eq!(
             (peers.len(), rows.len(), series.len()),
             (1, 1, 1),
@@ -69,13 +72,13 @@ async fn a_node_is_one_row_however_often_it_was_started() {
         .and_then(|node| node["id"].as_str())
         .expect("it is counted");
     assert!(cluster["b"].term().await.success());
-    cluster.seen("a", "b", false).await;
-    let mistyped = cluster["a"].does(&["cluster", "forget", "0123456789abcdef"], "");
+    cluster.wait_for_peer_liveness("a", "b", false).await;
+    let mistyped = cluster["a"].run_ok(&["cluster", "forget", "0123456789abcdef"], "");
     assert!(mistyped.contains("was not counted"), "{mistyped}");
-    cluster["a"].does(&["cluster", "forget", id], "");
+    cluster["a"].run_ok(&["cluster", "forget", id], "");
     eventually("it is forgotten", async || {
-        cluster["a"].cluster().await["peers"] == json!([])
+        cluster["a"].cluster_status().await["peers"] == json!([])
     })
     .await;
-    assert_eq!(seen(&cluster["a"], "b").await.2, [""; 0]);
+    assert_eq!(peer_listings(&cluster["a"], "b").await.2, [""; 0]);
 }

@@ -8,23 +8,23 @@ use tidings_tests::{
     trader::{Exchange, Trader},
 };
 
-use crate::trader_orders::{becomes, executed, market_with, noticed};
+use crate::trader_orders::{expect_fills, expect_notice, setup_with_cash, wait_for_state};
 
 /// A node, an exchange, and an executor without any account.
-async fn empty() -> (RunningNode, Exchange, Trader) {
+async fn start_without_accounts() -> (RunningNode, Exchange, Trader) {
     let (node, exchange) = tokio::join!(Node::new().start(), Exchange::start(&["--rate", "0"]));
-    exchange.price(100).await;
+    exchange.set_price(100).await;
     let trader = Trader::without_accounts(&node).await;
     (node, exchange, trader)
 }
 
 /// The request that adds ann's account at the exchange under a name.
-fn account(exchange: &Exchange, name: &str, more: Value) -> Value {
+fn account(exchange: &Exchange, name: &str, overrides: Value) -> Value {
     let mut account = json!({
         "name": name, "user": "ann", "broker": "alpaca", "url": exchange.url(), "key": "ann",
         "secret": "secret", "requestsPerMinute": 100_000,
     });
-    for (field, value) in more.as_object().into_iter().flatten() {
+    for (field, value) in overrides.as_object().into_iter().flatten() {
         account[field] = value.clone();
     }
     account
@@ -33,14 +33,17 @@ fn account(exchange: &Exchange, name: &str, more: Value) -> Value {
 /// Sends a request such as `POST halt`, and expects a status.
 async fn request(trader: &Trader, line: &str, body: Value, status: u16) -> Value {
     let (method, path) = line.split_once(' ').expect("a method and a path");
-    let response = trader.ask(method, path, &body).await.expect("it responds");
+    let response = trader
+        .request(method, path, &body)
+        .await
+        .expect("it responds");
     assert_eq!(response.0, status, "{line} {body}: {}", response.1);
     response.1
 }
 
 /// Waits until an account's state and reason, as `state: reason`, contain a text.
-async fn shows(trader: &Trader, name: &str, text: &str) {
-    let is_so = |all: &Value| {
+async fn wait_for_account_state(trader: &Trader, name: &str, text: &str) {
+    let has_state = |all: &Value| {
         let mut accounts = all.as_array().into_iter().flatten();
         let account = accounts.find(|it| it["name"] == name);
         account.is_some_and(|it| {
@@ -48,8 +51,8 @@ async fn shows(trader: &Trader, name: &str, text: &str) {
             format!("{}: {}", state.unwrap_or(""), reason.unwrap_or("")).contains(text)
         })
     };
-    let what = format!("{name} shows {text:?}");
-    trader.comes_to(&what, "accounts", is_so).await;
+    let description = format!("{name} shows {text:?}");
+    trader.wait_until(&description, "accounts", has_state).await;
 }
 
 async fn status_of(trader: &Trader, path: &str) -> u16 {
@@ -57,14 +60,14 @@ async fn status_of(trader: &Trader, path: &str) -> u16 {
     response.status
 }
 
-fn buy(id: &str) -> Value {
+fn buy_order(id: &str) -> Value {
     json!({"id": id, "symbol": "AAPL", "side": "buy", "type": "market", "quantity": 1, "validFor": 600})
 }
 
 #[tokio::test]
-async fn an_account_is_added_rekeyed_disconnected_and_removed() {
-    let (node, exchange, mut trader) = empty().await;
-    let mut ann = node.client_of("ann").await;
+async fn account_can_be_added_rekeyed_disconnected_and_removed() {
+    let (node, exchange, mut trader) = start_without_accounts().await;
+    let mut ann = node.connect_new_session("ann").await;
     ann.subscribe("trades", Value::Null).await;
     // The exchange keeps the first secret of a key.
     exchange.get("/v2/account").await;
@@ -79,14 +82,14 @@ async fn an_account_is_added_rekeyed_disconnected_and_removed() {
         409,
     )
     .await;
-    shows(&trader, "ann", "refuses the key").await;
+    wait_for_account_state(&trader, "ann", "refuses the key").await;
     assert_eq!(status_of(&trader, "/health/live").await, 200);
     assert_eq!(status_of(&trader, "/health").await, 503);
     let stored = fs::read_to_string(trader.data_dir().join("accounts/ann")).expect("it is stored");
     assert!(!stored.contains("mistyped") && !stored.contains("alpaca"));
 
     // An order that waited for the key goes out with the new one.
-    request(&trader, "POST accounts/ann/orders", buy("first"), 201).await;
+    request(&trader, "POST accounts/ann/orders", buy_order("first"), 201).await;
     request(
         &trader,
         "PATCH accounts/ann",
@@ -94,33 +97,36 @@ async fn an_account_is_added_rekeyed_disconnected_and_removed() {
         200,
     )
     .await;
-    executed(&mut ann, "first", 1.0).await;
-    trader.dies_and_returns().await;
-    let (is_done, said) = trader.command("order buy 6 AAPL --account ann");
-    assert!(!is_done && said.contains("order_shares is 5"), "{said}");
+    expect_fills(&mut ann, "first", 1.0).await;
+    trader.kill_and_restart().await;
+    let (succeeded, output) = trader.command("order buy 6 AAPL --account ann");
+    assert!(
+        !succeeded && output.contains("order_shares is 5"),
+        "{output}"
+    );
     trader.order("resting", "buy 2 AAPL --limit 90");
-    becomes(&trader, "resting", "working").await;
+    wait_for_state(&trader, "resting", "working").await;
 
-    let shown = request(&trader, "POST accounts/ann/disconnect", Value::Null, 200).await;
-    assert_eq!(shown["openOrders"][0]["id"], "resting", "{shown}");
-    trader.dies_and_returns().await;
-    shows(&trader, "ann", "disconnected").await;
+    let response = request(&trader, "POST accounts/ann/disconnect", Value::Null, 200).await;
+    assert_eq!(response["openOrders"][0]["id"], "resting", "{response}");
+    trader.kill_and_restart().await;
+    wait_for_account_state(&trader, "ann", "disconnected").await;
     assert_eq!(status_of(&trader, "/health").await, 200);
-    request(&trader, "POST accounts/ann/orders", buy("never"), 409).await;
+    request(&trader, "POST accounts/ann/orders", buy_order("never"), 409).await;
     request(&trader, "POST accounts/ann/flatten", Value::Null, 409).await;
     assert_eq!(
         trader.get("accounts/ann/trades").await["trades"][0]["orderId"],
         "first"
     );
-    exchange.price(80).await;
+    exchange.set_price(80).await;
     request(&trader, "PATCH accounts/ann", json!({"key": "ann"}), 400).await;
     let key = json!({"key": "ann", "secret": "secret"});
     request(&trader, "PATCH accounts/ann", key, 200).await;
-    executed(&mut ann, "resting", 2.0).await;
+    expect_fills(&mut ann, "resting", 2.0).await;
 
     request(&trader, "DELETE accounts/ann", Value::Null, 200).await;
-    request(&trader, "POST accounts/ann/orders", buy("never"), 404).await;
-    trader.dies_and_returns().await;
+    request(&trader, "POST accounts/ann/orders", buy_order("never"), 404).await;
+    trader.kill_and_restart().await;
     assert_eq!(trader.get("accounts").await, json!([]));
     let for_bob = account(&exchange, "ann", json!({"user": "bob"}));
     let refused = request(&trader, "POST accounts", for_bob, 409).await;
@@ -136,18 +142,24 @@ async fn an_account_is_added_rekeyed_disconnected_and_removed() {
 }
 
 #[tokio::test]
-async fn a_removed_account_sends_nothing_even_if_it_returns() {
-    let (_node, exchange, trader) = empty().await;
+async fn queued_orders_of_removed_account_are_not_sent_after_readding() {
+    let (_node, exchange, trader) = start_without_accounts().await;
     let new = account(&exchange, "ann", json!({}));
     // A halt also holds for accounts that come later.
-    trader.does("halt");
+    trader.run_ok("halt");
     request(&trader, "POST accounts", new.clone(), 201).await;
-    shows(&trader, "ann", "halted").await;
-    request(&trader, "POST accounts/ann/orders", buy("unsent"), 201).await;
+    wait_for_account_state(&trader, "ann", "halted").await;
+    request(
+        &trader,
+        "POST accounts/ann/orders",
+        buy_order("unsent"),
+        201,
+    )
+    .await;
     let removed = request(&trader, "DELETE accounts/ann", Value::Null, 200).await;
     assert_eq!(removed["openOrders"], json!([]));
     assert_eq!(removed["canceledOrders"], json!(["unsent"]));
-    trader.does("resume");
+    trader.run_ok("resume");
     request(&trader, "POST accounts", new, 201).await;
     trader.order("later", "buy 1 AAPL --wait 10");
     assert_eq!(trader.get("orders/unsent").await["state"], "canceled");
@@ -161,9 +173,9 @@ async fn a_removed_account_sends_nothing_even_if_it_returns() {
 }
 
 #[tokio::test]
-async fn requests_for_accounts_are_strict() {
-    let (_node, exchange, trader) = empty().await;
-    for wrong in [
+async fn invalid_account_requests_are_rejected() {
+    let (_node, exchange, trader) = start_without_accounts().await;
+    for invalid in [
         json!({"name": "../ann"}),
         json!({"name": ""}),
         json!({"name": "a".repeat(65)}),
@@ -181,7 +193,7 @@ async fn requests_for_accounts_are_strict() {
         request(
             &trader,
             "POST accounts",
-            account(&exchange, "ann", wrong),
+            account(&exchange, "ann", invalid),
             400,
         )
         .await;
@@ -194,13 +206,13 @@ async fn requests_for_accounts_are_strict() {
         201,
     )
     .await;
-    for wrong in [
+    for invalid in [
         json!({"url": "http://127.0.0.1:1"}),
         json!({"user": "bob"}),
         json!({"limits": null}),
         json!({"limits": {"dayLoss": -1}}),
     ] {
-        request(&trader, "PATCH accounts/ann", wrong, 400).await;
+        request(&trader, "PATCH accounts/ann", invalid, 400).await;
     }
     request(
         &trader,
@@ -211,57 +223,57 @@ async fn requests_for_accounts_are_strict() {
     .await;
     request(&trader, "DELETE accounts/bob", Value::Null, 404).await;
     trader.add_settings("[accounts.ann]\nbroker = 'ibkr'");
-    let (is_done, said) = trader.command("reload");
+    let (succeeded, output) = trader.command("reload");
     assert!(
-        !is_done && said.contains("also added through the API"),
-        "{said}"
+        !succeeded && output.contains("also added through the API"),
+        "{output}"
     );
 }
 
 #[tokio::test]
-async fn the_commands_manage_accounts() {
-    let (_node, exchange, trader) = empty().await;
+async fn cli_manages_accounts() {
+    let (_node, exchange, trader) = start_without_accounts().await;
     exchange.get("/v2/account").await;
     let secret = trader.data_dir().join("secret.txt");
     let key = format!("--key ann --secret-file {}", secret.display());
     fs::write(&secret, "wrong\n").expect("it can be written");
     let url = exchange.url();
-    trader.does(&format!(
+    trader.run_ok(&format!(
         "account add ann --broker alpaca --url {url} {key}"
     ));
-    shows(&trader, "ann", "refuses the key").await;
+    wait_for_account_state(&trader, "ann", "refuses the key").await;
     // One user's key does not fail the check.
-    assert!(trader.does("check").contains("account ann: NOT GOOD"));
+    assert!(trader.run_ok("check").contains("account ann: NOT GOOD"));
     fs::write(&secret, "secret\n").expect("it can be written");
-    trader.does(&format!("account rekey ann {key}"));
+    trader.run_ok(&format!("account rekey ann {key}"));
     trader.order("resting", "buy 2 AAPL --limit 90");
-    becomes(&trader, "resting", "working").await;
+    wait_for_state(&trader, "resting", "working").await;
     assert_eq!(
-        trader.does("account list"),
+        trader.run_ok("account list"),
         "ann  user ann, alpaca, paper: ok\n"
     );
-    trader.does("account disconnect ann");
-    let said = trader.does("account remove ann");
-    assert!(said.contains("stays at the broker: resting"), "{said}");
+    trader.run_ok("account disconnect ann");
+    let output = trader.run_ok("account remove ann");
+    assert!(output.contains("stays at the broker: resting"), "{output}");
 }
 
 #[tokio::test]
-async fn a_reload_applies_new_keys_and_removals() {
-    let (_node, exchange, trader, mut ann) = market_with("100000").await;
+async fn reload_applies_new_keys_and_removed_accounts() {
+    let (_node, exchange, trader, mut ann) = setup_with_cash("100000").await;
     trader.order("resting", "buy 2 AAPL --limit 90");
-    becomes(&trader, "resting", "working").await;
+    wait_for_state(&trader, "resting", "working").await;
     let refused = request(&trader, "DELETE accounts/ann", Value::Null, 409).await;
     assert_eq!(refused["error"]["code"], "in_settings");
     trader.edit_settings(|text| text.replace("secret = 'secret'", "secret = 'wrong'"));
-    assert_eq!(trader.does("reload"), "taken over: accounts.ann\n");
-    shows(&trader, "ann", "refuses the key").await;
-    exchange.price(80).await;
+    assert_eq!(trader.run_ok("reload"), "taken over: accounts.ann\n");
+    wait_for_account_state(&trader, "ann", "refuses the key").await;
+    exchange.set_price(80).await;
     trader.edit_settings(|text| text.replace("secret = 'wrong'", "secret = 'secret'"));
-    trader.does("reload");
-    executed(&mut ann, "resting", 2.0).await;
+    trader.run_ok("reload");
+    expect_fills(&mut ann, "resting", 2.0).await;
     trader.edit_settings(|text| text[..text.find("[accounts.ann]").expect("ann")].to_owned());
-    assert_eq!(trader.does("reload"), "taken over: accounts.ann\n");
-    request(&trader, "POST accounts/ann/orders", buy("never"), 404).await;
+    assert_eq!(trader.run_ok("reload"), "taken over: accounts.ann\n");
+    request(&trader, "POST accounts/ann/orders", buy_order("never"), 404).await;
     assert_eq!(
         fs::read(trader.data_dir().join("user-ann")).ok(),
         Some(b"ann".to_vec())
@@ -271,9 +283,9 @@ async fn a_reload_applies_new_keys_and_removals() {
 /// The parameters, the token request and the stream's message are those of
 /// docs.alpaca.markets/docs/using-oauth2-and-trading-api.
 #[tokio::test]
-async fn a_user_logs_in_at_alpaca_and_revokes_it() {
-    let (node, exchange, mut trader) = empty().await;
-    let mut ann = node.client_of("ann").await;
+async fn alpaca_oauth_login_and_revocation() {
+    let (node, exchange, mut trader) = start_without_accounts().await;
+    let mut ann = node.connect_new_session("ann").await;
     ann.subscribe("trades", Value::Null).await;
     let application = json!({"oauth": true, "key": "client", "secret": "known"});
     request(
@@ -283,9 +295,9 @@ async fn a_user_logs_in_at_alpaca_and_revokes_it() {
         201,
     )
     .await;
-    shows(&trader, "ann", "nobody has logged in").await;
-    let begun = request(&trader, "POST accounts/ann/login", Value::Null, 200).await;
-    let url = begun["url"].as_str().expect("an address");
+    wait_for_account_state(&trader, "ann", "nobody has logged in").await;
+    let login = request(&trader, "POST accounts/ann/login", Value::Null, 200).await;
+    let url = login["url"].as_str().expect("an address");
     for part in [
         "/oauth/authorize?client_id=client&",
         "response_type=code",
@@ -295,24 +307,27 @@ async fn a_user_logs_in_at_alpaca_and_revokes_it() {
         assert!(url.contains(part), "{url}");
     }
     assert_eq!(trader.log_in(&exchange, "deny").await.0, 403);
-    let (status, shown) = trader.log_in(&exchange, "allow").await;
-    assert!(status == 200 && shown["loginEnds"].is_null(), "{shown}");
-    trader.dies_and_returns().await;
+    let (status, response) = trader.log_in(&exchange, "allow").await;
+    assert!(
+        status == 200 && response["loginEnds"].is_null(),
+        "{response}"
+    );
+    trader.kill_and_restart().await;
     trader.order("first", "buy 2 AAPL");
-    executed(&mut ann, "first", 2.0).await;
+    expect_fills(&mut ann, "first", 2.0).await;
 
     exchange
-        .ask("DELETE", "/exchange/tokens", Value::Null)
+        .request("DELETE", "/exchange/tokens", Value::Null)
         .await;
     trader.order("second", "buy 1 AAPL");
-    shows(&trader, "ann", "log in again").await;
-    noticed(&mut ann, "login").await;
+    wait_for_account_state(&trader, "ann", "log in again").await;
+    expect_notice(&mut ann, "login").await;
     assert_eq!(trader.log_in(&exchange, "allow").await.0, 200);
-    executed(&mut ann, "second", 1.0).await;
+    expect_fills(&mut ann, "second", 1.0).await;
 
     request(&trader, "POST accounts/ann/disconnect", Value::Null, 200).await;
-    trader.dies_and_returns().await;
-    shows(&trader, "ann", "disconnected").await;
+    trader.kill_and_restart().await;
+    wait_for_account_state(&trader, "ann", "disconnected").await;
     assert_eq!(
         fs::read(trader.data_dir().join("login-ann")).ok(),
         Some(vec![])
@@ -322,20 +337,20 @@ async fn a_user_logs_in_at_alpaca_and_revokes_it() {
     request(&trader, "POST accounts/ann/flatten", Value::Null, 409).await;
     assert_eq!(trader.log_in(&exchange, "allow").await.0, 200);
     trader.order("third", "buy 3 AAPL");
-    executed(&mut ann, "third", 3.0).await;
+    expect_fills(&mut ann, "third", 3.0).await;
 }
 
 #[tokio::test]
-async fn the_key_of_another_account_cancels_nothing_there() {
-    let (_node, exchange, trader) = empty().await;
+async fn key_of_wrong_account_cancels_no_orders() {
+    let (_node, exchange, trader) = start_without_accounts().await;
     let other = account(&exchange, "bob", json!({"key": "bob"}));
     request(&trader, "POST accounts", other, 201).await;
-    shows(&trader, "bob", "ok").await;
+    wait_for_account_state(&trader, "bob", "ok").await;
     let stop = json!({"symbol": "AAPL", "qty": "1", "side": "buy", "type": "limit", "limit_price": "90", "time_in_force": "gtc"});
-    exchange.ask("POST", "/v2/orders", stop).await;
-    let key_of_ann = json!({"key": "ann", "secret": "secret"});
-    request(&trader, "PATCH accounts/bob", key_of_ann, 200).await;
-    shows(&trader, "bob", "wrong").await;
+    exchange.request("POST", "/v2/orders", stop).await;
+    let anns_key = json!({"key": "ann", "secret": "secret"});
+    request(&trader, "PATCH accounts/bob", anns_key, 200).await;
+    wait_for_account_state(&trader, "bob", "wrong").await;
     let refused = request(&trader, "POST accounts/bob/flatten", Value::Null, 409).await;
     assert_eq!(refused["error"]["code"], "wrong_account");
     request(&trader, "POST halt", json!({"cancel": true}), 200).await;
@@ -344,15 +359,15 @@ async fn the_key_of_another_account_cancels_nothing_there() {
 
     let numbered = account(&exchange, "ann", json!({"number": "PA999"}));
     request(&trader, "POST accounts", numbered, 201).await;
-    shows(&trader, "ann", "wrong: its number is PA999").await;
+    wait_for_account_state(&trader, "ann", "wrong: its number is PA999").await;
 }
 
 #[tokio::test]
-async fn the_limit_of_open_files_is_raised() {
-    let (_node, _exchange, mut trader) = empty().await;
+async fn trader_raises_open_file_limit() {
+    let (_node, _exchange, mut trader) = start_without_accounts().await;
     trader.kill();
     trader
-        .start_through(&["prlimit", "--nofile=100:1000"])
+        .start_with_wrapper(&["prlimit", "--nofile=100:1000"])
         .await;
     eventually("the soft limit is the hard one", async || {
         let limits = fs::read_to_string(format!("/proc/{}/limits", trader.pid())).expect("it runs");
@@ -363,9 +378,9 @@ async fn the_limit_of_open_files_is_raised() {
 }
 
 #[tokio::test]
-async fn an_integer_is_an_id_and_a_large_body_gets_413() {
-    let (_node, _exchange, trader, _ann) = market_with("100000").await;
-    let mut order = buy("");
+async fn integer_id_is_accepted_and_large_body_gets_413() {
+    let (_node, _exchange, trader, _ann) = setup_with_cash("100000").await;
+    let mut order = buy_order("");
     order["id"] = json!(42);
     assert_eq!(
         request(&trader, "POST accounts/ann/orders", order, 201).await["id"],

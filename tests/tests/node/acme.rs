@@ -6,35 +6,35 @@ use std::os::unix::fs::PermissionsExt;
 use serde_json::{Value, json};
 use tidings_tests::pebble::directory;
 use tidings_tests::port;
-use tidings_tests::{Certificate, Node, Pebble, RawHttp, RunningNode, Trust, eventually};
+use tidings_tests::{Certificate, Node, Pebble, RawHttp, RunningNode, TlsClient, eventually};
 
 const DAY: u64 = 86_400;
 
 /// A node that gets its certificate from this CA.
-pub(crate) fn asking(node: Node, directory: &str, authority: &str) -> Node {
+pub(crate) fn with_acme(node: Node, directory: &str, ca_file: &str) -> Node {
     node.config("acme.domains", json!(["localhost"]))
         .config("acme.contact", json!(["ops@tidings.example"]))
         .config("acme.directory", directory)
         .config("acme.terms_agreed", true)
-        .config("acme.ca", authority)
+        .config("acme.ca", ca_file)
 }
 
 /// The same with its public listener where the CA will look for it.
-fn at(port: u16, pebble: &Pebble) -> Node {
-    asking(Node::new(), &pebble.directory(), &pebble.authority())
+fn acme_node(port: u16, pebble: &Pebble) -> Node {
+    with_acme(Node::new(), &pebble.directory(), &pebble.ca_file())
         .config("listen.public", format!("127.0.0.1:{port}"))
 }
 
 /// The certificate that a client sees, if it trusts it.
-pub(crate) async fn leaf(trust: &Trust, node: &RunningNode) -> Option<Vec<u8>> {
+pub(crate) async fn leaf_cert(trust: &TlsClient, node: &RunningNode) -> Option<Vec<u8>> {
     let connected = trust.connect(node.public()).await;
-    connected.ok().map(|(_, leaf)| leaf)
+    connected.ok().map(|(_, leaf_cert)| leaf_cert)
 }
 
 /// Waits until the node has a certificate that clients trust.
-pub(crate) async fn is_trusted(trust: &Trust, node: &RunningNode) {
+pub(crate) async fn wait_until_trusted(trust: &TlsClient, node: &RunningNode) {
     eventually("clients trust it", async || {
-        leaf(trust, node).await.is_some()
+        leaf_cert(trust, node).await.is_some()
     })
     .await;
 }
@@ -44,67 +44,69 @@ pub(crate) async fn has_metric(node: &RunningNode, line: &str) -> bool {
 }
 
 /// Waits until the page of metrics has this line.
-pub(crate) async fn comes_to_metric(node: &RunningNode, line: &str) {
+pub(crate) async fn wait_for_metric(node: &RunningNode, line: &str) {
     eventually(line, async || has_metric(node, line).await).await;
 }
 
 /// What detailed health says of the certificate.
-pub(crate) async fn certificate(node: &RunningNode) -> Value {
+pub(crate) async fn certificate_health(node: &RunningNode) -> Value {
     let mut health = node.health().await;
     health["certificate"].take()
 }
 
 #[tokio::test]
-async fn is_issued_and_kept_over_a_restart() {
+async fn certificate_is_issued_and_reused_after_restart() {
     let port = port::free();
     let pebble = Pebble::start(port, 90 * DAY).await;
-    let mut node = at(port, &pebble).start().await;
+    let mut node = acme_node(port, &pebble).start().await;
     let trust = pebble.trust().await;
-    is_trusted(&trust, &node).await;
+    wait_until_trusted(&trust, &node).await;
     let (stream, first) = trust.connect(node.public()).await.expect("it is trusted");
-    let mut http = RawHttp::over(stream, "localhost");
+    let mut http = RawHttp::from_stream(stream, "localhost");
     let health = http.request("GET", "/health", &[], b"").await;
     assert_eq!(health.json(), json!({"status": "ok"}));
-    comes_to_metric(&node, "tidings_acme_attempts_total{outcome=\"issued\"} 1").await;
-    let said = certificate(&node).await;
-    assert_eq!(said["acme"]["status"], "ok", "{said}");
-    assert_eq!(said["acme"]["domains"], json!(["localhost"]), "{said}");
-    let renewal = said["acme"]["next"].as_str().expect("there is a next time");
-    let expires = said["expires"].as_str().expect("it ends");
-    assert!(renewal < expires, "{said}");
+    wait_for_metric(&node, "tidings_acme_attempts_total{outcome=\"issued\"} 1").await;
+    let output = certificate_health(&node).await;
+    assert_eq!(output["acme"]["status"], "ok", "{output}");
+    assert_eq!(output["acme"]["domains"], json!(["localhost"]), "{output}");
+    let renewal = output["acme"]["next"]
+        .as_str()
+        .expect("there is a next time");
+    let expires = output["expires"].as_str().expect("it ends");
+    assert!(renewal < expires, "{output}");
 
-    let folder = node.data_dir().join("acme");
+    let dir = node.data_dir().join("acme");
     let mode = |path: &std::path::Path| {
-        let about = fs::metadata(path).expect("it is there");
-        about.permissions().mode() & 0o777
+        let metadata = fs::metadata(path).expect("it is there");
+        metadata.permissions().mode() & 0o777
     };
-    assert_eq!(mode(&folder), 0o700);
+    assert_eq!(mode(&dir), 0o700);
     for name in ["account.json", "certificate.pem", "tries.json"] {
-        assert_eq!(mode(&folder.join(name)), 0o600, "{name}");
+        assert_eq!(mode(&dir.join(name)), 0o600, "{name}");
     }
     node.restart().await;
     // At once: it was not asked for again.
     let first = Some(first);
-    assert_eq!(leaf(&trust, &node).await, first);
+    assert_eq!(leaf_cert(&trust, &node).await, first);
     assert!(has_metric(&node, "tidings_acme_attempts_total{outcome=\"issued\"} 0").await);
     assert_eq!(node.log().matches("asking the CA").count(), 1);
     assert_eq!(pebble.log().matches("There are now 1 accounts").count(), 1);
 
     // Its key was stolen, say.
-    let (status, said, _) = node.command(&["certificate", "renew"], "");
+    let (status, output, _) = node.command(&["certificate", "renew"], "");
     assert!(
-        status.success() && said.contains("the CA is asked"),
-        "{said}"
+        status.success() && output.contains("the CA is asked"),
+        "{output}"
     );
     eventually("another one is shown", async || {
-        let shown = leaf(&trust, &node).await;
-        shown.is_some() && shown != first
+        let current = leaf_cert(&trust, &node).await;
+        current.is_some() && current != first
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_node_without_a_ca_has_nothing_to_renew() {
+async fn renew_command_fails_without_acme() {
     let node = Node::new().start().await;
     let (status, _, error) = node.command(&["certificate", "renew"], "");
     assert!(!status.success());
@@ -112,14 +114,14 @@ async fn a_node_without_a_ca_has_nothing_to_renew() {
 }
 
 #[tokio::test]
-async fn a_ca_that_serves_its_customers_alone_is_given_the_binding() {
+async fn external_account_binding_is_sent_to_ca() {
     const KEY: &str = "c2l4dGVlbiBieXRlcyBvciBtb3JlLCBrZXB0IHNlY3JldA";
     let port = port::free();
-    let pebble = Pebble::of_customer(port, ("customer-7", KEY)).await;
-    let refused = at(port, &pebble).start().await;
-    comes_to_metric(&refused, "tidings_acme_failures 1").await;
+    let pebble = Pebble::with_external_account(port, ("customer-7", KEY)).await;
+    let refused = acme_node(port, &pebble).start().await;
+    wait_for_metric(&refused, "tidings_acme_failures 1").await;
     drop(refused);
-    let node = at(port, &pebble).config("acme.eab_kid", "customer-7");
+    let node = acme_node(port, &pebble).config("acme.eab_kid", "customer-7");
     let (status, _, error) = node.command(&["check"], "");
     assert_eq!(status.code(), Some(64));
     assert!(error.contains("eab_hmac_key go together"), "{error}");
@@ -127,119 +129,125 @@ async fn a_ca_that_serves_its_customers_alone_is_given_the_binding() {
     let key = format!("{KEY}==");
     let node = node.config("acme.eab_hmac_key", key).start().await;
     let trust = pebble.trust().await;
-    is_trusted(&trust, &node).await;
+    wait_until_trusted(&trust, &node).await;
 }
 
 #[tokio::test]
-async fn is_renewed_under_connected_clients() {
+async fn renewal_keeps_existing_connections() {
     let port = port::free();
     let pebble = Pebble::start(port, 9).await;
-    let node = at(port, &pebble).start().await;
+    let node = acme_node(port, &pebble).start().await;
     let trust = pebble.trust().await;
-    is_trusted(&trust, &node).await;
+    wait_until_trusted(&trust, &node).await;
     let (stream, first) = trust.connect(node.public()).await.expect("it is trusted");
-    let mut held = RawHttp::over(stream, "localhost");
+    let mut connection = RawHttp::from_stream(stream, "localhost");
     eventually("another one is shown", async || {
-        leaf(&trust, &node).await.is_some_and(|leaf| leaf != first)
+        leaf_cert(&trust, &node)
+            .await
+            .is_some_and(|leaf_cert| leaf_cert != first)
     })
     .await;
-    assert_eq!(held.request("GET", "/health", &[], b"").await.status, 200);
+    assert_eq!(
+        connection.request("GET", "/health", &[], b"").await.status,
+        200
+    );
     // By the same account.
     assert!(!pebble.log().contains("There are now 2 accounts"));
 }
 
 #[tokio::test]
-async fn a_ca_that_fails_leaves_the_old_certificate_and_is_told() {
-    let old = Certificate::of_days(80, 10);
-    let gone = directory(1);
+async fn ca_failure_keeps_old_certificate_and_is_reported() {
+    let old = Certificate::valid_for_days(80, 10);
+    let unreachable_url = directory(1);
     let node = Node::new();
-    let authority = node.file("authority.pem", &old.authority);
-    let folder = node.data_dir().join("acme");
-    fs::create_dir_all(&folder).expect("the data folder can be made");
-    let kept = format!("Issued by {gone}\n{}{}", old.chain, old.key);
-    fs::write(folder.join("certificate.pem"), kept).expect("it can be written");
-    let node = asking(node, &gone, &authority).start().await;
+    let ca_file = node.file("authority.pem", &old.ca_pem);
+    let dir = node.data_dir().join("acme");
+    fs::create_dir_all(&dir).expect("the data folder can be made");
+    let pem = format!("Issued by {unreachable_url}\n{}{}", old.chain, old.key);
+    fs::write(dir.join("certificate.pem"), pem).expect("it can be written");
+    let node = with_acme(node, &unreachable_url, &ca_file).start().await;
     old.connect(node.public()).await;
-    comes_to_metric(&node, "tidings_acme_attempts_total{outcome=\"failed\"} 1").await;
+    wait_for_metric(&node, "tidings_acme_attempts_total{outcome=\"failed\"} 1").await;
     assert!(node.log().contains("no certificate from the CA"));
-    let said = certificate(&node).await;
-    assert_eq!(said["acme"]["status"], "failing", "{said}");
-    let message = said["acme"]["message"].as_str().expect("it says why");
-    assert!(message.contains("the CA at localhost"), "{said}");
+    let cert = certificate_health(&node).await;
+    assert_eq!(cert["acme"]["status"], "failing", "{cert}");
+    let message = cert["acme"]["message"].as_str().expect("it says why");
+    assert!(message.contains("the CA at localhost"), "{cert}");
     old.connect(node.public()).await;
     let health = node.get("/health").await;
     assert_eq!(health["status"], "ok");
 }
 
 #[tokio::test]
-async fn without_one_clients_are_refused_until_the_ca_is_there() {
+async fn clients_are_rejected_until_first_certificate_is_issued() {
     let (port, ca) = (port::free(), port::free());
     let node = Node::new();
     // It is not known yet by whom the CA will be known.
-    let authority = node.file("authority.pem", &Certificate::new().authority);
-    let node = asking(node, &directory(ca), &authority)
+    let ca_file = node.file("authority.pem", &Certificate::new().ca_pem);
+    let node = with_acme(node, &directory(ca), &ca_file)
         .config("listen.public", format!("127.0.0.1:{port}"))
         .start()
         .await;
-    comes_to_metric(&node, "tidings_acme_failures 1").await;
+    wait_for_metric(&node, "tidings_acme_failures 1").await;
     let pebble = Pebble::start_on(ca, port, 90 * DAY).await;
     let trust = pebble.trust().await;
-    assert_eq!(leaf(&trust, &node).await, None);
+    assert_eq!(leaf_cert(&trust, &node).await, None);
     let health = node.get("/health").await;
     assert_eq!(health["status"], "degraded");
 
-    let known = fs::read_to_string(pebble.authority()).expect("it can be read");
-    node.replace_file("authority.pem", &known);
+    let ca_pem = fs::read_to_string(pebble.ca_file()).expect("it can be read");
+    node.replace_file("authority.pem", &ca_pem);
     // An operator need not wait for the next attempt.
-    let (status, said) = node.reload();
-    assert!(status.success(), "{said}");
-    is_trusted(&trust, &node).await;
+    let (status, output) = node.reload();
+    assert!(status.success(), "{output}");
+    wait_until_trusted(&trust, &node).await;
     let health = node.get("/health").await;
     assert_eq!(health["status"], "ok");
 }
 
 #[tokio::test]
-async fn a_domain_that_leads_elsewhere_is_told_and_restarts_do_not_hammer_the_ca() {
-    let (port, elsewhere) = (port::free(), port::free());
-    let pebble = Pebble::start(elsewhere, 90 * DAY).await;
-    let mut node = at(port, &pebble).start().await;
-    let failed = async |node: &RunningNode, count: u32| {
-        comes_to_metric(node, &format!("tidings_acme_failures {count}")).await;
+async fn failed_challenge_is_reported_and_backoff_survives_restart() {
+    let (port, other_port) = (port::free(), port::free());
+    let pebble = Pebble::start(other_port, 90 * DAY).await;
+    let mut node = acme_node(port, &pebble).start().await;
+    let wait_for_failures = async |node: &RunningNode, count: u32| {
+        wait_for_metric(node, &format!("tidings_acme_failures {count}")).await;
     };
-    failed(&node, 1).await;
-    let said = certificate(&node).await;
-    let message = said["acme"]["message"].as_str().expect("it says why");
-    assert!(message.contains("localhost leads here"), "{said}");
+    wait_for_failures(&node, 1).await;
+    let cert = certificate_health(&node).await;
+    let message = cert["acme"]["message"].as_str().expect("it says why");
+    assert!(message.contains("localhost leads here"), "{cert}");
     node.restart().await;
-    failed(&node, 1).await;
+    wait_for_failures(&node, 1).await;
     assert_eq!(node.log().matches("asking the CA").count(), 1);
 }
 
 /// A restart would ask again at once, and the next one too.
 #[tokio::test]
-async fn a_ca_is_not_asked_by_a_node_that_cannot_count_its_attempts() {
+async fn ca_is_not_contacted_if_attempts_cannot_be_persisted() {
     let node = Node::new();
-    let authority = node.file("authority.pem", &Certificate::new().authority);
-    let folder = node.data_dir();
-    fs::create_dir_all(&folder).expect("the data folder can be made");
-    fs::write(folder.join("acme"), "no folder").expect("it can be written");
-    let node = asking(node, &directory(1), &authority).start().await;
+    let ca_file = node.file("authority.pem", &Certificate::new().ca_pem);
+    let dir = node.data_dir();
+    fs::create_dir_all(&dir).expect("the data folder can be made");
+    fs::write(dir.join("acme"), "no folder").expect("it can be written");
+    let node = with_acme(node, &directory(1), &ca_file).start().await;
     eventually("it says so", async || {
         node.log().contains("attempts cannot be counted")
     })
     .await;
     assert!(!node.log().contains("asking the CA"), "{}", node.log());
-    let said = certificate(&node).await;
-    assert_eq!(said["acme"]["status"], "failing", "{said}");
+    let cert = certificate_health(&node).await;
+    assert_eq!(cert["acme"]["status"], "failing", "{cert}");
 }
 
 #[tokio::test]
-async fn nothing_is_started_with_a_file_that_names_no_authority() {
-    const NONE: &str = "-----BEGIN CERTIFICATE-----\naGVsbG8=\n-----END CERTIFICATE-----\n";
+async fn invalid_ca_file_prevents_startup() {
+    const INVALID_CERT_PEM: &str =
+        "-----BEGIN CERTIFICATE-----\naGVsbG8=\n-----END CERTIFICATE-----\n";
     let node = Node::new();
     let file = |name: &str, text: &str| node.file(name, text);
     let empty = file("empty.pem", "no certificate");
-    let none = file("none.pem", NONE);
+    let invalid = file("none.pem", INVALID_CERT_PEM);
     let pipe = format!("{}.pipe", empty.trim_end_matches(".pem"));
     rustix::fs::mknodat(
         rustix::fs::CWD,
@@ -249,17 +257,20 @@ async fn nothing_is_started_with_a_file_that_names_no_authority() {
         0,
     )
     .expect("a pipe can be made");
-    for (file, why) in [
+    for (file, expected) in [
         (empty, "no certificate in it"),
-        (none, "a certificate in it is none"),
+        (invalid, "a certificate in it is none"),
         // Nobody writes into it: whoever reads it waits for ever.
         (pipe, "must be a PEM file"),
     ] {
-        let node = asking(Node::new(), &directory(1), &file);
+        let node = with_acme(Node::new(), &directory(1), &file);
         for args in ["check", "serve"] {
             let (status, _, error) = node.command(&[args], "");
             assert_eq!(status.code(), Some(64), "{args}: {error}");
-            assert!(error.contains("acme.ca") && error.contains(why), "{error}");
+            assert!(
+                error.contains("acme.ca") && error.contains(expected),
+                "{error}"
+            );
         }
     }
 }

@@ -7,136 +7,142 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use serde_json::{Value, json};
-use tidings_tests::quirky_ca::Asked;
-use tidings_tests::{Node, OddCa, RunningNode, Said, eventually, port};
+use tidings_tests::quirky_ca::CaRequest;
+use tidings_tests::{CaResponse, Node, QuirkyCa, RunningNode, eventually, port};
 
-use crate::acme::{asking, certificate, has_metric, is_trusted, leaf};
+use crate::acme::{certificate_health, has_metric, leaf_cert, wait_until_trusted, with_acme};
 
 /// Where Pebble takes orders, shows them, is asked to issue, and has certificates.
-const NEW: &str = "/order-plz";
-const ORDER: &str = "/my-order/";
-const FINALIZE: &str = "/finalize-order/";
-const CERTIFICATE: &str = "/certZ/";
+const NEW_ORDER_PATH: &str = "/order-plz";
+const ORDER_PATH: &str = "/my-order/";
+const FINALIZE_PATH: &str = "/finalize-order/";
+const CERTIFICATE_PATH: &str = "/certZ/";
 
 /// A node that this CA can look at.
-fn at(port: u16, ca: &OddCa) -> Node {
-    asking(Node::new(), &ca.directory(), &ca.authority())
+fn acme_node(port: u16, ca: &QuirkyCa) -> Node {
+    with_acme(Node::new(), &ca.directory(), &ca.ca_file())
         .config("listen.public", format!("127.0.0.1:{port}"))
 }
 
 /// Whether the CA has taken an order. It refuses some nonces on purpose, and is then asked once more.
-fn is_taken(asked: &Asked, said: &Said) -> bool {
-    asked.path == NEW && said.status == 201
+fn is_order_accepted(request: &CaRequest, response: &CaResponse) -> bool {
+    request.path == NEW_ORDER_PATH && response.status == 201
 }
 
 /// What of the certificate `tidings doctor` says.
-fn doctor(node: &RunningNode) -> String {
-    let (_, said, _) = node.command(&["doctor"], "");
-    let is_about_it = |line: &&str| line.split_whitespace().nth(1) == Some("certificate");
-    let line = said.lines().find(is_about_it);
+fn doctor_certificate_line(node: &RunningNode) -> String {
+    let (_, output, _) = node.command(&["doctor"], "");
+    let is_certificate_line = |line: &&str| line.split_whitespace().nth(1) == Some("certificate");
+    let line = output.lines().find(is_certificate_line);
     line.expect("it looks at it").to_owned()
 }
 
 /// Company CAs have people look at orders, and some issue in batches: RFC 8555, section 7.4, has such
 /// an order "processing".
 #[tokio::test]
-async fn an_order_that_takes_long_is_followed_over_restarts() {
+async fn slow_order_is_resumed_after_restart() {
     let port = port::free();
-    let (orders, issues) = (
+    let (orders, may_issue) = (
         Arc::new(AtomicUsize::new(0)),
         Arc::new(AtomicBool::new(false)),
     );
-    let (counted, issued) = (orders.clone(), issues.clone());
-    let slow = move |asked: &Asked, said: &mut Said| {
-        counted.fetch_add(is_taken(asked, said).into(), Relaxed);
-        let is_order = asked.path.starts_with(ORDER) || asked.path.starts_with(FINALIZE);
+    let (order_count, issued) = (orders.clone(), may_issue.clone());
+    let delay_issuance = move |request: &CaRequest, report: &mut CaResponse| {
+        order_count.fetch_add(is_order_accepted(request, report).into(), Relaxed);
+        let is_order =
+            request.path.starts_with(ORDER_PATH) || request.path.starts_with(FINALIZE_PATH);
         if is_order && !issued.load(Relaxed) {
-            said.change(|order| {
+            report.edit_json(|order| {
                 if order["status"] == "valid" {
                     order["status"] = json!("processing");
                     order["certificate"].take();
                 }
             });
-            said.set("retry-after", "1");
+            report.set_header("retry-after", "1");
         }
     };
-    let ca = OddCa::start(port, |_| None, slow).await;
-    let mut node = at(port, &ca).start().await;
+    let ca = QuirkyCa::start(port, |_| None, delay_issuance).await;
+    let mut node = acme_node(port, &ca).start().await;
     let waits = async |node: &RunningNode| {
         eventually("it waits for the CA", async || {
-            let said = certificate(node).await;
-            let waits = said["acme"]["waitsFor"].as_str().unwrap_or_default();
+            let report = certificate_health(node).await;
+            let waits = report["acme"]["waitsFor"].as_str().unwrap_or_default();
             waits.starts_with("the CA to issue the certificate")
         })
         .await;
     };
     waits(&node).await;
-    let said = certificate(&node).await;
-    assert_eq!(said["acme"]["status"], "ok", "{said}");
-    let said = doctor(&node);
+    let report = certificate_health(&node).await;
+    assert_eq!(report["acme"]["status"], "ok", "{report}");
+    let report = doctor_certificate_line(&node);
     assert!(
-        said.contains("none yet: the node waits for the CA"),
-        "{said}"
+        report.contains("none yet: the node waits for the CA"),
+        "{report}"
     );
-    let kept = node.data_dir().join("acme/order.json");
-    let about = fs::metadata(&kept).expect("the order is kept");
-    assert_eq!(about.permissions().mode() & 0o777, 0o600);
+    let order_file = node.data_dir().join("acme/order.json");
+    let metadata = fs::metadata(&order_file).expect("the order is kept");
+    assert_eq!(metadata.permissions().mode() & 0o777, 0o600);
     let file = node.data_dir().with_extension("backup");
     let file = file.to_str().expect("a path in UTF-8");
-    node.does(&["backup", file], "");
+    node.run_ok(&["backup", file], "");
     let restored = Node::new();
-    restored.does(&["restore", file], "");
+    restored.run_ok(&["restore", file], "");
     let restored = fs::read(restored.data_dir().join("acme/order.json"));
-    let order = fs::read(&kept).expect("the order is kept");
+    let order = fs::read(&order_file).expect("the order is kept");
     assert_eq!(restored.expect("a backup has it"), order);
 
     node.restart().await;
     waits(&node).await;
-    issues.store(true, Relaxed);
+    may_issue.store(true, Relaxed);
     let trust = ca.trust().await;
-    is_trusted(&trust, &node).await;
+    wait_until_trusted(&trust, &node).await;
     assert_eq!(orders.load(Relaxed), 1);
-    assert!(!kept.exists());
-    let said = certificate(&node).await;
-    assert_eq!(said["acme"]["waitsFor"], Value::Null, "{said}");
+    assert!(!order_file.exists());
+    let report = certificate_health(&node).await;
+    assert_eq!(report["acme"]["waitsFor"], Value::Null, "{report}");
     assert!(has_metric(&node, "tidings_acme_failures 0").await);
 }
 
 /// RFC 8555, section 7.4: the order's state says what to do after `orderNotReady`. What stands in front
 /// of a CA answers 503 with a page for people.
 #[tokio::test]
-async fn failures_that_pass_cost_no_other_order() {
+async fn transient_failures_are_retried_within_one_order() {
     let port = port::free();
-    let asked = Arc::new(Mutex::new(Vec::new()));
-    let seen = asked.clone();
-    let stumbles = move |asked: &Asked| {
+    let request = Arc::new(Mutex::new(Vec::new()));
+    let seen = request.clone();
+    let inject_failures = move |request: &CaRequest| {
         let mut seen = seen.lock().expect("nothing panics while it is held");
-        let mut paths = [FINALIZE, CERTIFICATE].into_iter();
-        let path = paths.find(|path| asked.path.starts_with(path))?;
+        let mut paths = [FINALIZE_PATH, CERTIFICATE_PATH].into_iter();
+        let path = paths.find(|path| request.path.starts_with(path))?;
         seen.push(path);
         match (path, seen.iter().filter(|it| **it == path).count()) {
-            (FINALIZE, 1) => Some(Said::problem(403, "orderNotReady")),
-            (FINALIZE, 2) => Some(Said::new(503, "<h1>Busy</h1>").with("retry-after", "1")),
-            (CERTIFICATE, 1) => Some(Said::problem(500, "serverInternal")),
+            (FINALIZE_PATH, 1) => Some(CaResponse::problem(403, "orderNotReady")),
+            (FINALIZE_PATH, 2) => {
+                Some(CaResponse::new(503, "<h1>Busy</h1>").with_header("retry-after", "1"))
+            }
+            (CERTIFICATE_PATH, 1) => Some(CaResponse::problem(500, "serverInternal")),
             _ => None,
         }
     };
     let orders = Arc::new(AtomicUsize::new(0));
-    let counted = orders.clone();
-    let windows = move |asked: &Asked, said: &mut Said| {
-        counted.fetch_add(is_taken(asked, said).into(), Relaxed);
-        if asked.path.starts_with(CERTIFICATE) {
-            let chain = String::from_utf8_lossy(&said.body).replace('\n', "\r\n");
-            said.body = format!("\r\n{}", chain.trim_end()).into_bytes();
+    let order_count = orders.clone();
+    let use_crlf = move |request: &CaRequest, response: &mut CaResponse| {
+        order_count.fetch_add(is_order_accepted(request, response).into(), Relaxed);
+        if request.path.starts_with(CERTIFICATE_PATH) {
+            let chain = String::from_utf8_lossy(&response.body).replace('\n', "\r\n");
+            response.body = format!("\r\n{}", chain.trim_end()).into_bytes();
         }
     };
-    let ca = OddCa::start(port, stumbles, windows).await;
-    let node = at(port, &ca).start().await;
+    let ca = QuirkyCa::start(port, inject_failures, use_crlf).await;
+    let node = acme_node(port, &ca).start().await;
     let trust = ca.trust().await;
-    is_trusted(&trust, &node).await;
-    let asked = asked.lock().expect("nothing panics while it is held");
-    let times = |path: &str| asked.iter().filter(|it| **it == path).count();
-    assert!(times(FINALIZE) >= 3 && times(CERTIFICATE) >= 2, "{asked:?}");
+    wait_until_trusted(&trust, &node).await;
+    let request = request.lock().expect("nothing panics while it is held");
+    let times = |path: &str| request.iter().filter(|it| **it == path).count();
+    assert!(
+        times(FINALIZE_PATH) >= 3 && times(CERTIFICATE_PATH) >= 2,
+        "{request:?}"
+    );
     assert_eq!(orders.load(Relaxed), 1);
     assert!(
         !node.log().contains("no certificate from the CA"),
@@ -147,60 +153,59 @@ async fn failures_that_pass_cost_no_other_order() {
 
 /// RFC 9773, sections 4.2 and 5.
 #[tokio::test]
-async fn a_renewal_comes_when_the_ca_says_and_names_what_it_replaces() {
-    const WHY: &str = "https://ca.example/why";
-    const WINDOW: [&str; 2] = ["2100-01-01T00:00:00Z", "2100-01-01T01:00:00Z"];
+async fn renewal_follows_ari_and_names_replaced_certificate() {
+    const EXPLANATION_URL: &str = "https://ca.example/why";
+    const RENEWAL_WINDOW: [&str; 2] = ["2100-01-01T00:00:00Z", "2100-01-01T01:00:00Z"];
     let port = port::free();
     let replaced = Arc::new(Mutex::new(Vec::new()));
     let seen = replaced.clone();
-    let before = move |asked: &Asked| {
-        if asked.path.starts_with("/renewal/") {
-            let [start, end] = WINDOW;
-            let info =
-                json!({"suggestedWindow": {"start": start, "end": end}, "explanationURL": WHY});
+    let before = move |request: &CaRequest| {
+        if request.path.starts_with("/renewal/") {
+            let [start, end] = RENEWAL_WINDOW;
+            let info = json!({"suggestedWindow": {"start": start, "end": end}, "explanationURL": EXPLANATION_URL});
             // Not all send the header that the section wants.
-            return Some(Said::new(200, info.to_string()));
+            return Some(CaResponse::new(200, info.to_string()));
         }
-        if asked.path != NEW {
+        if request.path != NEW_ORDER_PATH {
             return None;
         }
         // The second that names one: by then the first has replaced it.
-        let names_one = asked.payload["replaces"].is_string();
-        let taken = seen.lock().expect("nothing panics while it is held").len();
-        (names_one && taken == 2).then(|| Said::problem(409, "alreadyReplaced"))
+        let has_replaces = request.payload["replaces"].is_string();
+        let accepted = seen.lock().expect("nothing panics while it is held").len();
+        (has_replaces && accepted == 2).then(|| CaResponse::problem(409, "alreadyReplaced"))
     };
-    let taken = replaced.clone();
-    let after = move |asked: &Asked, said: &mut Said| match asked.path.as_str() {
-        "/dir" => said.change(|directory| {
+    let accepted = replaced.clone();
+    let after = move |request: &CaRequest, response: &mut CaResponse| match request.path.as_str() {
+        "/dir" => response.edit_json(|directory| {
             let url = directory["newOrder"].as_str().expect("it takes orders");
-            directory["renewalInfo"] = json!(url.replace(NEW, "/renewal"));
+            directory["renewalInfo"] = json!(url.replace(NEW_ORDER_PATH, "/renewal"));
         }),
-        NEW if is_taken(asked, said) => {
-            let replaces = asked.payload.get("replaces").cloned();
+        NEW_ORDER_PATH if is_order_accepted(request, response) => {
+            let replaces = request.payload.get("replaces").cloned();
             if let Some(replaces) = &replaces {
-                said.change(|order| order["replaces"] = replaces.clone());
+                response.edit_json(|order| order["replaces"] = replaces.clone());
             }
-            let mut taken = taken.lock().expect("nothing panics while it is held");
-            taken.push(replaces);
+            let mut accepted = accepted.lock().expect("nothing panics while it is held");
+            accepted.push(replaces);
         }
         _ => {}
     };
-    let ca = OddCa::start(port, before, after).await;
-    let node = at(port, &ca).start().await;
+    let ca = QuirkyCa::start(port, before, after).await;
+    let node = acme_node(port, &ca).start().await;
     let trust = ca.trust().await;
-    let mut shown = None;
+    let mut current = None;
     for _ in 0..3 {
         eventually("another one is shown", async || {
-            let leaf = leaf(&trust, &node).await;
-            leaf.is_some() && leaf != shown
+            let leaf = leaf_cert(&trust, &node).await;
+            leaf.is_some() && leaf != current
         })
         .await;
-        shown = leaf(&trust, &node).await;
+        current = leaf_cert(&trust, &node).await;
         eventually("the CA was asked when to renew", async || {
-            certificate(&node).await["acme"]["explanation"] == WHY
+            certificate_health(&node).await["acme"]["explanation"] == EXPLANATION_URL
         })
         .await;
-        node.does(&["certificate", "renew"], "");
+        node.run_ok(&["certificate", "renew"], "");
     }
     eventually("the order without it is made", async || {
         replaced

@@ -4,40 +4,41 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde_json::json;
-use tidings_tests::{Hooked, Node, port};
+use tidings_tests::{HookServer, Node, port};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::timeout;
 
 /// A host that drops what comes to it, as its queue is full; with what keeps it so.
-async fn dead(address: SocketAddr) -> impl Sized {
+async fn black_hole(address: SocketAddr) -> impl Sized {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.bind(address).expect("a free port");
     let listener = socket.listen(0).expect("it is bound");
     let mut queue = Vec::new();
-    while let Ok(waiting) = timeout(Duration::from_millis(200), TcpStream::connect(address)).await {
-        queue.push(waiting.expect("there is room in the queue"));
+    while let Ok(connected) = timeout(Duration::from_millis(200), TcpStream::connect(address)).await
+    {
+        queue.push(connected.expect("there is room in the queue"));
     }
     (listener, queue)
 }
 
 #[tokio::test]
-async fn a_hook_is_reached_although_its_first_address_is_dead() {
-    let application = Hooked::start(|_| json!(null)).await;
+async fn hook_is_reached_when_first_address_is_unresponsive() {
+    let application = HookServer::start(|_| json!(null)).await;
     let port = port::free();
-    let _dead = dead(([127, 0, 0, 2], port).into()).await;
+    let _dead = black_hole(([127, 0, 0, 2], port).into()).await;
     let alive = TcpListener::bind(format!("127.0.0.3:{port}")).await;
     let alive = alive.expect("a free port");
     let url = application.url();
-    let to = url
+    let target = url
         .trim_start_matches("http://")
         .trim_end_matches("/hook")
         .to_owned();
-    let hook = application.tables(&["connect"]);
-    let hook = hook.replace(&to, &format!("two.test:{port}"));
+    let hook = application.config_toml(&["connect"]);
+    let hook = hook.replace(&target, &format!("two.test:{port}"));
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = alive.accept().await {
-            let mut application = TcpStream::connect(&to).await.expect("it listens");
+            let mut application = TcpStream::connect(&target).await.expect("it listens");
             tokio::spawn(async move { copy_bidirectional(&mut stream, &mut application).await });
         }
     });
@@ -46,7 +47,7 @@ async fn a_hook_is_reached_although_its_first_address_is_dead() {
     let hosts = node.file("hosts", hosts);
     // The name is known to this node alone.
     let mount = format!("mount --bind {hosts} /etc/hosts && exec \"$@\"");
-    let alone = [
+    let private_mounts = [
         "unshare",
         "-m",
         "--propagation",
@@ -56,8 +57,8 @@ async fn a_hook_is_reached_although_its_first_address_is_dead() {
         &mount,
         "sh",
     ];
-    let node = node.tables(&hook).through(&alone).start().await;
+    let node = node.tables(&hook).wrapper(&private_mounts).start().await;
     let session = node.session("ann").await;
-    node.connected(&session).await;
+    node.connect(&session).await;
     assert_eq!(application.events().len(), 1);
 }

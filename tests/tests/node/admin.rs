@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tidings_tests::raw_http::Response;
-use tidings_tests::{Certificate, Node, RawHttp, RunningNode, SILENCE, eventually};
+use tidings_tests::{Certificate, Node, RawHttp, RunningNode, SILENCE_PERIOD, eventually};
 
 const PASSWORD: &str = "correct horse battery staple";
 
-fn run(node: &RunningNode, args: &[&str], input: &str) -> (bool, String) {
+fn run_admin_command(node: &RunningNode, args: &[&str], input: &str) -> (bool, String) {
     let (status, out, errors) = node.command(&[&["admin"], args].concat(), input);
     (status.success(), out + &errors)
 }
@@ -17,40 +17,48 @@ fn run(node: &RunningNode, args: &[&str], input: &str) -> (bool, String) {
 async fn node_with_root() -> RunningNode {
     let node = Node::new().start().await;
     let args = ["add", "root", "--password-stdin"];
-    let (added, said) = run(&node, &args, PASSWORD);
-    assert!(added, "{said}");
+    let (added, output) = run_admin_command(&node, &args, PASSWORD);
+    assert!(added, "{output}");
     node
 }
 
 /// An admin's browser: the cookie, the proof, and the headers that go with a request.
-struct Admin<'n> {
+struct AdminSession<'n> {
     node: &'n RunningNode,
     cookie: String,
     proof: String,
 }
 
-impl<'n> Admin<'n> {
-    async fn of(node: &'n RunningNode) -> Admin<'n> {
-        let answer = log_in(node, "root", PASSWORD, &[]).await;
-        assert_eq!(answer.status, 200, "{}", answer.text());
-        Admin::from(node, &answer)
+impl<'n> AdminSession<'n> {
+    async fn log_in_as_root(node: &'n RunningNode) -> AdminSession<'n> {
+        let response = log_in(node, "root", PASSWORD, &[]).await;
+        assert_eq!(response.status, 200, "{}", response.text());
+        AdminSession::from_response(node, &response)
     }
 
-    fn from(node: &'n RunningNode, answer: &Response) -> Admin<'n> {
-        Admin {
+    fn from_response(node: &'n RunningNode, response: &Response) -> AdminSession<'n> {
+        AdminSession {
             node,
-            cookie: answer.cookie(),
-            proof: answer.json()["proof"].as_str().expect("a proof").to_owned(),
+            cookie: response.cookie(),
+            proof: response.json()["proof"]
+                .as_str()
+                .expect("a proof")
+                .to_owned(),
         }
     }
 
-    async fn ask(&self, method: &str, path: &str) -> Response {
+    async fn request(&self, method: &str, path: &str) -> Response {
         let origin = origin(self.node);
         let headers = [("Origin", &*origin), ("X-Admin-Proof", &self.proof)];
-        self.ask_with(method, path, &headers).await
+        self.request_with_headers(method, path, &headers).await
     }
 
-    async fn ask_with(&self, method: &str, path: &str, headers: &[(&str, &str)]) -> Response {
+    async fn request_with_headers(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+    ) -> Response {
         let headers = [&[("Cookie", &*self.cookie)], headers].concat();
         RawHttp::once(self.node.private(), method, path, &headers, b"").await
     }
@@ -83,33 +91,35 @@ async fn log_in(
     .await
 }
 
-fn code(answer: &Response) -> Value {
-    answer.json()["error"]["code"].take()
+fn error_code(response: &Response) -> Value {
+    response.json()["error"]["code"].take()
 }
 
 #[tokio::test]
-async fn an_admin_looks_and_acts_and_the_log_says_so() {
+async fn admin_actions_work_and_are_audit_logged() {
     let node = node_with_root().await;
-    let answer = log_in(&node, "root", PASSWORD, &[]).await;
-    let cookie = answer.header("set-cookie").expect("a login sets a cookie");
+    let response = log_in(&node, "root", PASSWORD, &[]).await;
+    let cookie = response
+        .header("set-cookie")
+        .expect("a login sets a cookie");
     assert!(cookie.starts_with("tidings-admin="), "{cookie}");
     assert!(
         cookie.ends_with("; Path=/; Max-Age=28800; HttpOnly; SameSite=Strict"),
         "{cookie}"
     );
-    let admin = Admin::from(&node, &answer);
-    let session = admin.ask("GET", "/admin/session").await.json();
+    let admin = AdminSession::from_response(&node, &response);
+    let session = admin.request("GET", "/admin/session").await.json();
     assert_eq!(
         (&session["name"], &session["proof"]),
         (&json!("root"), &json!(admin.proof))
     );
 
-    let mut alice = node.client_of("alice").await;
-    let mut bob = node.client_of("bob").await;
-    let overview = admin.ask("GET", "/api/v1/overview").await.json();
+    let mut alice = node.connect_new_session("alice").await;
+    let mut bob = node.connect_new_session("bob").await;
+    let overview = admin.request("GET", "/api/v1/overview").await.json();
     assert_eq!(overview["now"]["sockets"], 2, "{overview}");
     assert_eq!(overview["totals"]["connectsAccepted"], 2, "{overview}");
-    let user = admin.ask("GET", "/api/v1/users/alice").await.json();
+    let user = admin.request("GET", "/api/v1/users/alice").await.json();
     let socket = &user["sockets"][0];
     let since = socket["since"].as_str().expect("a time");
     assert!(since.starts_with("20"), "{socket}");
@@ -128,30 +138,30 @@ async fn an_admin_looks_and_acts_and_the_log_says_so() {
         ("POST", "/api/v1/cluster/forget/x"),
         ("GET", "/api/openapi.json"),
     ] {
-        let answer = admin.ask(method, path).await;
-        assert_eq!(answer.status, 403, "{method} {path}: {}", answer.text());
+        let response = admin.request(method, path).await;
+        assert_eq!(response.status, 403, "{method} {path}: {}", response.text());
     }
 
     let id = socket["id"].as_str().expect("an id");
     let done = admin
-        .ask("POST", &format!("/api/v1/sockets/{id}/disconnect"))
+        .request("POST", &format!("/api/v1/sockets/{id}/disconnect"))
         .await;
     assert_eq!((done.status, done.json()), (202, json!({"sockets": 1})));
-    alice.end().await;
-    let done = admin.ask("DELETE", "/api/v1/users/bob/sessions").await;
+    alice.wait_for_end().await;
+    let done = admin.request("DELETE", "/api/v1/users/bob/sessions").await;
     assert_eq!(done.status, 204);
-    bob.end().await;
-    let odd = "/api/v1/users/a%0A2026%20ERROR%20x/disconnect";
-    assert_eq!(admin.ask("POST", odd).await.status, 202);
+    bob.wait_for_end().await;
+    let log_injection_path = "/api/v1/users/a%0A2026%20ERROR%20x/disconnect";
+    assert_eq!(admin.request("POST", log_injection_path).await.status, 202);
 
-    assert_eq!(admin.ask("POST", "/admin/logout").await.status, 204);
-    assert_eq!(admin.ask("GET", "/api/v1/overview").await.status, 401);
+    assert_eq!(admin.request("POST", "/admin/logout").await.status, 204);
+    assert_eq!(admin.request("GET", "/api/v1/overview").await.status, 401);
     let log = node.log();
     let audit: Vec<_> = log
         .lines()
         .filter(|line| line.contains("tidings::audit"))
         .collect();
-    for told in [
+    for expected in [
         "an admin logged in admin=\"root\" ip=127.0.0.1",
         &format!("act=DisconnectSocket on=\"{id}\" status=202"),
         "act=DeleteSessions on=\"bob\" status=204",
@@ -159,8 +169,8 @@ async fn an_admin_looks_and_acts_and_the_log_says_so() {
         "an admin logged out admin=\"root\"",
     ] {
         assert!(
-            audit.iter().any(|line| line.contains(told)),
-            "{told} is not in {audit:#?}"
+            audit.iter().any(|line| line.contains(expected)),
+            "{expected} is not in {audit:#?}"
         );
     }
     let token = admin.cookie.split('=').nth(1).expect("a token");
@@ -170,32 +180,41 @@ async fn an_admin_looks_and_acts_and_the_log_says_so() {
 }
 
 #[tokio::test]
-async fn other_pages_have_a_browser_do_nothing() {
+async fn cross_site_requests_are_rejected() {
     let node = node_with_root().await;
-    let admin = Admin::of(&node).await;
+    let admin = AdminSession::log_in_as_root(&node).await;
     let (own, proof) = (origin(&node), admin.proof.as_str());
     let own = own.as_str();
     let other = "http://127.0.0.1:1";
-    let act = ("POST", "/api/v1/users/alice/disconnect");
-    let look = ("GET", "/api/v1/overview");
+    let write_request = ("POST", "/api/v1/users/alice/disconnect");
+    let read_request = ("GET", "/api/v1/overview");
     for ((method, path), headers) in [
-        (act, &[][..]),
-        (act, &[("Origin", own)]),
-        (act, &[("X-Admin-Proof", proof)]),
-        (act, &[("Origin", other), ("X-Admin-Proof", proof)]),
-        (act, &[("Origin", "null"), ("X-Admin-Proof", proof)]),
-        (act, &[("Origin", own), ("X-Admin-Proof", "wrong")]),
+        (write_request, &[][..]),
+        (write_request, &[("Origin", own)]),
+        (write_request, &[("X-Admin-Proof", proof)]),
         (
-            act,
+            write_request,
+            &[("Origin", other), ("X-Admin-Proof", proof)],
+        ),
+        (
+            write_request,
+            &[("Origin", "null"), ("X-Admin-Proof", proof)],
+        ),
+        (
+            write_request,
+            &[("Origin", own), ("X-Admin-Proof", "wrong")],
+        ),
+        (
+            write_request,
             &[
                 ("Origin", own),
                 ("X-Admin-Proof", proof),
                 ("Sec-Fetch-Site", "same-site"),
             ],
         ),
-        (look, &[]),
-        (look, &[("X-Admin-Proof", "")]),
-        (look, &[("Origin", other), ("X-Admin-Proof", proof)]),
+        (read_request, &[]),
+        (read_request, &[("X-Admin-Proof", "")]),
+        (read_request, &[("Origin", other), ("X-Admin-Proof", proof)]),
         (("POST", "/admin/logout"), &[("Origin", own)]),
         (("POST", "/admin/session"), &[("Origin", own)]),
         (("GET", "/admin/session"), &[("Origin", other)]),
@@ -204,14 +223,14 @@ async fn other_pages_have_a_browser_do_nothing() {
             &[("Sec-Fetch-Site", "cross-site")],
         ),
     ] {
-        let answer = admin.ask_with(method, path, headers).await;
-        let seen = (answer.status, code(&answer));
+        let response = admin.request_with_headers(method, path, headers).await;
+        let actual = (response.status, error_code(&response));
         assert_eq!(
-            seen,
+            actual,
             (403, json!("forbidden")),
             "{method} {path} {headers:?}"
         );
-        assert!(answer.header("access-control-allow-origin").is_none());
+        assert!(response.header("access-control-allow-origin").is_none());
     }
     // Nor log somebody in as somebody else.
     let body = json!({"username": "root", "password": PASSWORD}).to_string();
@@ -222,43 +241,45 @@ async fn other_pages_have_a_browser_do_nothing() {
     ] {
         let headers = [("Origin", origin), ("Content-Type", kind)];
         let path = "/admin/login";
-        let answer = RawHttp::once(node.private(), "POST", path, &headers, body.as_bytes()).await;
-        assert_eq!(answer.status, status, "{origin} {kind}");
-        assert!(answer.header("set-cookie").is_none());
+        let response = RawHttp::once(node.private(), "POST", path, &headers, body.as_bytes()).await;
+        assert_eq!(response.status, status, "{origin} {kind}");
+        assert!(response.header("set-cookie").is_none());
     }
-    assert_eq!(admin.ask("GET", "/api/v1/overview").await.status, 200);
+    assert_eq!(admin.request("GET", "/api/v1/overview").await.status, 200);
     let proved = [("X-Admin-Proof", proof), ("Sec-Fetch-Site", "same-origin")];
-    let answer = admin.ask_with("GET", "/api/v1/overview", &proved).await;
-    assert_eq!(answer.status, 200);
+    let response = admin
+        .request_with_headers("GET", "/api/v1/overview", &proved)
+        .await;
+    assert_eq!(response.status, 200);
 }
 
 #[tokio::test]
-async fn failures_lock_and_say_nothing() {
+async fn failed_logins_lock_out_without_revealing_names() {
     let node = node_with_root().await;
-    let mut told = Vec::new();
+    let mut outcomes = Vec::new();
     for name in ["root", "nobody"] {
         let mut refused = Vec::new();
         // On a busy machine one try may take longer than the first wait lasts. Each is twice as long.
         let locked = loop {
-            let answer = log_in(&node, name, "a wrong password", &[]).await;
-            assert!(answer.header("set-cookie").is_none());
-            if answer.status == 429 {
-                break answer.json();
+            let response = log_in(&node, name, "a wrong password", &[]).await;
+            assert!(response.header("set-cookie").is_none());
+            if response.status == 429 {
+                break response.json();
             }
-            assert_eq!(answer.status, 401, "{name}");
-            refused.push(answer.json());
+            assert_eq!(response.status, 401, "{name}");
+            refused.push(response.json());
             assert!(refused.len() < 8, "{name} is not locked");
         };
         assert!(refused.len() >= 5, "{name} is locked after {refused:?}");
         refused.dedup();
-        told.push((refused, locked));
+        outcomes.push((refused, locked));
     }
     assert_eq!(
-        told[0], told[1],
+        outcomes[0], outcomes[1],
         "a name that nobody has is told from one that somebody has"
     );
     // A wait is at hand at once; the right password comes in when it is over.
-    let begun = Instant::now();
+    let start = Instant::now();
     let locked = log_in(&node, "root", PASSWORD, &[]).await;
     if locked.status == 429 {
         let wait = locked.header("retry-after");
@@ -266,7 +287,7 @@ async fn failures_lock_and_say_nothing() {
         assert!((1..=8).contains(&wait), "{wait} s");
     } else {
         assert!(
-            begun.elapsed() > Duration::from_millis(100),
+            start.elapsed() > Duration::from_millis(100),
             "it was not locked"
         );
     }
@@ -285,20 +306,23 @@ async fn failures_lock_and_say_nothing() {
 
 /// Whoever has not logged in has no more of the node's memory.
 #[tokio::test]
-async fn a_login_has_a_small_body() {
+async fn login_body_size_is_limited() {
     let node = node_with_root().await;
     let long = "x".repeat(8 << 10);
-    let answer = log_in(&node, "root", &long, &[]).await;
-    assert_eq!((answer.status, code(&answer)), (413, json!("too_large")));
+    let response = log_in(&node, "root", &long, &[]).await;
+    assert_eq!(
+        (response.status, error_code(&response)),
+        (413, json!("too_large"))
+    );
     assert_eq!(log_in(&node, "root", &long[..4096], &[]).await.status, 401);
     assert_eq!(log_in(&node, "root", PASSWORD, &[]).await.status, 200);
 }
 
 /// Browsers send the cookies of a host to all its ports: one of another program may have the name.
 #[tokio::test]
-async fn a_cookie_of_another_port_does_not_hide_the_session() {
+async fn same_named_cookie_does_not_shadow_session() {
     let node = node_with_root().await;
-    let mut admin = Admin::of(&node).await;
+    let mut admin = AdminSession::log_in_as_root(&node).await;
     let own = admin.cookie.clone();
     for cookies in [
         format!("tidings-admin=of-another-port; {own}"),
@@ -306,23 +330,30 @@ async fn a_cookie_of_another_port_does_not_hide_the_session() {
         format!("theme=dark; tidings-admin=; {own}"),
     ] {
         admin.cookie.clone_from(&cookies);
-        let answer = admin.ask("GET", "/admin/session").await;
-        assert_eq!(answer.status, 200, "{cookies}");
-        let answer = admin.ask("GET", "/api/v1/overview").await;
-        assert_eq!(answer.status, 200, "{cookies}");
+        let response = admin.request("GET", "/admin/session").await;
+        assert_eq!(response.status, 200, "{cookies}");
+        let response = admin.request("GET", "/api/v1/overview").await;
+        assert_eq!(response.status, 200, "{cookies}");
     }
 }
 
 #[tokio::test]
-async fn a_session_ends_with_its_password_its_account_and_the_next_login() {
+async fn session_ends_on_relogin_password_change_or_removal() {
     let mut node = node_with_root().await;
-    let before = Admin::of(&node).await;
-    let answer = log_in(&node, "root", PASSWORD, &[("Cookie", &before.cookie)]).await;
-    let admin = Admin::from(&node, &answer);
+    let before = AdminSession::log_in_as_root(&node).await;
+    let response = log_in(&node, "root", PASSWORD, &[("Cookie", &before.cookie)]).await;
+    let admin = AdminSession::from_response(&node, &response);
     assert_ne!(admin.cookie, before.cookie, "a login makes a new token");
-    let looks = async |admin: &Admin<'_>| admin.ask("GET", "/api/v1/overview").await.status;
-    assert_eq!((looks(&before).await, looks(&admin).await), (401, 200));
-    let renewed = admin.ask("POST", "/admin/session").await;
+    let overview_status =
+        async |admin: &AdminSession<'_>| admin.request("GET", "/api/v1/overview").await.status;
+    assert_eq!(
+        (
+            overview_status(&before).await,
+            overview_status(&admin).await
+        ),
+        (401, 200)
+    );
+    let renewed = admin.request("POST", "/admin/session").await;
     assert_eq!(
         (renewed.status, &renewed.json()["name"]),
         (200, &json!("root"))
@@ -330,40 +361,40 @@ async fn a_session_ends_with_its_password_its_account_and_the_next_login() {
 
     let new = "another good password";
     let passwd = ["passwd", "root", "--password-stdin"];
-    let (changed, said) = run(&node, &passwd, new);
-    assert!(changed && said.contains("1 session ended"), "{said}");
-    assert_eq!(looks(&admin).await, 401);
-    assert_eq!(admin.ask("GET", "/admin/session").await.status, 204);
+    let (changed, output) = run_admin_command(&node, &passwd, new);
+    assert!(changed && output.contains("1 session ended"), "{output}");
+    assert_eq!(overview_status(&admin).await, 401);
+    assert_eq!(admin.request("GET", "/admin/session").await.status, 204);
     assert_eq!(log_in(&node, "root", PASSWORD, &[]).await.status, 401);
 
-    let (added, said) = run(&node, &["add", "eve", "--password-stdin"], "short");
-    assert!(!added && said.contains("12 to 1024 bytes"), "{said}");
-    let (again, said) = run(&node, &["add", "root", "--password-stdin"], new);
+    let (added, output) = run_admin_command(&node, &["add", "eve", "--password-stdin"], "short");
+    assert!(!added && output.contains("12 to 1024 bytes"), "{output}");
+    let (again, output) = run_admin_command(&node, &["add", "root", "--password-stdin"], new);
     assert!(
-        !again && said.contains("there is such a name already"),
-        "{said}"
+        !again && output.contains("there is such a name already"),
+        "{output}"
     );
-    let (listed, said) = run(&node, &["list"], "");
-    assert!(listed && said.contains("root"), "{said}");
+    let (listed, output) = run_admin_command(&node, &["list"], "");
+    assert!(listed && output.contains("root"), "{output}");
 
-    let answer = log_in(&node, "root", new, &[]).await;
-    let cookie = Admin::from(&node, &answer).cookie;
+    let response = log_in(&node, "root", new, &[]).await;
+    let cookie = AdminSession::from_response(&node, &response).cookie;
     node.restart().await;
     // The account is kept, its sessions are not.
     let headers = [("Cookie", cookie.as_str())];
     let path = "/admin/session";
     let old = RawHttp::once(node.private(), "GET", path, &headers, b"").await;
     assert_eq!(old.status, 204);
-    let answer = log_in(&node, "root", new, &[]).await;
-    let admin = Admin::from(&node, &answer);
-    let (removed, said) = run(&node, &["remove", "root"], "");
-    assert!(removed && said.contains("1 session ended"), "{said}");
-    assert_eq!(looks(&admin).await, 401);
+    let response = log_in(&node, "root", new, &[]).await;
+    let admin = AdminSession::from_response(&node, &response);
+    let (removed, output) = run_admin_command(&node, &["remove", "root"], "");
+    assert!(removed && output.contains("1 session ended"), "{output}");
+    assert_eq!(overview_status(&admin).await, 401);
     assert_eq!(log_in(&node, "root", new, &[]).await.status, 401);
 }
 
 #[tokio::test]
-async fn the_page_may_load_nothing_from_elsewhere() {
+async fn page_has_strict_csp_and_is_not_public() {
     let node = Node::new().start().await;
     let moved = RawHttp::get(node.private(), "/admin").await;
     assert_eq!(
@@ -385,15 +416,15 @@ async fn the_page_may_load_nothing_from_elsewhere() {
             policy.starts_with("default-src 'none'; script-src 'self'; "),
             "{policy}"
         );
-        for must in [
+        for required in [
             "base-uri 'none'",
             "form-action 'none'",
             "frame-ancestors 'none'",
         ] {
-            assert!(policy.contains(must), "{policy}");
+            assert!(policy.contains(required), "{policy}");
         }
-        for never in ["unsafe", "http", "*", "data:"] {
-            assert!(!policy.contains(never), "{policy}");
+        for forbidden in ["unsafe", "http", "*", "data:"] {
+            assert!(!policy.contains(forbidden), "{policy}");
         }
         for (name, value) in [
             ("x-content-type-options", "nosniff"),
@@ -424,22 +455,24 @@ async fn the_page_may_load_nothing_from_elsewhere() {
 }
 
 #[tokio::test]
-async fn over_tls_the_cookie_stays_there() {
+async fn cookie_is_secure_over_tls() {
     let certificate = Certificate::new();
     let node = Node::new().tls(&certificate);
     let node = node.config("listen.private", "0.0.0.0:0").start().await;
-    let (added, said) = run(&node, &["add", "root", "--password-stdin"], PASSWORD);
-    assert!(added, "{said}");
+    let (added, output) = run_admin_command(&node, &["add", "root", "--password-stdin"], PASSWORD);
+    assert!(added, "{output}");
     let stream = certificate.connect(node.private()).await;
     let body = json!({"username": "root", "password": PASSWORD}).to_string();
     let headers = [
         ("Origin", "https://localhost"),
         ("Content-Type", "application/json"),
     ];
-    let answer = RawHttp::over(stream, "localhost")
+    let response = RawHttp::from_stream(stream, "localhost")
         .request("POST", "/admin/login", &headers, body.as_bytes())
         .await;
-    let cookie = answer.header("set-cookie").expect("a login sets a cookie");
+    let cookie = response
+        .header("set-cookie")
+        .expect("a login sets a cookie");
     assert!(cookie.starts_with("__Host-tidings-admin="), "{cookie}");
     assert!(
         cookie.ends_with("; HttpOnly; SameSite=Strict; Secure"),
@@ -448,15 +481,15 @@ async fn over_tls_the_cookie_stays_there() {
 }
 
 #[tokio::test]
-async fn limits_tell_how_often_they_held_something_back() {
+async fn overview_counts_limit_hits() {
     let node = Node::new()
         .config("limits.subscriptions_per_user", 1)
         .start()
         .await;
-    let mut alice = node.client_of("alice").await;
+    let mut alice = node.connect_new_session("alice").await;
     let both = json!({"symbols": ["AAPL", "TSLA"]});
-    let answer = alice.ask("subscribe:watchlist", both).await;
-    assert_eq!(answer["joined"], json!(["AAPL"]), "{answer}");
+    let response = alice.call("subscribe:watchlist", both).await;
+    assert_eq!(response["joined"], json!(["AAPL"]), "{response}");
     let overview = node.get("/api/v1/overview").await;
     let limits = overview["limits"].as_array().expect("a list");
     let limit = limits
@@ -471,11 +504,11 @@ async fn limits_tell_how_often_they_held_something_back() {
         limit["held"]
     );
     assert!(metrics.contains(&line), "{line}");
-    alice.silent_for(SILENCE).await;
+    alice.assert_silent_for(SILENCE_PERIOD).await;
 }
 
 #[tokio::test]
-async fn the_largest_rooms_come_first() {
+async fn rooms_can_be_sorted_by_size() {
     let node = Node::new()
         .tables("[channels.news]\nrooms = [\"news:{topic}\"]\n")
         .start()
@@ -486,9 +519,9 @@ async fn the_largest_rooms_come_first() {
         ("b", &["tea", "rum"]),
         ("c", &["tea", "gin"]),
     ] {
-        let mut client = node.client_of(user).await;
+        let mut client = node.connect_new_session(user).await;
         for topic in topics {
-            client.ask("subscribe:news", json!({"topic": topic})).await;
+            client.call("subscribe:news", json!({"topic": topic})).await;
         }
         clients.push(client);
     }

@@ -8,35 +8,37 @@ use serde_json::json;
 use tidings_tests::trader::{Exchange, Trader};
 use tidings_tests::{Cluster, Script, eventually};
 
-use crate::trader_orders::becomes;
+use crate::trader_orders::wait_for_state;
 
 const PASSWORD: &str = "correct horse battery staple";
 
 /// A browser on a busy machine takes its time.
-const DEADLINE: Duration = Duration::from_secs(240);
+const BROWSER_TIMEOUT: Duration = Duration::from_secs(240);
 
 #[tokio::test]
-async fn shows_the_cluster_and_acts_on_its_clients() {
+async fn admin_page_shows_cluster_and_acts_on_clients() {
     let cluster = Cluster::of(["north", "south"])
         .config("auth.mode", "session")
         .start()
         .await;
     let node = &cluster["north"];
-    node.does(&["admin", "add", "root", "--password-stdin"], PASSWORD);
+    node.run_ok(&["admin", "add", "root", "--password-stdin"], PASSWORD);
     let (alice, bob) = (node.session("alice").await, node.session("bob").await);
-    let mut near = node.connected(&alice).await;
-    let mut far = cluster["south"].connected(&alice).await;
-    let mut bobs = cluster["south"].connected(&bob).await;
-    near.ask("subscribe:news", json!({"topic": "alice"})).await;
-    let near_id = near.sid().to_owned();
+    let mut north_client = node.connect(&alice).await;
+    let mut south_client = cluster["south"].connect(&alice).await;
+    let mut bob_client = cluster["south"].connect(&bob).await;
+    north_client
+        .call("subscribe:news", json!({"topic": "alice"}))
+        .await;
+    let north_sid = north_client.sid().to_owned();
 
     let exchange = Exchange::start(&["--rate", "0"]).await;
-    exchange.price(100).await;
+    exchange.set_price(100).await;
     let trader = Trader::start(node, &exchange).await;
     trader.order("waits", "buy 1 AAPL --limit 1");
-    becomes(&trader, "waits", "working").await;
+    wait_for_state(&trader, "waits", "working").await;
 
-    let mut page = admin_page(node.private_url());
+    let mut page = start_browser(node.private_url());
     let load = async {
         loop {
             for price in 0..20 {
@@ -48,48 +50,48 @@ async fn shows_the_cluster_and_acts_on_its_clients() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    let acts = async {
-        page.says("CANCELED ann").await;
-        becomes(&trader, "waits", "canceled").await;
+    let verify_actions = async {
+        page.wait_for_line("CANCELED ann").await;
+        wait_for_state(&trader, "waits", "canceled").await;
         // Nothing new is taken until the account is left.
         eventually("orders are taken again", async || {
             trader.command("order buy 1 AAPL --account ann --id held").0
         })
         .await;
-        becomes(&trader, "held", "filled").await;
-        page.says("CLOSED ann").await;
-        exchange.holds_nothing().await;
+        wait_for_state(&trader, "held", "filled").await;
+        page.wait_for_line("CLOSED ann").await;
+        exchange.wait_until_flat().await;
 
-        let id = page.says("DISCONNECTED").await;
-        let (first, second) = if id == near_id {
-            (&mut near, &mut far)
+        let id = page.wait_for_line("DISCONNECTED").await;
+        let (first, second) = if id == north_sid {
+            (&mut north_client, &mut south_client)
         } else {
-            (&mut far, &mut near)
+            (&mut south_client, &mut north_client)
         };
-        first.end().await;
-        page.says("GONE alice").await;
-        second.end().await;
-        page.says("REVOKED bob").await;
-        bobs.end().await;
-        page.ended().await;
+        first.wait_for_end().await;
+        page.wait_for_line("GONE alice").await;
+        second.wait_for_end().await;
+        page.wait_for_line("REVOKED bob").await;
+        bob_client.wait_for_end().await;
+        page.wait_for_success().await;
     };
     // The load never ends by itself.
     tokio::select! {
         () = load => {}
-        () = acts => {}
+        () = verify_actions => {}
     }
 }
 
-fn admin_page(url: String) -> tidings_tests::RunningScript {
+fn start_browser(url: String) -> tidings_tests::RunningScript {
     let tests = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
     let screenshots = tests.join("../target/screenshots");
     let mut script = Script::node("browser/admin.mjs")
         .arg(format!("{url}/admin/"))
         .args(["root", PASSWORD])
         .arg(screenshots.to_str().expect("a path in UTF-8"))
-        .deadline(DEADLINE);
-    if let Ok(folder) = std::env::var("ADMIN_PAGE") {
-        script = script.arg(folder);
+        .deadline(BROWSER_TIMEOUT);
+    if let Ok(dir) = std::env::var("ADMIN_PAGE") {
+        script = script.arg(dir);
     }
     script.start()
 }

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 use tidings_tests::node::{API_KEY, password_hash};
-use tidings_tests::sio::Failure;
-use tidings_tests::{Node, PATIENCE, RunningNode, Script, SioClient, eventually};
+use tidings_tests::sio::ConnectFailure;
+use tidings_tests::{DEFAULT_TIMEOUT, Node, RunningNode, Script, SioClient, eventually};
 
 const PASSWORD: &str = "of the operator";
 
 /// A browser on a busy machine takes its time.
-const DEADLINE: Duration = Duration::from_secs(240);
+const BROWSER_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// A node with an admin UI whose password is [`PASSWORD`].
 fn node(mode: &str) -> Node {
@@ -30,14 +30,14 @@ fn script(file: &str) -> Script {
     Script::node(file).env("TIDINGS_ADMIN_PASSWORD", PASSWORD)
 }
 
-async fn log_in(node: &RunningNode, password: &str) -> Result<SioClient, Failure> {
+async fn log_in(node: &RunningNode, password: &str) -> Result<SioClient, ConnectFailure> {
     let auth = json!({"username": "admin", "password": password});
     let connecting = node.client().namespace("/admin").auth(auth);
     connecting.connect().await
 }
 
 #[tokio::test]
-async fn speaks_the_official_protocol() {
+async fn implements_official_admin_ui_protocol() {
     let node = node("development").start().await;
     script("admin-ui.mjs")
         .arg(node.public_url())
@@ -53,7 +53,7 @@ async fn speaks_the_official_protocol() {
 }
 
 #[tokio::test]
-async fn shows_figures_alone_in_production_and_only_shows_if_it_is_read_only() {
+async fn read_only_production_mode_shows_only_stats() {
     let node = node("production").config("admin_ui.read_only", true);
     let node = node.start().await;
     script("admin-ui-figures.mjs")
@@ -63,12 +63,12 @@ async fn shows_figures_alone_in_production_and_only_shows_if_it_is_read_only() {
 }
 
 #[tokio::test]
-async fn refuses_everybody_after_too_many_attempts() {
+async fn login_attempts_are_rate_limited() {
     let node = node("production").config("limits.logins_per_minute_per_ip", 2);
     let node = node.start().await;
     assert!(log_in(&node, PASSWORD).await.is_ok());
     for password in ["wrong", PASSWORD] {
-        let Err(Failure::ConnectError(error)) = log_in(&node, password).await else {
+        let Err(ConnectFailure::ConnectError(error)) = log_in(&node, password).await else {
             panic!("{password} was let in");
         };
         assert_eq!(error, json!({"message": "invalid credentials"}));
@@ -76,16 +76,16 @@ async fn refuses_everybody_after_too_many_attempts() {
 }
 
 #[tokio::test]
-async fn is_not_there_unless_it_is_turned_on() {
+async fn admin_ui_is_disabled_by_default() {
     let node = Node::new().start().await;
-    let Err(Failure::ConnectError(error)) = log_in(&node, PASSWORD).await else {
+    let Err(ConnectFailure::ConnectError(error)) = log_in(&node, PASSWORD).await else {
         panic!("there is an admin UI");
     };
     assert_eq!(error, json!({"message": "Invalid namespace"}));
 }
 
 /// How many events nobody was shown.
-async fn unshown(node: &RunningNode) -> u64 {
+async fn dropped_event_count(node: &RunningNode) -> u64 {
     let metrics = node.metrics().await;
     let counts = metrics.lines().filter_map(|line| {
         let count = line.strip_prefix("tidings_admin_ui_unshown_total{")?;
@@ -95,18 +95,18 @@ async fn unshown(node: &RunningNode) -> u64 {
 }
 
 #[tokio::test]
-async fn shows_no_more_than_a_page_can_take_and_looks_at_nothing_for_nobody() {
-    const FLOOD: usize = 500;
+async fn event_feed_is_rate_limited_and_stops_without_admins() {
+    const FLOOD_EVENTS: usize = 500;
     let node = node("development").config("node.shards", 1).start().await;
     let alice = node.client().auth(json!({"userId": "alice"}));
     let mut alice = alice.connect().await.expect("anybody may connect");
     let mut flood = async || {
-        for _ in 0..FLOOD {
+        for _ in 0..FLOOD_EVENTS {
             alice.emit("nothing:known", json!([])).await;
         }
         // All before the first have been handled, and its turn is counted before the second.
         for _ in 0..2 {
-            alice.ask("nothing:known", json!(1)).await;
+            alice.call("nothing:known", json!(1)).await;
         }
     };
     let mut admin = log_in(&node, PASSWORD)
@@ -115,7 +115,7 @@ async fn shows_no_more_than_a_page_can_take_and_looks_at_nothing_for_nobody() {
     while admin.next_event().await.name != "all_sockets" {}
     flood().await;
     eventually("what is too much is counted", async || {
-        unshown(&node).await > 0
+        dropped_event_count(&node).await > 0
     })
     .await;
     // Of what the client sent and was sent, so much at once, and as much again in each second.
@@ -125,25 +125,25 @@ async fn shows_no_more_than_a_page_can_take_and_looks_at_nothing_for_nobody() {
     }
     admin.disconnect().await;
     // Its node notices within a second.
-    let until = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + DEFAULT_TIMEOUT;
     loop {
-        let before = unshown(&node).await;
+        let before = dropped_event_count(&node).await;
         flood().await;
-        if unshown(&node).await == before {
+        if dropped_event_count(&node).await == before {
             break;
         }
-        assert!(Instant::now() < until, "it counts though nobody looks");
+        assert!(Instant::now() < deadline, "it counts though nobody looks");
     }
 }
 
 #[tokio::test]
-async fn serves_the_official_page() {
+async fn official_admin_ui_page_works() {
     let screenshots = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/screenshots");
     let driver = script("browser/admin-ui.mjs").arg(screenshots);
-    let mut driver = driver.deadline(DEADLINE).start();
-    let page = driver.says("PAGE ").await;
+    let mut driver = driver.deadline(BROWSER_TIMEOUT).start();
+    let page = driver.wait_for_line("PAGE ").await;
     let node = node("development").config("http.origins", json!([page]));
     let node = node.start().await;
-    driver.tell(&node.public_url()).await;
-    driver.ended().await;
+    driver.send_line(&node.public_url()).await;
+    driver.wait_for_success().await;
 }

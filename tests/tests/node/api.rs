@@ -19,7 +19,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tidings_tests::node::API_KEY;
 use tidings_tests::raw_http::Response;
-use tidings_tests::{Certificate, Node, RawHttp, RunningNode, SILENCE, SioClient};
+use tidings_tests::{Certificate, Node, RawHttp, RunningNode, SILENCE_PERIOD, SioClient};
 
 /// A stream of emits that is open: one has reached this client.
 async fn open_stream(node: &RunningNode, key: &str, client: &mut SioClient) -> RawHttp {
@@ -38,8 +38,8 @@ async fn open_stream(node: &RunningNode, key: &str, client: &mut SioClient) -> R
 
 /// That the emit of [`open_stream`] was taken and the stream's last line says this.
 #[track_caller]
-fn assert_ended(answer: &Response, code: &str) {
-    let text = answer.text();
+fn assert_stream_ended(response: &Response, code: &str) {
+    let text = response.text();
     let lines = text.lines().map(serde_json::from_str);
     let lines: Vec<Value> = lines.collect::<Result<_, _>>().expect("JSON");
     assert_eq!(lines.len(), 2, "{lines:?}");
@@ -53,32 +53,32 @@ fn key(node: &RunningNode, scopes: &[&str]) -> (String, String) {
     for scope in scopes {
         args.extend(["--scope", scope]);
     }
-    let out = node.does(&args, "");
-    let made: Value = serde_json::from_str(&out).expect("JSON");
-    let text = |name: &str| made[name].as_str().expect("a text").to_owned();
+    let out = node.run_ok(&args, "");
+    let created: Value = serde_json::from_str(&out).expect("JSON");
+    let text = |name: &str| created[name].as_str().expect("a text").to_owned();
     (text("id"), text("key"))
 }
 
 #[tokio::test]
-async fn beyond_loopback_it_speaks_tls() {
+async fn private_listener_uses_tls_on_non_loopback_address() {
     let certificate = Certificate::new();
     let node = Node::new().tls(&certificate);
     let mut node = node.config("listen.private", "0.0.0.0:0").start().await;
     let port = node.private().rsplit_once(':').expect("a port").1;
     let stream = certificate.connect(&format!("127.0.0.1:{port}")).await;
-    let mut http = RawHttp::over(stream, "localhost");
+    let mut http = RawHttp::from_stream(stream, "localhost");
     let key = format!("Bearer {API_KEY}");
     let headers = [("Authorization", key.as_str())];
     let body = br#"{"broadcast":true,"event":"e"}"#;
-    let answer = http.request("POST", "/api/v1/emit", &headers, body).await;
-    assert_eq!(answer.status, 202, "{}", answer.text());
+    let response = http.request("POST", "/api/v1/emit", &headers, body).await;
+    assert_eq!(response.status, 202, "{}", response.text());
     let mut plain = RawHttp::connect(&format!("127.0.0.1:{port}")).await;
     plain
         .send_bytes(b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n")
         .await
         .expect("it is sent");
-    let answer = plain.response().await;
-    assert!(answer.is_err(), "it was answered in the clear");
+    let response = plain.response().await;
+    assert!(response.is_err(), "it was answered in the clear");
     node.term().await;
     let (mut stream, mut rest) = http.into_parts();
     let end = tokio::io::AsyncReadExt::read_to_end(&mut stream, &mut rest).await;

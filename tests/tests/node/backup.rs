@@ -8,41 +8,41 @@ use tidings_tests::node::API_KEY;
 use tidings_tests::{Node, RawHttp, RunningNode, eventually};
 
 /// Runs `tidings` with its answer in JSON; panics unless that goes well.
-fn done(node: &Node, args: &[&str]) -> Value {
+fn run_json(node: &Node, args: &[&str]) -> Value {
     let args = [args, &["--json"]].concat();
-    let out = node.does(&args, "");
+    let out = node.run_ok(&args, "");
     serde_json::from_str(&out).unwrap_or_else(|e| panic!("{e}: {out}"))
 }
 
-fn running(node: &RunningNode, args: &[&str]) -> Value {
+fn run_json_on_started(node: &RunningNode, args: &[&str]) -> Value {
     let args = [args, &["--json"]].concat();
-    let out = node.does(&args, "");
+    let out = node.run_ok(&args, "");
     serde_json::from_str(&out).unwrap_or_else(|e| panic!("{e}: {out}"))
 }
 
-fn refused(node: &Node, args: &[&str]) -> String {
+fn run_expecting_failure(node: &Node, args: &[&str]) -> String {
     let (status, out, errors) = node.command(args, "");
     assert_eq!(status.code(), Some(1), "{args:?}: {out}{errors}");
     errors
 }
 
-fn text(path: &Path) -> &str {
+fn path_str(path: &Path) -> &str {
     path.to_str().expect("a path in UTF-8")
 }
 
 #[tokio::test]
-async fn a_busy_node_comes_back_from_its_backup() {
-    let home = tempfile::tempdir().expect("a temporary folder can be made");
-    let file = home.path().join("backup");
-    let file = text(&file);
+async fn backup_of_busy_node_can_be_restored() {
+    let dir = tempfile::tempdir().expect("a temporary folder can be made");
+    let file = dir.path().join("backup");
+    let file = path_str(&file);
     let node = Node::new().start().await;
-    node.does(&["user", "add", "bob", "--password-stdin"], "open sesame\n");
+    node.run_ok(&["user", "add", "bob", "--password-stdin"], "open sesame\n");
     let root = ["admin", "add", "root", "--password-stdin"];
-    node.does(&root, "correct horse battery staple\n");
+    node.run_ok(&root, "correct horse battery staple\n");
     let alice = node.session("alice").await;
-    let key = running(&node, &["key", "create", "shop", "--scope", "emit"]);
-    let mut client = node.connected(&alice).await;
-    client.ask("subscribe:trades", Value::Null).await;
+    let key = run_json_on_started(&node, &["key", "create", "shop", "--scope", "emit"]);
+    let mut client = node.connect(&alice).await;
+    client.call("subscribe:trades", Value::Null).await;
     let trade =
         |number: u32| json!({"room": "trades:alice", "event": "trade:executed", "data": number});
     node.emit(trade(1)).await;
@@ -54,35 +54,40 @@ async fn a_busy_node_comes_back_from_its_backup() {
             node.session(&format!("user-{number}")).await;
         }
     };
-    let backup = async { node.with_key(API_KEY, "GET", "/api/v1/backup", "").await };
+    let backup = async {
+        node.request_with_key(API_KEY, "GET", "/api/v1/backup", "")
+            .await
+    };
     let ((), over_http) = tokio::join!(busy, backup);
     assert_eq!(over_http.status, 200);
     std::fs::write(file, &over_http.body).expect("it can be written");
-    done(&Node::new(), &["restore", "--check", file]);
-    let said = running(&node, &["backup", file]);
+    run_json(&Node::new(), &["restore", "--check", file]);
+    let output = run_json_on_started(&node, &["backup", file]);
     assert_eq!(
-        (&said["running"], &said["rows"]["users"]),
+        (&output["running"], &output["rows"]["users"]),
         (&json!(true), &json!(1))
     );
-    assert_eq!(said["rows"]["sessions"], 39);
+    assert_eq!(output["rows"]["sessions"], 39);
 
-    let again = Node::new();
-    let said = done(&again, &["restore", file]);
-    assert_eq!(said["sessionsKept"], true);
-    let other = again.start().await;
+    let restored = Node::new();
+    let output = run_json(&restored, &["restore", file]);
+    assert_eq!(output["sessionsKept"], true);
+    let other = restored.start().await;
     // Who had a session has it, and who had a key has it.
     let path = format!("/api/v1/sessions/{}", alice.session_id);
     assert_eq!(other.api("GET", &path, Value::Null).await.0, 200);
     let (key, body) = (key["key"].as_str().expect("a key"), trade(100).to_string());
-    let answer = other.with_key(key, "POST", "/api/v1/emit", &body).await;
-    assert_eq!(answer.status, 202);
+    let response = other
+        .request_with_key(key, "POST", "/api/v1/emit", &body)
+        .await;
+    assert_eq!(response.status, 202);
     assert_eq!(other.log_in("bob", "open sesame").await.status, 200);
     let login = json!({"username": "root", "password": "correct horse battery staple"}).to_string();
     let origin = other.private_url();
     let headers = [("Content-Type", "application/json"), ("Origin", &*origin)];
     let address = other.private();
-    let answer = RawHttp::once(address, "POST", "/admin/login", &headers, login.as_bytes()).await;
-    assert_eq!(answer.status, 200);
+    let response = RawHttp::once(address, "POST", "/admin/login", &headers, login.as_bytes()).await;
+    assert_eq!(response.status, 200);
     // The history is not the one that clients know.
     let history = other.get("/api/v1/rooms/trades%3Aalice/history").await;
     let events = history["events"].as_array().expect("a list");
@@ -91,64 +96,64 @@ async fn a_busy_node_comes_back_from_its_backup() {
 }
 
 #[tokio::test]
-async fn a_client_of_a_restored_node_is_told_that_it_may_have_missed_something() {
-    let home = tempfile::tempdir().expect("a temporary folder can be made");
-    let file = home.path().join("backup");
+async fn client_does_not_recover_on_restored_node() {
+    let dir = tempfile::tempdir().expect("a temporary folder can be made");
+    let file = dir.path().join("backup");
     let mut node = Node::new().start().await;
     let alice = node.session("alice").await;
-    let mut client = node.connected(&alice).await;
-    client.ask("subscribe:trades", Value::Null).await;
+    let mut client = node.connect(&alice).await;
+    client.call("subscribe:trades", Value::Null).await;
     let trade =
         |number: u32| json!({"room": "trades:alice", "event": "trade:executed", "data": number});
     node.emit(trade(1)).await;
     client.expect("trade:executed").await;
-    let recovery = client.cut();
-    running(&node, &["backup", text(&file)]);
+    let recovery = client.drop_connection();
+    run_json_on_started(&node, &["backup", path_str(&file)]);
     // Kept by the node as it is, and unknown to its backup: a gap, if the backup went on from here.
     node.emit(trade(2)).await;
     assert!(node.term().await.success());
 
     std::fs::remove_dir_all(node.data_dir()).expect("its data can be lost");
-    let out = node.does(&["restore", text(&file)], "");
+    let out = node.run_ok(&["restore", path_str(&file)], "");
     assert!(out.contains("recovered: false"), "{out}");
     node.start_again().await;
     node.emit(trade(3)).await;
-    let back = node.reconnected(&alice, &recovery).await;
-    assert!(!back.recovered(), "trade 2 is missing");
+    let reconnected = node.reconnect(&alice, &recovery).await;
+    assert!(!reconnected.recovered(), "trade 2 is missing");
 }
 
 #[tokio::test]
-async fn what_is_there_is_never_written_over() {
-    let home = tempfile::tempdir().expect("a temporary folder can be made");
-    let (file, note) = (home.path().join("backup"), home.path().join("note"));
+async fn backup_and_restore_never_overwrite_other_data() {
+    let dir = tempfile::tempdir().expect("a temporary folder can be made");
+    let (file, note) = (dir.path().join("backup"), dir.path().join("note"));
     let mut node = Node::new().start().await;
     let alice = node.session("alice").await;
     assert!(node.term().await.success());
     std::fs::write(&note, "mine").expect("it can be written");
-    let (status, _, errors) = node.command(&["backup", text(&note)], "");
+    let (status, _, errors) = node.command(&["backup", path_str(&note)], "");
     assert_eq!(status.code(), Some(1));
     assert!(errors.contains("is no backup"), "{errors}");
     assert_eq!(std::fs::read_to_string(&note).expect("it is there"), "mine");
 
     // Of a node that does not run; twice, as a backup may be replaced by a newer one.
     for _ in 0..2 {
-        let said = running(&node, &["backup", text(&file)]);
-        assert_eq!(said["running"], false);
+        let output = run_json_on_started(&node, &["backup", path_str(&file)]);
+        assert_eq!(output["running"], false);
     }
     let mode = std::os::unix::fs::PermissionsExt::mode(
         &std::fs::metadata(&file).expect("it is there").permissions(),
     );
     assert_eq!(mode & 0o777, 0o600);
-    let (status, _, errors) = node.command(&["restore", text(&file)], "");
+    let (status, _, errors) = node.command(&["restore", path_str(&file)], "");
     assert_eq!(status.code(), Some(1));
     assert!(errors.contains("is not empty"), "{errors}");
 
-    let cut = std::fs::read(&file).expect("it is there");
-    std::fs::write(&note, &cut[..cut.len() / 2]).expect("it can be written");
+    let backup_bytes = std::fs::read(&file).expect("it is there");
+    std::fs::write(&note, &backup_bytes[..backup_bytes.len() / 2]).expect("it can be written");
     let fresh = Node::new();
-    let said = refused(&fresh, &["restore", text(&note)]);
-    assert!(said.contains("not all was copied"), "{said}");
-    done(&fresh, &["restore", text(&file), "--sessions", "drop"]);
+    let output = run_expecting_failure(&fresh, &["restore", path_str(&note)]);
+    assert!(output.contains("not all was copied"), "{output}");
+    run_json(&fresh, &["restore", path_str(&file), "--sessions", "drop"]);
     let fresh = fresh.start().await;
     let path = format!("/api/v1/sessions/{}", alice.session_id);
     assert_eq!(fresh.api("GET", &path, Value::Null).await.0, 404);

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tidings_tests::node::API_KEY;
-use tidings_tests::sio::End;
+use tidings_tests::sio::SocketEnd;
 use tidings_tests::{EnginePolling, Incoming, Node, RawHttp, RunningNode};
 
 /// Checks that the node still serves clients and backends.
 async fn assert_serving(node: &RunningNode) {
-    let mut client = node.client_of("witness").await;
+    let mut client = node.connect_new_session("witness").await;
     node.emit(json!({"user": "witness", "event": "still", "args": [1]}))
         .await;
     client.expect("still").await;
@@ -31,15 +31,15 @@ mod http {
     use super::*;
 
     #[tokio::test]
-    async fn that_is_noise_is_refused_by_both_listeners() {
+    async fn random_bytes_are_rejected_by_both_listeners() {
         let node = Node::new().start().await;
         for address in [node.public(), node.private()] {
             for seed in 0..20 {
                 let mut http = RawHttp::connect(address).await;
                 let _ = http.send_bytes(&noise(seed, 2000)).await;
                 let _ = http.send_bytes(b"\r\n\r\n").await;
-                if let Ok(answer) = http.response().await {
-                    assert!((400..500).contains(&answer.status), "{answer:?}");
+                if let Ok(response) = http.response().await {
+                    assert!((400..500).contains(&response.status), "{response:?}");
                 }
             }
         }
@@ -47,7 +47,7 @@ mod http {
     }
 
     #[tokio::test]
-    async fn with_a_malformed_head_is_refused() {
+    async fn malformed_request_head_is_rejected() {
         let node = Node::new().start().await;
         for head in [
             "GET\r\n\r\n",
@@ -65,8 +65,11 @@ mod http {
                 http.send_bytes(head.as_bytes())
                     .await
                     .expect("it can be sent");
-                if let Ok(answer) = http.response().await {
-                    assert!((400..600).contains(&answer.status), "{head:?}: {answer:?}");
+                if let Ok(response) = http.response().await {
+                    assert!(
+                        (400..600).contains(&response.status),
+                        "{head:?}: {response:?}"
+                    );
                 }
             }
         }
@@ -74,46 +77,46 @@ mod http {
     }
 
     #[tokio::test]
-    async fn with_a_head_beyond_the_limit_is_refused() {
+    async fn oversized_request_head_is_rejected() {
         let node = Node::new().config("limits.header", "8KiB").start().await;
         let long = "a".repeat(200 * 1024);
         for address in [node.public(), node.private()] {
             let headers = [("X-Long", long.as_str())];
             let mut http = RawHttp::connect(address).await;
             // Refused before it was read to its end, it may not even be answered.
-            if let Ok(answer) = http.try_request("GET", "/health", &headers, b"").await {
-                assert_eq!(answer.status, 431, "{address}");
+            if let Ok(response) = http.try_request("GET", "/health", &headers, b"").await {
+                assert_eq!(response.status, 431, "{address}");
             }
         }
         assert_serving(&node).await;
     }
 
     #[tokio::test]
-    async fn that_never_ends_is_given_up() {
+    async fn incomplete_request_times_out() {
         let node = Node::new().config("auth.mode", "none").start().await;
         let mut silent = RawHttp::connect(node.public()).await;
         // Clients on bad networks are given 15 s, however their bytes are spread over them.
-        let patience = Duration::from_secs(20);
-        let slow = async |begins| {
+        let timeout = Duration::from_secs(20);
+        let slow = async |delay| {
             let mut http = RawHttp::connect(node.public()).await;
-            tokio::time::sleep(begins).await;
+            tokio::time::sleep(delay).await;
             let part = b"GET /health HTTP/1.1\r\nHost";
             http.send_bytes(part).await.expect("it can be sent");
-            http.closed_within(patience - begins).await
+            http.wait_for_close_within(timeout - delay).await
         };
         // One whose request is whole may wait for its answer.
         let (session, _) = EnginePolling::open(node.public(), "/socket.io/").await;
         session.send(&["40"]).await;
         assert!(session.poll().await[0].starts_with("40"));
         let waiting = async {
-            let mut poll = session.hanging_get().await;
+            let mut poll = session.start_get().await;
             tokio::time::sleep(Duration::from_secs(17)).await;
             node.emit(json!({"broadcast": true, "event": "e"})).await;
-            let answer = poll.response().await.expect("the poll goes on");
-            assert!(answer.text().starts_with("42[\"e\""), "{answer:?}");
+            let response = poll.response().await.expect("the poll goes on");
+            assert!(response.text().starts_with("42[\"e\""), "{response:?}");
         };
         tokio::join!(
-            silent.closed_within(patience),
+            silent.wait_for_close_within(timeout),
             slow(Duration::ZERO),
             slow(Duration::from_secs(8)),
             waiting
@@ -144,7 +147,7 @@ mod api {
     ];
 
     #[tokio::test]
-    async fn bodies_that_are_no_json_are_refused_everywhere() {
+    async fn invalid_json_is_rejected_on_every_route() {
         let node = Node::new()
             .config("limits.logins_per_minute_per_ip", 0)
             .start()
@@ -171,27 +174,27 @@ mod api {
                     ("Authorization", key.as_str()),
                     ("Content-Type", "application/json"),
                 ];
-                let answer = RawHttp::once(address, method, path, &headers, body).await;
+                let response = RawHttp::once(address, method, path, &headers, body).await;
                 if body == deep.as_bytes() {
                     // It is JSON, and where any is taken it may be taken: nothing may overflow.
-                    assert!(answer.status < 500, "{path}: {}", answer.text());
+                    assert!(response.status < 500, "{path}: {}", response.text());
                     continue;
                 }
                 assert!(
-                    matches!(answer.status, 400 | 404 | 413 | 422),
+                    matches!(response.status, 400 | 404 | 413 | 422),
                     "{path}: {} {}",
-                    answer.status,
-                    answer.text()
+                    response.status,
+                    response.text()
                 );
-                let code = &answer.json()["error"]["code"];
-                assert!(code.is_string(), "{path}: {}", answer.text());
+                let code = &response.json()["error"]["code"];
+                assert!(code.is_string(), "{path}: {}", response.text());
             }
         }
         assert_serving(&node).await;
     }
 
     #[tokio::test]
-    async fn paths_and_methods_that_lead_nowhere_say_so() {
+    async fn unknown_paths_and_methods_return_error_codes() {
         let node = Node::new().start().await;
         for (method, path, status) in [
             ("GET", "/api/v1/nothing", 404),
@@ -201,18 +204,18 @@ mod api {
             ("DELETE", "/api/v1/sessions/nobodys", 404),
             ("POST", "/api/v1/sockets/nobody/disconnect", 404),
         ] {
-            let (got, answer) = node.api(method, path, Value::Null).await;
-            assert_eq!(got, status, "{method} {path}: {answer}");
+            let (actual, response) = node.api(method, path, Value::Null).await;
+            assert_eq!(actual, status, "{method} {path}: {response}");
             assert!(
-                answer["error"]["code"].is_string(),
-                "{method} {path}: {answer}"
+                response["error"]["code"].is_string(),
+                "{method} {path}: {response}"
             );
         }
         for query in ["limit=0", "limit=x", "limit=99999999999", "after=%ff"] {
-            let (status, answer) = node
+            let (status, response) = node
                 .api("GET", &format!("/api/v1/rooms?{query}"), Value::Null)
                 .await;
-            assert!(matches!(status, 200 | 400), "{query}: {status} {answer}");
+            assert!(matches!(status, 200 | 400), "{query}: {status} {response}");
         }
         assert_serving(&node).await;
     }
@@ -222,27 +225,27 @@ mod packets {
     use super::*;
 
     #[tokio::test]
-    async fn that_are_noise_close_one_connection() {
+    async fn random_packets_close_only_their_connection() {
         let node = Node::new().start().await;
         let session = node.session("alice").await;
         for seed in 0..40 {
-            let mut ws = node.client().engine().await.expect("it opens");
+            let mut ws = node.client().open_engine().await.expect("it opens");
             ws.send(format!("40{}", session.auth())).await;
             ws.text().await;
             let bytes = noise(seed, 300);
             let text: String = bytes.iter().map(|&b| char::from(b)).collect();
             ws.send(format!("4{text}")).await;
             ws.send_binary(bytes).await;
-            ws.closed().await;
+            ws.wait_for_close().await;
         }
         assert_serving(&node).await;
     }
 
     #[tokio::test]
-    async fn before_the_session_is_checked_go_nowhere() {
+    async fn packets_before_connect_do_no_harm() {
         let node = Node::new().start().await;
         for packet in [r#"42["subscribe:trades"]"#, "41", r#"430["x"]"#, "45", "4"] {
-            let mut ws = node.client().engine().await.expect("it opens");
+            let mut ws = node.client().open_engine().await.expect("it opens");
             ws.send(packet).await;
             assert!(
                 matches!(ws.recv().await, Incoming::Closed(_) | Incoming::Text(_)),
@@ -253,12 +256,12 @@ mod packets {
     }
 
     #[tokio::test]
-    async fn with_arguments_of_any_kind_are_answered() {
+    async fn subscriptions_with_arbitrary_arguments_are_acked() {
         let node = Node::new()
             .config("limits.events_per_minute_per_user", 0)
             .start()
             .await;
-        let mut client = node.client_of("alice").await;
+        let mut client = node.connect_new_session("alice").await;
         for args in [
             json!([null]),
             json!([1]),
@@ -275,28 +278,31 @@ mod packets {
                 "unsubscribe:watchlist",
                 "subscribe:portfolio",
             ] {
-                let answer = client.emit_with_ack(name, args.clone()).await;
-                assert!(answer[0]["ok"].is_boolean(), "{name} {args}: {answer:?}");
+                let response = client.emit_with_ack(name, args.clone()).await;
+                assert!(
+                    response[0]["ok"].is_boolean(),
+                    "{name} {args}: {response:?}"
+                );
             }
         }
         let many: Vec<String> = (0..5000).map(|n| format!("S{n}")).collect();
-        let answer = client
-            .ask("subscribe:watchlist", json!({"symbols": many}))
+        let response = client
+            .call("subscribe:watchlist", json!({"symbols": many}))
             .await;
-        assert_eq!(answer["ok"], false, "{answer}");
+        assert_eq!(response["ok"], false, "{response}");
     }
 
     #[tokio::test]
-    async fn beyond_the_payload_limit_close_the_connection() {
+    async fn oversized_payload_closes_connection() {
         let node = Node::new().config("limits.payload", "10KB").start().await;
-        let mut client = node.client_of("alice").await;
+        let mut client = node.connect_new_session("alice").await;
         client
             .emit(
                 "subscribe:watchlist",
                 json!([{"symbols": ["A".repeat(20_000)]}]),
             )
             .await;
-        assert!(matches!(client.end().await, End::Closed(_)));
+        assert!(matches!(client.wait_for_end().await, SocketEnd::Closed(_)));
         assert_serving(&node).await;
     }
 }

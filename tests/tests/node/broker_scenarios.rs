@@ -13,18 +13,18 @@ use tidings_tests::{
 use crate::brokers;
 
 /// Interactive Brokers lists orders once in five seconds, and `flatten` waits ten for positions.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_SHARES: f64 = 150.0;
 const MAX_VALUE: f64 = 8_000.0;
 const HALF_SPREAD: f64 = 0.01;
 const STOCKS: [&str; 3] = ["AAPL", "T", "NVDA"];
-const FORBIDDEN: &str = "GME";
+const FORBIDDEN_SYMBOL: &str = "GME";
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
     OwnOrder,
     OwnStop,
-    OddRequests,
+    InvalidRequests,
     ExternalStock,
     OldOrderFills,
     /// A coin at Alpaca and a foreign listing at Interactive Brokers, with a stop.
@@ -37,7 +37,7 @@ enum Step {
 
 struct Scenario {
     broker: &'static str,
-    random: Rng,
+    rng: Rng,
     _node: RunningNode,
     exchange: Exchange,
     trader: Trader,
@@ -57,21 +57,21 @@ fn text(value: &Value) -> &str {
 impl Scenario {
     async fn start(broker: &'static str, seed: u64) -> Self {
         let limits = format!(
-            "limits = {{ order_shares = {MAX_SHARES}, order_value = {MAX_VALUE}, no_symbols = ['{FORBIDDEN}'] }}"
+            "limits = {{ order_shares = {MAX_SHARES}, order_value = {MAX_VALUE}, no_symbols = ['{FORBIDDEN_SYMBOL}'] }}"
         );
-        let (node, exchange, trader, ann) = brokers::market_with(broker, &limits).await;
-        trader.has_read_fills().await;
+        let (node, exchange, trader, ann) = brokers::setup_broker_with(broker, &limits).await;
+        trader.wait_for_fill_baseline().await;
         let mut scenario = Self {
             broker,
-            random: Rng::with_seed(seed),
+            rng: Rng::with_seed(seed),
             _node: node,
             exchange,
             trader,
             ann,
             prices: BTreeMap::new(),
         };
-        for symbol in STOCKS.into_iter().chain([FORBIDDEN]) {
-            let price = scenario.random.u32(40..120);
+        for symbol in STOCKS.into_iter().chain([FORBIDDEN_SYMBOL]) {
+            let price = scenario.rng.u32(40..120);
             scenario.set_price(symbol, price.into()).await;
         }
         scenario
@@ -124,11 +124,11 @@ impl Scenario {
         let path = format!("/exchange/prices/{symbol}");
         self.oracle("PUT", &path, json!({ "price": price })).await;
         self.prices.insert(symbol.to_owned(), price);
-        self.settle().await;
+        self.wait_for_fills().await;
     }
 
     /// Waits until no open order can fill at the present prices.
-    async fn settle(&self) {
+    async fn wait_for_fills(&self) {
         let can_fill = |order: &Value| {
             let sign = if order["side"] == "buy" { 1.0 } else { -1.0 };
             let price = self.prices[text(&order["symbol"])] + sign * HALF_SPREAD;
@@ -138,44 +138,56 @@ impl Scenario {
                 _ => true,
             }
         };
-        eventually_within(TIMEOUT, "the exchange is at rest", async || {
+        eventually_within(STEP_TIMEOUT, "the exchange is at rest", async || {
             !self.rows("/v2/orders?limit=500").await.iter().any(can_fill)
         })
         .await;
     }
 
-    async fn in_app(&self, symbol: &str, side: &str, quantity: u32, mut order: Value) {
+    async fn place_external_order(
+        &self,
+        symbol: &str,
+        side: &str,
+        quantity: u32,
+        mut order: Value,
+    ) {
         (order["symbol"], order["side"]) = (json!(symbol), json!(side));
         order["quantity"] = json!(quantity);
         self.oracle("POST", "/exchange/orders", order).await;
-        self.settle().await;
+        self.wait_for_fills().await;
     }
 
     /// Invariant: no fill exceeds a limit at the prices that were known when its order was sent.
     async fn place(&self, order: Value) {
         let all = "/v2/orders?status=all&limit=500&direction=asc";
         let before = self.rows(all).await.len();
-        let response = self.trader.ask("POST", "accounts/ann/orders", &order).await;
+        let response = self
+            .trader
+            .request("POST", "accounts/ann/orders", &order)
+            .await;
         let (status, placed) = response.expect("it responds");
         assert!([201, 422].contains(&status), "{order}: {placed}");
         if status == 201 {
             let path = format!("orders/{}", text(&placed["id"]));
-            eventually_within(TIMEOUT, "the order is sent or refused", async || {
+            eventually_within(STEP_TIMEOUT, "the order is sent or refused", async || {
                 !["queued", "unknown"].contains(&text(&self.trader.get(&path).await["state"]))
             })
             .await;
         }
-        self.settle().await;
+        self.wait_for_fills().await;
         for sent in &self.rows(all).await[before..] {
             let filled = number(&sent["filled_qty"]);
             let value = filled * (number(&sent["filled_avg_price"]) - HALF_SPREAD);
             let is_allowed = filled <= MAX_SHARES && value <= MAX_VALUE + 1e-6;
-            assert!(is_allowed && sent["symbol"] != FORBIDDEN, "{order}: {sent}");
+            assert!(
+                is_allowed && sent["symbol"] != FORBIDDEN_SYMBOL,
+                "{order}: {sent}"
+            );
         }
     }
 
     /// Invariant: no request panics.
-    async fn send_odd_requests(&mut self) {
+    async fn send_invalid_requests(&mut self) {
         let values = json!([
             1e26,
             -1,
@@ -198,26 +210,31 @@ impl Scenario {
         ];
         for _ in 0..20 {
             // The limits forbid it whatever the other fields are.
-            let mut order = json!({"symbol": FORBIDDEN, "side": "buy", "type": "limit", "quantity": 1, "limitPrice": 1});
-            let field = fields[self.random.usize(..fields.len())];
-            order[field] = values[self.random.usize(..values.len())].clone();
-            let response = self.trader.ask("POST", "accounts/ann/orders", &order).await;
+            let mut order = json!({"symbol": FORBIDDEN_SYMBOL, "side": "buy", "type": "limit", "quantity": 1, "limitPrice": 1});
+            let field = fields[self.rng.usize(..fields.len())];
+            order[field] = values[self.rng.usize(..values.len())].clone();
+            let response = self
+                .trader
+                .request("POST", "accounts/ann/orders", &order)
+                .await;
             let status = response.map(|(status, _)| status);
             assert!(matches!(status, Some(400 | 422)), "{order}: {status:?}");
         }
     }
 
     async fn run(&mut self, step: Step) {
-        let symbol = STOCKS[self.random.usize(..STOCKS.len())];
-        let (price, quantity) = (self.prices[symbol], self.random.u32(1..200));
-        let times = |factor: f64| (price * factor).round();
+        let symbol = STOCKS[self.rng.usize(..STOCKS.len())];
+        let (price, quantity) = (self.prices[symbol], self.rng.u32(1..200));
+        let scaled_price = |factor: f64| (price * factor).round();
         match step {
             Step::OwnOrder => {
-                let mut order = match self.random.u8(0..4) {
-                    0 => json!({"type": "limit", "limitPrice": times(1.1)}),
+                let mut order = match self.rng.u8(0..4) {
+                    0 => json!({"type": "limit", "limitPrice": scaled_price(1.1)}),
                     // It is far below the price, and fills at once.
                     1 => json!({"type": "stop", "stopPrice": 1}),
-                    2 => json!({"type": "limit", "limitPrice": times(0.5), "timeInForce": "gtc"}),
+                    2 => {
+                        json!({"type": "limit", "limitPrice": scaled_price(0.5), "timeInForce": "gtc"})
+                    }
                     _ => json!({"type": "market"}),
                 };
                 (order["symbol"], order["side"]) = (json!(symbol), json!("buy"));
@@ -229,15 +246,19 @@ impl Scenario {
                     json!({"symbol": symbol, "side": "buy", "type": "market", "quantity": 10});
                 self.place(buy).await;
                 let stop = json!({"symbol": symbol, "side": "sell", "type": "stop", "quantity": 10,
-                                  "stopPrice": times(0.7), "timeInForce": "gtc"});
+                                  "stopPrice": scaled_price(0.7), "timeInForce": "gtc"});
                 self.place(stop).await;
             }
-            Step::OddRequests => self.send_odd_requests().await,
-            Step::ExternalStock => self.in_app(symbol, "buy", quantity, json!({})).await,
+            Step::InvalidRequests => self.send_invalid_requests().await,
+            Step::ExternalStock => {
+                self.place_external_order(symbol, "buy", quantity, json!({}))
+                    .await
+            }
             Step::OldOrderFills => {
-                let old = json!({"limit": times(0.95), "days_ago": 20});
-                self.in_app(symbol, "buy", quantity, old).await;
-                self.set_price(symbol, times(0.95) - 1.0).await;
+                let old = json!({"limit": scaled_price(0.95), "days_ago": 20});
+                self.place_external_order(symbol, "buy", quantity, old)
+                    .await;
+                self.set_price(symbol, scaled_price(0.95) - 1.0).await;
             }
             Step::OtherInstrument => {
                 let symbol = match self.broker {
@@ -246,17 +267,20 @@ impl Scenario {
                     _ => format!("{symbol}300118P00050000"),
                 };
                 self.set_price(&symbol, 20.0).await;
-                self.in_app(&symbol, "buy", 3, json!({})).await;
-                self.in_app(&symbol, "sell", 3, json!({"stop": 10})).await;
+                self.place_external_order(&symbol, "buy", 3, json!({}))
+                    .await;
+                self.place_external_order(&symbol, "sell", 3, json!({"stop": 10}))
+                    .await;
             }
             Step::CoveredCall => {
                 let call = format!("{symbol}300118C00250000");
                 self.set_price(&call, 3.0).await;
-                self.in_app(symbol, "buy", 100, json!({})).await;
-                self.in_app(&call, "sell", 1, json!({})).await;
+                self.place_external_order(symbol, "buy", 100, json!({}))
+                    .await;
+                self.place_external_order(&call, "sell", 1, json!({})).await;
             }
             Step::Deposit => {
-                let cash = json!({"cash": self.random.i32(-5_000..20_000)});
+                let cash = json!({"cash": self.rng.i32(-5_000..20_000)});
                 self.oracle("POST", "/exchange/transfers", cash).await;
             }
             Step::Split => {
@@ -264,7 +288,7 @@ impl Scenario {
                 self.oracle("POST", &path, json!({"into": 2})).await;
                 self.set_price(symbol, price / 2.0).await;
             }
-            Step::Restart => self.trader.dies_and_returns().await,
+            Step::Restart => self.trader.kill_and_restart().await,
         }
     }
 
@@ -275,8 +299,8 @@ impl Scenario {
             protected.extend(self.has_stop(symbol).await.then_some(symbol));
         }
         let path = "accounts/ann/flatten";
-        self.trader.ask("POST", path, &Value::Null).await;
-        eventually_within(TIMEOUT, "the flatten has ended", async || {
+        self.trader.request("POST", path, &Value::Null).await;
+        eventually_within(STEP_TIMEOUT, "the flatten has ended", async || {
             self.trader.get(path).await["state"] == "ended"
         })
         .await;
@@ -285,8 +309,8 @@ impl Scenario {
         for (symbol, held) in &after {
             let was = before.get(symbol).copied().unwrap_or_default();
             assert!(held * was > 0.0 && held.abs() <= was.abs(), "{context}");
-            let is_bare = protected.contains(&symbol) && !self.has_stop(symbol).await;
-            assert!(!is_bare, "{symbol} has lost its stop: {context}");
+            let lost_stop = protected.contains(&symbol) && !self.has_stop(symbol).await;
+            assert!(!lost_stop, "{symbol} has lost its stop: {context}");
         }
         for (symbol, was) in &before {
             let held = after.get(symbol).copied().unwrap_or_default();
@@ -309,7 +333,7 @@ impl Scenario {
             expected.add(symbol, &order["side"], &order["filled_qty"]);
         }
         // A start reads the fills at once, and must not repeat any.
-        self.trader.dies_and_returns().await;
+        self.trader.kill_and_restart().await;
         let booked = async || {
             let (statement, mut totals) = (
                 self.trader.get("accounts/ann/trades").await,
@@ -319,24 +343,24 @@ impl Scenario {
             trades.iter().for_each(|trade| totals.add_trade(trade));
             totals
         };
-        let shown = RefCell::new(Totals::default());
-        eventually_within(TIMEOUT, "all fills are booked once", async || {
+        let last_booked = RefCell::new(Totals::default());
+        eventually_within(STEP_TIMEOUT, "all fills are booked once", async || {
             let booked = booked().await;
-            if booked != *shown.borrow() {
+            if booked != *last_booked.borrow() {
                 eprintln!("at the exchange: {expected:?}\nbooked: {booked:?}");
             }
-            shown.replace(booked);
-            *shown.borrow() == expected
+            last_booked.replace(booked);
+            *last_booked.borrow() == expected
         })
         .await;
         let mut notified = Totals::default();
         while notified != expected {
-            notified.add_trade(&told_of_fill(&mut self.ann).await);
+            notified.add_trade(&next_fill_event(&mut self.ann).await);
         }
     }
 }
 
-async fn told_of_fill(ann: &mut SioClient) -> Value {
+async fn next_fill_event(ann: &mut SioClient) -> Value {
     loop {
         let event = ann.next_event().await;
         if event.name == "trade:executed" {
@@ -365,7 +389,7 @@ impl Totals {
     }
 }
 
-async fn holds_its_invariants(broker: &'static str, seed: u64) {
+async fn run_scenario(broker: &'static str, seed: u64) {
     use Step::*;
     let mut scenario = Scenario::start(broker, seed).await;
     let mut steps = [
@@ -374,7 +398,7 @@ async fn holds_its_invariants(broker: &'static str, seed: u64) {
         OwnOrder,
         OwnOrder,
         OwnStop,
-        OddRequests,
+        InvalidRequests,
         ExternalStock,
         OldOrderFills,
         OtherInstrument,
@@ -383,7 +407,7 @@ async fn holds_its_invariants(broker: &'static str, seed: u64) {
         Split,
         Restart,
     ];
-    scenario.random.shuffle(&mut steps);
+    scenario.rng.shuffle(&mut steps);
     eprintln!("{broker}, seed {seed}: {steps:?}");
     for step in steps {
         scenario.run(step).await;
@@ -394,18 +418,18 @@ async fn holds_its_invariants(broker: &'static str, seed: u64) {
 }
 
 cases! {
-    alpaca: holds_its_invariants("alpaca", 1),
-    schwab: holds_its_invariants("schwab", 2),
-    interactive_brokers: holds_its_invariants("ibkr", 3),
+    alpaca_scenario_keeps_invariants: run_scenario("alpaca", 1),
+    schwab_scenario_keeps_invariants: run_scenario("schwab", 2),
+    ibkr_scenario_keeps_invariants: run_scenario("ibkr", 3),
 }
 
 #[tokio::test]
 #[ignore = "ten minutes; tests/run --long runs it"]
-async fn more_seeds() {
+async fn invariants_hold_for_more_seeds() {
     for round in 0..4 {
         let brokers = ["alpaca", "schwab", "ibkr"].into_iter().cycle();
         let seeds = (10 + round * 9..).zip(brokers).take(9);
-        let runs = seeds.map(|(seed, broker)| holds_its_invariants(broker, seed));
+        let runs = seeds.map(|(seed, broker)| run_scenario(broker, seed));
         futures_util::future::join_all(runs).await;
     }
 }

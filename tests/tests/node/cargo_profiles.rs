@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 /// How much a profile optimises the packages that it names.
-fn levels(profile: &str) -> BTreeMap<&'static str, &'static str> {
+fn opt_levels(profile: &str) -> BTreeMap<&'static str, &'static str> {
     let text = include_str!("../../../Cargo.toml");
     let section = text.split_once(&format!("[profile.{profile}.package]\n"));
     let lines = section.expect("it names some").1.lines();
@@ -14,9 +14,9 @@ fn levels(profile: &str) -> BTreeMap<&'static str, &'static str> {
 }
 
 #[test]
-fn what_is_shipped_is_optimised_in_all_its_parts() {
-    let shipped = levels("dist");
-    for name in levels("release").keys() {
+fn dist_profile_fully_optimizes_every_package() {
+    let shipped = opt_levels("dist");
+    for name in opt_levels("release").keys() {
         let level = shipped.get(name);
         assert_eq!(level, Some(&"3"), "`dist` inherits less for {name}");
     }

@@ -2,10 +2,10 @@
 //!
 //! `TIDINGS_REFERENCE=1 cargo test -p tidings-tests --test node kit::` runs them against the reference.
 
-use tidings_tests::{Conformance, Profile, Script, cases};
+use tidings_tests::{ConformanceServer, Profile, Script, cases};
 
-async fn javascript(transports: &str) {
-    let server = Conformance::start(Profile::Kit).await;
+async fn run_javascript_client(transports: &str) {
+    let server = ConformanceServer::start(Profile::Kit).await;
     Script::node("kit.mjs")
         .arg(server.url())
         .args(["--transports", transports])
@@ -13,8 +13,8 @@ async fn javascript(transports: &str) {
         .await;
 }
 
-async fn python(client: &str, transports: &str) {
-    let server = Conformance::start(Profile::Kit).await;
+async fn run_python_client(client: &str, transports: &str) {
+    let server = ConformanceServer::start(Profile::Kit).await;
     Script::python("kit.py")
         .arg(server.url())
         .args(["--client", client, "--transports", transports])
@@ -23,14 +23,14 @@ async fn python(client: &str, transports: &str) {
 }
 
 cases! {
-    javascript_upgrading: javascript("polling,websocket"),
-    javascript_over_websocket: javascript("websocket"),
-    javascript_over_polling: javascript("polling"),
-    javascript_over_websocket_with_polling_in_reserve: javascript("websocket,polling"),
-    python_asyncio_upgrading: python("asyncio", "polling,websocket"),
-    python_asyncio_over_websocket: python("asyncio", "websocket"),
-    python_asyncio_over_polling: python("asyncio", "polling"),
-    python_threads_upgrading: python("threads", "polling,websocket"),
-    python_threads_over_websocket: python("threads", "websocket"),
-    python_threads_over_polling: python("threads", "polling"),
+    javascript_upgrading: run_javascript_client("polling,websocket"),
+    javascript_over_websocket: run_javascript_client("websocket"),
+    javascript_over_polling: run_javascript_client("polling"),
+    javascript_over_websocket_with_polling_fallback: run_javascript_client("websocket,polling"),
+    python_asyncio_upgrading: run_python_client("asyncio", "polling,websocket"),
+    python_asyncio_over_websocket: run_python_client("asyncio", "websocket"),
+    python_asyncio_over_polling: run_python_client("asyncio", "polling"),
+    python_threads_upgrading: run_python_client("threads", "polling,websocket"),
+    python_threads_over_websocket: run_python_client("threads", "websocket"),
+    python_threads_over_polling: run_python_client("threads", "polling"),
 }

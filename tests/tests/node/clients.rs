@@ -7,24 +7,24 @@ async fn run(script: Script, transports: &str) {
     let session = node.session("alice").await;
     let script = script.arg(node.public_url());
     let script = script.args(["--transports", transports]);
-    script.knows(&node, &session).run().await;
+    script.with_session(&node, &session).run().await;
 }
 
-async fn javascript(transports: &str) {
+async fn run_javascript_client(transports: &str) {
     run(Script::node("session.mjs"), transports).await;
 }
 
-async fn python(client: &str, transports: &str) {
+async fn run_python_client(client: &str, transports: &str) {
     let script = Script::python("session.py").args(["--client", client]);
     run(script, transports).await;
 }
 
 cases! {
-    javascript_upgrading: javascript("polling,websocket"),
-    javascript_over_websocket: javascript("websocket"),
-    javascript_over_polling: javascript("polling"),
-    python_asyncio_upgrading: python("asyncio", "polling,websocket"),
-    python_asyncio_over_polling: python("asyncio", "polling"),
-    python_threads_over_websocket: python("threads", "websocket"),
-    python_threads_over_polling: python("threads", "polling"),
+    javascript_upgrading: run_javascript_client("polling,websocket"),
+    javascript_over_websocket: run_javascript_client("websocket"),
+    javascript_over_polling: run_javascript_client("polling"),
+    python_asyncio_upgrading: run_python_client("asyncio", "polling,websocket"),
+    python_asyncio_over_polling: run_python_client("asyncio", "polling"),
+    python_threads_over_websocket: run_python_client("threads", "websocket"),
+    python_threads_over_polling: run_python_client("threads", "polling"),
 }

@@ -9,21 +9,21 @@ const CLIENTS: usize = 5000;
 
 /// Each of them waits for a record on the disk before it is let in.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_are_let_in() {
+async fn all_simultaneous_connects_are_accepted() {
     let node = Node::new()
         .config("auth.mode", "none")
         // How fast they come in is the machine's business.
         .config("auth.connect_timeout", "60s")
         .start()
         .await;
-    let mut coming = JoinSet::new();
+    let mut connecting = JoinSet::new();
     for number in 0..CLIENTS {
         let connector = node.client().auth(json!({"userId": format!("u{number}")}));
-        coming.spawn(async move { connector.connect().await });
+        connecting.spawn(async move { connector.connect().await });
     }
     let mut clients: Vec<SioClient> = Vec::new();
-    while let Some(came) = coming.join_next().await {
-        clients.push(came.expect("no panic").unwrap_or_else(|failure| {
+    while let Some(result) = connecting.join_next().await {
+        clients.push(result.expect("no panic").unwrap_or_else(|failure| {
             panic!("after {} came, one was refused: {failure:?}", clients.len())
         }));
     }

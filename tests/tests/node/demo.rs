@@ -18,7 +18,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 /// A browser on a busy machine takes its time.
-const DEADLINE: Duration = Duration::from_secs(240);
+const BROWSER_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// `tidings demo` in a folder of its own.
 struct Demo {
@@ -30,20 +30,20 @@ struct Demo {
 
 impl Demo {
     async fn start() -> Demo {
-        Demo::of(&binary()).await
+        Demo::start_binary(&binary()).await
     }
 
     /// That of this program.
-    async fn of(program: &Path) -> Demo {
+    async fn start_binary(program: &Path) -> Demo {
         let home = tempfile::tempdir().expect("a temporary folder can be made");
-        let port = free_pair();
+        let port = free_port_pair();
         let process = spawn(program, &home, port);
         let mut demo = Demo {
             process,
             home,
             port,
         };
-        assert_eq!(demo.listens().await, port);
+        assert_eq!(demo.wait_for_port().await, port);
         demo
     }
 
@@ -54,18 +54,18 @@ impl Demo {
             self.process.log()
         );
         self.process = spawn(&binary(), &self.home, self.port);
-        assert_eq!(self.listens().await, self.port);
+        assert_eq!(self.wait_for_port().await, self.port);
     }
 
     /// As the demo tells its users to do it.
-    fn kill_executor(&self) {
+    fn kill_trader(&self) {
         let path = self.home.path().join("tidings-demo/trader/pid");
         let pid = std::fs::read_to_string(path).expect("the executor runs");
         let pid = Pid::from_raw(pid.parse().expect("a number")).expect("a process");
         kill_process(pid, Signal::KILL).expect("it runs");
     }
 
-    async fn listens(&mut self) -> u16 {
+    async fn wait_for_port(&mut self) -> u16 {
         let path = self.home.path().join("tidings-demo/listening.json");
         self.process
             .wait_for("listening.json", Duration::from_secs(30), |_| {
@@ -88,7 +88,7 @@ fn spawn(program: &Path, home: &TempDir, port: u16) -> Process {
 
 /// Two adjacent ports that nobody has, below those that the system hands out by itself: both must
 /// still be free when the demo comes back.
-fn free_pair() -> u16 {
+fn free_port_pair() -> u16 {
     static DEMOS: AtomicU16 = AtomicU16::new(0);
     let first = 20_000 + u16::try_from(std::process::id() % 10_000).expect("it is small");
     // Another test may be about to take those that were free for it.
@@ -103,16 +103,16 @@ fn free_pair() -> u16 {
         .expect("two adjacent ports are free")
 }
 
-fn tests_folder() -> PathBuf {
+fn tests_dir() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
 }
 
 #[tokio::test]
-async fn does_without_the_executor_until_it_is_built() {
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let program = folder.path().join("tidings");
+async fn demo_runs_without_trader_binary() {
+    let dir = tempfile::tempdir().expect("a temporary folder can be made");
+    let program = dir.path().join("tidings");
     std::fs::copy(binary(), &program).expect("there is room");
-    let demo = Demo::of(&program).await;
+    let demo = Demo::start_binary(&program).await;
     let log = demo.process.log();
     assert!(
         log.contains("cargo build --release -p tidings-trader"),
@@ -125,25 +125,25 @@ async fn does_without_the_executor_until_it_is_built() {
     let client = Connector::to(&address).auth(login.json()).connect().await;
     let mut client = client.expect("she is let in");
     // What the page takes for that.
-    let answer = client.ask("order:list", Value::Null).await;
-    assert_eq!(answer["error"]["code"], "unknown_event", "{answer}");
+    let ack = client.call("order:list", Value::Null).await;
+    assert_eq!(ack["error"]["code"], "unknown_event", "{ack}");
 }
 
 #[tokio::test]
-async fn lives_through_a_restart() {
+async fn demo_page_survives_restart() {
     let mut demo = Demo::start().await;
     let log = demo.process.log();
     assert!(
         log.contains("alice") && log.contains("alice-demo"),
         "no password is printed:\n{log}"
     );
-    let screenshots = tests_folder().join("../target/screenshots");
+    let screenshots = tests_dir().join("../target/screenshots");
     let screenshots = screenshots.to_str().expect("a path in UTF-8");
     let url = format!("http://127.0.0.1:{}/", demo.port);
     let mut child = Command::new("node")
         .arg(Path::new("browser/demo.mjs"))
         .args([url.as_str(), "alice-demo", screenshots])
-        .current_dir(tests_folder())
+        .current_dir(tests_dir())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .kill_on_drop(true)
@@ -151,33 +151,33 @@ async fn lives_through_a_restart() {
         .expect("node can be started");
     let mut input = child.stdin.take().expect("it was asked for");
     let mut lines = BufReader::new(child.stdout.take().expect("it was asked for")).lines();
-    let mut seen = String::new();
+    let mut output = String::new();
     let watching = async {
         while let Ok(Some(line)) = lines.next_line().await {
-            seen.push_str(&line);
-            seen.push('\n');
+            output.push_str(&line);
+            output.push('\n');
             match line.as_str() {
                 "RESTART-NOW" => demo.restart().await,
-                "KILL-NOW" => demo.kill_executor(),
+                "KILL-NOW" => demo.kill_trader(),
                 _ => continue,
             }
             input.write_all(b"done\n").await.expect("the driver reads");
         }
         child.wait().await.expect("a child can be waited for")
     };
-    let status = timeout(DEADLINE, watching).await;
+    let status = timeout(BROWSER_TIMEOUT, watching).await;
     assert!(
         matches!(status, Ok(status) if status.success()),
-        "{status:?}:\n{seen}"
+        "{status:?}:\n{output}"
     );
     // Not merely refreshed: what happened meanwhile came, too.
-    assert!(seen.contains("came back: recovered"), "{seen}");
+    assert!(output.contains("came back: recovered"), "{output}");
 }
 
 #[tokio::test]
-async fn has_a_client_that_keeps_to_the_protocol() {
+async fn demo_client_conforms_to_protocol() {
     Script::node("browser/client.mjs")
-        .deadline(DEADLINE)
+        .deadline(BROWSER_TIMEOUT)
         .run()
         .await;
 }

@@ -9,15 +9,15 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-const SOUND: &str = "TIDINGS_API_KEY=0123456789abcdef\nSESSION_SECRET='fedcba 9876543210'\n";
+const VALID_ENV: &str = "TIDINGS_API_KEY=0123456789abcdef\nSESSION_SECRET='fedcba 9876543210'\n";
 
 /// A machine that the script finds itself on.
-struct Machine {
+struct FakeHost {
     home: TempDir,
 }
 
 /// Reads the file as systemd would, as far as the tests go, and hands over what is in `credstore`.
-const SYSTEMD_RUN: &str = r#"#!/usr/bin/env bash
+const SYSTEMD_RUN_STUB: &str = r#"#!/usr/bin/env bash
 echo "systemd-run ${*//$'\n'/ }" >>"$CALLS"
 home=$(dirname "$CALLS")
 export CREDENTIALS_DIRECTORY="$home/credentials"
@@ -40,53 +40,56 @@ exec "${@//\$\$/\$}"
 "#;
 
 /// Notes each call; one that `fails` names fails.
-const NOTED: &str = r#"#!/bin/sh
+const RECORDING_STUB: &str = r#"#!/bin/sh
 echo "$(basename $0) $*" >>"$CALLS"
 if grep -qxF "$(basename $0) $1" "$FAILS"; then echo broken; exit 1; fi
 "#;
 
 /// The same, with a unit that is as `state` says.
-const SYSTEMCTL: &str = r#"
+const SYSTEMCTL_STUB: &str = r#"
 case $1 in
     show) cat "$(dirname "$CALLS")/state" ;;
     cat) cat "$UNIT" ;;
 esac
 "#;
 
-impl Machine {
+impl FakeHost {
     /// One on which a node with an environment of before runs well.
-    fn new() -> Machine {
-        let machine = Machine {
+    fn new() -> FakeHost {
+        let host = FakeHost {
             home: tempfile::tempdir().expect("a temporary folder can be made"),
         };
-        for folder in ["bin", "data/store", "backups", "credstore"] {
-            fs::create_dir_all(machine.path(folder)).expect("it can be made");
+        for dir in ["bin", "data/store", "backups", "credstore"] {
+            fs::create_dir_all(host.path(dir)).expect("it can be made");
         }
-        machine.file("config", "");
-        machine.file("environment", "BEFORE=1\n");
-        machine.file("calls", "");
-        machine.file("fails", "");
-        machine.file("state", "active\n");
-        machine.program("tidings", NOTED);
-        machine.program("systemctl", &format!("{NOTED}{SYSTEMCTL}"));
-        machine.program("systemd-run", SYSTEMD_RUN);
-        machine
+        host.write_file("config", "");
+        host.write_file("environment", "BEFORE=1\n");
+        host.write_file("calls", "");
+        host.write_file("fails", "");
+        host.write_file("state", "active\n");
+        host.install_stub("tidings", RECORDING_STUB);
+        host.install_stub("systemctl", &format!("{RECORDING_STUB}{SYSTEMCTL_STUB}"));
+        host.install_stub("systemd-run", SYSTEMD_RUN_STUB);
+        host
     }
 
     /// The next restart is the script's end: its process group, as of a terminal, gets a signal.
-    fn interrupts_by(&self, signal: &str) {
+    fn signal_on_restart(&self, signal: &str) {
         let once = format!(
             "case $1 in restart) grep -q BEFORE \"$(dirname \"$CALLS\")/environment\" \
              || kill -{signal} 0 ;; esac\n"
         );
-        self.program("systemctl", &format!("{NOTED}{SYSTEMCTL}{once}"));
+        self.install_stub(
+            "systemctl",
+            &format!("{RECORDING_STUB}{SYSTEMCTL_STUB}{once}"),
+        );
     }
 
     fn path(&self, name: &str) -> PathBuf {
         self.home.path().join(name)
     }
 
-    fn file(&self, name: &str, text: &str) {
+    fn write_file(&self, name: &str, text: &str) {
         fs::write(self.path(name), text).expect("it can be written");
     }
 
@@ -94,17 +97,17 @@ impl Machine {
         fs::read_to_string(self.path(name)).unwrap_or_default()
     }
 
-    fn program(&self, name: &str, text: &str) {
+    fn install_stub(&self, name: &str, text: &str) {
         let path = format!("bin/{name}");
-        self.file(&path, text);
+        self.write_file(&path, text);
         let mode = fs::Permissions::from_mode(0o755);
         fs::set_permissions(self.path(&path), mode).expect("it is ours");
     }
 
     /// Deploys an environment while these calls fail; the exit code and what was printed.
     fn deploy(&self, env_file: &str, fails: &[&str]) -> (i32, String) {
-        self.file("new", env_file);
-        self.file("fails", &(fails.join("\n") + "\n"));
+        self.write_file("new", env_file);
+        self.write_file("fails", &(fails.join("\n") + "\n"));
         // Whoever runs the tests may ignore signals, and a shell keeps to that.
         let mut script = Command::new("env");
         script.arg("--default-signal");
@@ -145,15 +148,15 @@ impl Machine {
         let brief = |line: &str| line.split(' ').take(2).collect::<Vec<_>>().join(" ");
         let calls = self.read("calls");
         let calls = calls.lines().map(brief);
-        let does = |call: &String| {
-            let looks = ["systemctl show", "systemctl cat", "systemctl reset-failed"];
-            !looks.contains(&call.as_str()) && !call.starts_with("systemd-run ")
+        let is_mutating = |call: &String| {
+            let ignored = ["systemctl show", "systemctl cat", "systemctl reset-failed"];
+            !ignored.contains(&call.as_str()) && !call.starts_with("systemd-run ")
         };
-        calls.filter(does).collect()
+        calls.filter(is_mutating).collect()
     }
 
     /// Whether the environment is that of before, and nothing of a deployment is left.
-    fn assert_as_before(&self) {
+    fn assert_unchanged(&self) {
         assert_eq!(self.read("environment"), "BEFORE=1\n");
         assert!(!self.path("environment.before").exists());
         assert!(!self.path("environment.new").exists());
@@ -165,9 +168,9 @@ fn root() -> PathBuf {
 }
 
 #[test]
-fn all_goes_well() {
-    let machine = Machine::new();
-    let (code, printed) = machine.deploy(SOUND, &[]);
+fn successful_deploy_runs_all_steps() {
+    let host = FakeHost::new();
+    let (code, printed) = host.deploy(VALID_ENV, &[]);
     assert_eq!(code, 0, "{printed}");
     assert_eq!(printed.matches('✓').count(), 7, "{printed}");
     assert!(!printed.contains('✗'), "{printed}");
@@ -178,28 +181,28 @@ fn all_goes_well() {
         "systemctl restart",
         "tidings health",
     ];
-    assert_eq!(machine.calls(), calls);
-    assert_eq!(machine.read("environment"), SOUND);
-    let mode = fs::metadata(machine.path("environment")).expect("it is there");
+    assert_eq!(host.calls(), calls);
+    assert_eq!(host.read("environment"), VALID_ENV);
+    let mode = fs::metadata(host.path("environment")).expect("it is there");
     assert_eq!(mode.permissions().mode() & 0o777, 0o600, "it holds secrets");
-    assert!(!machine.path("environment.before").exists());
-    assert!(!machine.path("environment.new").exists());
+    assert!(!host.path("environment.before").exists());
+    assert!(!host.path("environment.new").exists());
     // Arguments are for everybody to see.
-    let calls = machine.read("calls");
+    let calls = host.read("calls");
     assert!(!calls.contains("0123456789abcdef"), "{calls}");
     assert!(!calls.contains("fedcba"), "{calls}");
 }
 
 #[test]
-fn the_executor_has_an_environment_of_its_own() {
-    let machine = Machine::new();
-    machine.program("tidings-trader", NOTED);
+fn trader_is_deployed_with_its_own_environment() {
+    let host = FakeHost::new();
+    host.install_stub("tidings-trader", RECORDING_STUB);
     let deploy = |environment: &str, fails: &str| {
-        machine.file("new", environment);
-        machine.file("fails", fails);
+        host.write_file("new", environment);
+        host.write_file("fails", fails);
         let mut script = Command::new(root().join("packaging/deploy"));
         script.arg("--trader");
-        machine.run(script)
+        host.run(script)
     };
     let (code, printed) = deploy("ALPACA_API_KEY=one\n", "");
     assert_eq!((code, printed.matches('✓').count()), (0, 5), "{printed}");
@@ -208,14 +211,14 @@ fn the_executor_has_an_environment_of_its_own() {
         "systemctl restart",
         "tidings-trader check",
     ];
-    assert_eq!(machine.calls(), calls);
+    assert_eq!(host.calls(), calls);
     let (code, printed) = deploy("ALPACA_API_KEY=two\n", "tidings-trader check\n");
     assert_eq!(code, 1, "{printed}");
-    assert_eq!(machine.read("environment"), "ALPACA_API_KEY=one\n");
+    assert_eq!(host.read("environment"), "ALPACA_API_KEY=one\n");
 }
 
 #[test]
-fn a_required_variable_that_is_missing_or_empty_stops_it_before_anything_is_done() {
+fn missing_required_variable_aborts_before_any_change() {
     for (env_file, missing) in [
         ("SESSION_SECRET=0123456789abcdef\n", "TIDINGS_API_KEY"),
         (
@@ -225,177 +228,177 @@ fn a_required_variable_that_is_missing_or_empty_stops_it_before_anything_is_done
         ("# TIDINGS_API_KEY=x\n", "TIDINGS_API_KEY SESSION_SECRET"),
         ("what is this\n", "line 1"),
     ] {
-        let machine = Machine::new();
-        let (code, printed) = machine.deploy(env_file, &[]);
+        let host = FakeHost::new();
+        let (code, printed) = host.deploy(env_file, &[]);
         assert_eq!(code, 1, "{printed}");
         assert!(
             printed.contains('✗') && printed.contains(missing),
             "{printed}"
         );
         assert!(printed.contains("nothing was changed"), "{printed}");
-        assert!(machine.calls().is_empty(), "{:?}", machine.calls());
-        machine.assert_as_before();
+        assert!(host.calls().is_empty(), "{:?}", host.calls());
+        host.assert_unchanged();
     }
 }
 
 #[test]
-fn a_variable_is_found_among_many() {
-    let machine = Machine::new();
+fn required_variable_is_found_in_large_env_file() {
+    let host = FakeHost::new();
     // More than a pipe holds.
     let many = (0..300).map(|n| format!("APP_VARIABLE_{n}={}\n", "x".repeat(400)));
     let many = many.collect::<Vec<_>>().concat();
-    let (code, printed) = machine.deploy(&(SOUND.to_owned() + &many), &[]);
+    let (code, printed) = host.deploy(&(VALID_ENV.to_owned() + &many), &[]);
     assert_eq!(code, 0, "{printed}");
 }
 
 #[test]
-fn a_value_may_go_on_over_lines_and_lines_may_end_as_those_of_windows() {
-    let machine = Machine::new();
-    let odd =
+fn env_file_may_have_multiline_values_and_crlf() {
+    let host = FakeHost::new();
+    let multiline =
         "# a comment \\\nthat goes on\nA=\"one\ntwo \\\" three\"\nB='four\nfive'\nC=six\\\nseven\n";
-    let (code, printed) = machine.deploy(&(SOUND.to_owned() + odd), &["tidings check"]);
+    let (code, printed) = host.deploy(&(VALID_ENV.to_owned() + multiline), &["tidings check"]);
     assert_eq!(code, 1, "{printed}");
     assert!(printed.contains("✓ "), "the file is understood: {printed}");
-    let (_, printed) = machine.deploy(&SOUND.replace('\n', "\r\n"), &["tidings check"]);
+    let (_, printed) = host.deploy(&VALID_ENV.replace('\n', "\r\n"), &["tidings check"]);
     assert!(printed.contains("✓ "), "the file is understood: {printed}");
-    let (code, printed) = machine.deploy(&(SOUND.to_owned() + "A=\"one\ntwo\n"), &[]);
+    let (code, printed) = host.deploy(&(VALID_ENV.to_owned() + "A=\"one\ntwo\n"), &[]);
     assert_eq!(code, 1, "{printed}");
     assert!(printed.contains("line 3"), "{printed}");
 }
 
 #[test]
-fn a_credential_counts_as_a_variable() {
-    let machine = Machine::new();
+fn systemd_credential_satisfies_required_variable() {
+    let host = FakeHost::new();
     for name in ["tidings.auth.api_key", "tidings.auth.secrets"] {
-        machine.file(&format!("credstore/{name}"), "0123456789abcdef\n");
+        host.write_file(&format!("credstore/{name}"), "0123456789abcdef\n");
     }
-    let (code, printed) = machine.deploy("PORT=8080\n", &[]);
+    let (code, printed) = host.deploy("PORT=8080\n", &[]);
     assert_eq!(code, 0, "{printed}");
-    assert!(!machine.read("calls").contains("0123456789abcdef"));
+    assert!(!host.read("calls").contains("0123456789abcdef"));
 }
 
 #[test]
-fn a_folder_is_no_environment() {
-    let machine = Machine::new();
-    fs::create_dir(machine.path("new")).expect("it can be made");
-    let (code, printed) = machine.run(Command::new(root().join("packaging/deploy")));
+fn directory_is_rejected_as_env_file() {
+    let host = FakeHost::new();
+    fs::create_dir(host.path("new")).expect("it can be made");
+    let (code, printed) = host.run(Command::new(root().join("packaging/deploy")));
     assert_eq!(code, 1, "{printed}");
     assert!(printed.contains("is a folder"), "{printed}");
-    machine.assert_as_before();
+    host.assert_unchanged();
 }
 
 #[test]
-fn an_interruption_puts_back_what_was_there() {
+fn signal_triggers_rollback() {
     for signal in ["HUP", "INT", "TERM"] {
-        let machine = Machine::new();
-        machine.interrupts_by(signal);
-        let (code, printed) = machine.deploy(SOUND, &[]);
+        let host = FakeHost::new();
+        host.signal_on_restart(signal);
+        let (code, printed) = host.deploy(VALID_ENV, &[]);
         assert_eq!(code, 1, "{signal}: {printed}");
         assert!(
             printed.contains(&format!("✗ interrupted by SIG{signal}"))
                 && printed.contains("✓ the node runs as before"),
             "{printed}"
         );
-        machine.assert_as_before();
+        host.assert_unchanged();
     }
 }
 
 #[test]
-fn what_was_cut_off_is_neither_overwritten_nor_forgotten() {
+fn killed_deploy_keeps_its_backup_and_blocks_the_next() {
     for before in ["BEFORE=1\n", ""] {
-        let machine = Machine::new();
+        let host = FakeHost::new();
         if before.is_empty() {
-            fs::remove_file(machine.path("environment")).expect("it is there");
+            fs::remove_file(host.path("environment")).expect("it is there");
         }
-        machine.interrupts_by("KILL");
-        assert_eq!(machine.deploy(SOUND, &[]).0, -1);
-        assert_eq!(machine.read("environment"), SOUND);
-        machine.file("calls", "");
-        let (code, printed) = machine.deploy("TIDINGS_API_KEY=another\n", &[]);
+        host.signal_on_restart("KILL");
+        assert_eq!(host.deploy(VALID_ENV, &[]).0, -1);
+        assert_eq!(host.read("environment"), VALID_ENV);
+        host.write_file("calls", "");
+        let (code, printed) = host.deploy("TIDINGS_API_KEY=another\n", &[]);
         assert_eq!(code, 1, "{printed}");
         assert!(printed.contains("environment.before is there"), "{printed}");
-        assert!(machine.calls().is_empty(), "{:?}", machine.calls());
-        assert!(machine.path("environment.before").exists());
-        assert_eq!(machine.read("environment.before"), before);
-        assert_eq!(machine.read("environment"), SOUND);
+        assert!(host.calls().is_empty(), "{:?}", host.calls());
+        assert!(host.path("environment.before").exists());
+        assert_eq!(host.read("environment.before"), before);
+        assert_eq!(host.read("environment"), VALID_ENV);
     }
 }
 
 #[test]
-fn of_two_at_once_the_second_is_refused() {
-    let machine = Machine::new();
-    machine.file("new", SOUND);
+fn concurrent_deploy_is_rejected() {
+    let host = FakeHost::new();
+    host.write_file("new", VALID_ENV);
     let mut script = Command::new("flock");
-    script.arg(machine.home.path());
+    script.arg(host.home.path());
     script.arg(root().join("packaging/deploy"));
-    let (code, printed) = machine.run(script);
+    let (code, printed) = host.run(script);
     assert_eq!(code, 75, "{printed}");
     assert!(
         printed.contains("another deployment is under way"),
         "{printed}"
     );
-    machine.assert_as_before();
+    host.assert_unchanged();
 }
 
 #[test]
-fn a_node_that_is_being_started_is_put_back_and_not_stopped() {
-    let machine = Machine::new();
-    machine.file("state", "activating\n");
-    let (_, printed) = machine.deploy(SOUND, &["systemctl restart"]);
+fn rollback_does_not_stop_activating_node() {
+    let host = FakeHost::new();
+    host.write_file("state", "activating\n");
+    let (_, printed) = host.deploy(VALID_ENV, &["systemctl restart"]);
     assert!(printed.contains("the node runs as before"), "{printed}");
-    assert!(!machine.calls().contains(&"systemctl stop".to_owned()));
+    assert!(!host.calls().contains(&"systemctl stop".to_owned()));
 }
 
 #[test]
-fn a_node_that_failed_too_often_may_start_again() {
-    let machine = Machine::new();
-    machine.file("state", "failed\n");
-    let (code, printed) = machine.deploy(SOUND, &[]);
+fn failed_unit_is_reset_before_restart() {
+    let host = FakeHost::new();
+    host.write_file("state", "failed\n");
+    let (code, printed) = host.deploy(VALID_ENV, &[]);
     assert_eq!(code, 0, "{printed}");
-    let calls = machine.read("calls");
-    let place = |call| calls.find(call).unwrap_or_else(|| panic!("no {call}"));
-    assert!(place("systemctl reset-failed") < place("systemctl restart"));
+    let calls = host.read("calls");
+    let position = |call| calls.find(call).unwrap_or_else(|| panic!("no {call}"));
+    assert!(position("systemctl reset-failed") < position("systemctl restart"));
 }
 
 #[test]
-fn an_environment_that_cannot_be_kept_is_not_replaced() {
-    let machine = Machine::new();
-    machine.program("ln", "#!/bin/sh\necho full >&2\nexit 1\n");
-    let (code, printed) = machine.deploy(SOUND, &[]);
+fn environment_is_not_replaced_if_it_cannot_be_backed_up() {
+    let host = FakeHost::new();
+    host.install_stub("ln", "#!/bin/sh\necho full >&2\nexit 1\n");
+    let (code, printed) = host.deploy(VALID_ENV, &[]);
     assert_eq!(code, 1, "{printed}");
     assert!(printed.contains("nothing was changed"), "{printed}");
-    machine.assert_as_before();
+    host.assert_unchanged();
 }
 
 #[test]
-fn a_step_that_fails_before_the_change_changes_nothing() {
-    for (fails, cross) in [
+fn failed_preflight_step_changes_nothing() {
+    for (fails, failure_line) in [
         ("tidings check", "✗ the settings are sound"),
         ("tidings backup", "✗ backup"),
         ("tidings migrate", "✗ migrations"),
     ] {
-        let machine = Machine::new();
-        let (code, printed) = machine.deploy(SOUND, &[fails]);
+        let host = FakeHost::new();
+        let (code, printed) = host.deploy(VALID_ENV, &[fails]);
         assert_eq!(code, 1, "{printed}");
         assert!(
-            printed.contains(cross) && printed.contains("broken"),
+            printed.contains(failure_line) && printed.contains("broken"),
             "{printed}"
         );
-        assert!(!machine.calls().contains(&"systemctl restart".to_owned()));
-        machine.assert_as_before();
+        assert!(!host.calls().contains(&"systemctl restart".to_owned()));
+        host.assert_unchanged();
     }
 }
 
 #[test]
-fn a_node_that_does_not_get_well_is_put_back() {
-    let machine = Machine::new();
+fn unhealthy_node_is_rolled_back() {
+    let host = FakeHost::new();
     // Well only with the environment of before.
-    machine.program(
+    host.install_stub(
         "tidings",
         "#!/bin/sh\necho \"tidings $1\" >>\"$CALLS\"\n\
          [ \"$1\" != health ] || grep -q BEFORE \"$(dirname \"$CALLS\")/environment\"\n",
     );
-    let (code, printed) = machine.deploy(SOUND, &[]);
+    let (code, printed) = host.deploy(VALID_ENV, &[]);
     assert_eq!(code, 1, "{printed}");
     assert!(printed.contains("✗ healthy within 1 s"), "{printed}");
     assert!(
@@ -403,8 +406,8 @@ fn a_node_that_does_not_get_well_is_put_back() {
         "{printed}"
     );
     assert!(printed.contains("✓ the node runs as before"), "{printed}");
-    machine.assert_as_before();
-    let restarts = machine
+    host.assert_unchanged();
+    let restarts = host
         .calls()
         .iter()
         .filter(|it| *it == "systemctl restart")
@@ -413,12 +416,12 @@ fn a_node_that_does_not_get_well_is_put_back() {
 }
 
 #[test]
-fn a_first_deployment_has_nothing_to_back_up_and_leaves_nothing_behind_if_it_fails() {
-    let machine = Machine::new();
-    fs::remove_dir(machine.path("data/store")).expect("it is there");
-    fs::remove_file(machine.path("environment")).expect("it is there");
-    machine.file("state", "inactive\n");
-    let (code, printed) = machine.deploy(SOUND, &["systemctl restart"]);
+fn failed_first_deploy_leaves_no_files() {
+    let host = FakeHost::new();
+    fs::remove_dir(host.path("data/store")).expect("it is there");
+    fs::remove_file(host.path("environment")).expect("it is there");
+    host.write_file("state", "inactive\n");
+    let (code, printed) = host.deploy(VALID_ENV, &["systemctl restart"]);
     assert_eq!(code, 1, "{printed}");
     assert!(
         printed.contains("✓ backup: nothing is there yet"),
@@ -429,16 +432,16 @@ fn a_first_deployment_has_nothing_to_back_up_and_leaves_nothing_behind_if_it_fai
         "{printed}"
     );
     for left in ["environment", "environment.before", "environment.new"] {
-        assert!(!machine.path(left).exists(), "{left}");
+        assert!(!host.path(left).exists(), "{left}");
     }
 }
 
 #[test]
-fn it_says_so_when_not_even_the_earlier_node_runs() {
-    let machine = Machine::new();
-    let (code, printed) = machine.deploy(SOUND, &["systemctl restart"]);
+fn failed_rollback_is_reported() {
+    let host = FakeHost::new();
+    let (code, printed) = host.deploy(VALID_ENV, &["systemctl restart"]);
     assert_eq!(code, 2, "{printed}");
     assert!(printed.contains("✗ the node runs as before"), "{printed}");
     assert!(printed.contains("the backup is "), "{printed}");
-    machine.assert_as_before();
+    host.assert_unchanged();
 }

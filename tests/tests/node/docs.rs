@@ -17,14 +17,14 @@ use tempfile::TempDir;
 
 use tidings_tests::node::API_KEY;
 use tidings_tests::{
-    EngineWs, Node, PATIENCE, RawHttp, RunningNode, SessionCreds, cases, eventually, port,
+    DEFAULT_TIMEOUT, EngineWs, Node, RawHttp, RunningNode, SessionCreds, cases, eventually, port,
 };
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
 /// The examples that a test here runs.
-const RUN: [&str; 20] = [
+const TESTED_EXAMPLES: [&str; 20] = [
     "backend",
     "backend-python",
     "chat-nginx",
@@ -51,24 +51,30 @@ const RUN: [&str; 20] = [
 fn every_example_is_run() {
     let blocks = blocks();
     let named = |key: &str| -> BTreeSet<String> {
-        blocks.iter().filter_map(|block| block.named(key)).collect()
+        blocks
+            .iter()
+            .filter_map(|block| block.attribute(key))
+            .collect()
     };
-    let run = RUN.iter().map(|name| (*name).to_owned()).collect();
+    let run = TESTED_EXAMPLES
+        .iter()
+        .map(|name| (*name).to_owned())
+        .collect();
     assert_eq!(named("test"), run);
     assert!(named("prints").is_subset(&run));
 }
 
 #[test]
-fn every_link_leads_somewhere() {
+fn no_link_is_broken() {
     let mut dead = Vec::new();
     for page in pages() {
         let text = read(&page);
         for link in links(&text) {
             let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
-            let folder = page.parent().expect("a page lies in a folder");
+            let dir = page.parent().expect("a page lies in a folder");
             let target = match file {
                 "" => page.clone(),
-                file => folder.join(file),
+                file => dir.join(file),
             };
             let found =
                 target.exists() && (anchor.is_empty() || anchors(&read(&target)).contains(anchor));
@@ -82,7 +88,7 @@ fn every_link_leads_somewhere() {
 
 /// Each part and each crate's folders; what is deeper is found in its part's first lines.
 #[test]
-fn the_code_map_has_all_there_is() {
+fn code_map_lists_every_module() {
     let text = read(&root().join("docs/WEBSOCKET_ARCHITECTURE.md"));
     let mut missing = Vec::new();
     for name in [
@@ -96,8 +102,8 @@ fn the_code_map_has_all_there_is() {
         let heading = format!("### `{name}/src`");
         let map = text.split(&heading).nth(1).expect("each crate has a map");
         let map = map.split("\n#").next().unwrap_or_default();
-        let folder = root().join(name).join("src");
-        for entry in fs::read_dir(&folder).expect("the sources are there") {
+        let dir = root().join(name).join("src");
+        for entry in fs::read_dir(&dir).expect("the sources are there") {
             let entry = entry.expect("a folder can be read");
             let file = entry.file_name().into_string().expect("UTF-8");
             let slash = if entry.path().is_dir() { "/" } else { "" };
@@ -107,8 +113,8 @@ fn the_code_map_has_all_there_is() {
         for named in map.lines().filter_map(|row| row.strip_prefix("| `")) {
             let named = named.split('|').next().unwrap_or_default();
             for part in named.split('`').step_by(2) {
-                let there = folder.join(part).exists();
-                missing.extend((!there).then(|| format!("{name}/src/{part}, which is gone")));
+                let exists = dir.join(part).exists();
+                missing.extend((!exists).then(|| format!("{name}/src/{part}, which is gone")));
             }
         }
     }
@@ -116,116 +122,119 @@ fn the_code_map_has_all_there_is() {
 }
 
 #[tokio::test]
-async fn the_quick_starts_channels_are_a_configuration() {
+async fn quick_start_channels_are_valid_config() {
     let tables = block("test", "quick-start-channels").text;
     let node = Node::new().tables(&tables).start().await;
-    let mut alice = node.client_of("alice").await;
-    let answer = alice.ask("subscribe:orders", Value::Null).await;
-    assert_eq!(answer["joined"], json!(["orders:alice"]));
-    let answer = alice
-        .ask("subscribe:prices", json!({"items": ["tea"]}))
+    let mut alice = node.connect_new_session("alice").await;
+    let response = alice.call("subscribe:orders", Value::Null).await;
+    assert_eq!(response["joined"], json!(["orders:alice"]));
+    let response = alice
+        .call("subscribe:prices", json!({"items": ["tea"]}))
         .await;
-    assert_eq!(answer["joined"], json!(["tea"]));
-    let answer = alice.ask("subscribe:trades", Value::Null).await;
-    assert_eq!(answer["error"]["code"], "unknown_event");
+    assert_eq!(response["joined"], json!(["tea"]));
+    let response = alice.call("subscribe:trades", Value::Null).await;
+    assert_eq!(response["error"]["code"], "unknown_event");
 }
 
 cases! {
-    a_client_subscribes_in_javascript: subscribing("subscribe"),
-    a_client_subscribes_in_python: subscribing("subscribe-python"),
+    javascript_subscribe_example: run_subscribe_example("subscribe"),
+    python_subscribe_example: run_subscribe_example("subscribe-python"),
 }
 
-async fn subscribing(name: &str) {
+async fn run_subscribe_example(name: &str) {
     let node = Node::new().start().await;
     let mut example = Example::start(name, &node, &node.session("alice").await);
-    example.prints(1).await;
+    example.expect_lines(1).await;
     node.post("quotes/AAPL", json!({"price": 190.5})).await;
     node.post("users/alice/portfolio", json!({"cash": 1200}))
         .await;
-    node.trade("alice", json!({"orderId": "o-1"})).await;
+    node.post_trade("alice", json!({"orderId": "o-1"})).await;
     let failed = json!({"orderId": "o-2", "reason": "insufficient funds"});
     node.post("users/alice/trades/failed", failed).await;
-    example.prints_the_rest().await;
+    example.expect_remaining_lines().await;
 }
 
 #[tokio::test]
-async fn a_client_tells_passing_errors_from_final_ones() {
+async fn error_example_distinguishes_transient_from_fatal() {
     let mut node = Node::new().start().await;
     let session = node.session("alice").await;
     let mut example = Example::start("errors", &node, &session);
-    example.prints(3).await;
-    upgraded(&node).await;
+    example.expect_lines(3).await;
+    wait_for_upgrade(&node).await;
     node.restart().await;
-    example.prints(7).await;
+    example.expect_lines(7).await;
     node.end_session(&session).await;
-    example.prints_the_rest().await;
+    example.expect_remaining_lines().await;
 }
 
 #[tokio::test]
-async fn a_python_client_is_told_why_it_is_refused() {
+async fn python_error_example_prints_rejection_reason() {
     let node = Node::new().start().await;
     let session = node.session("alice").await;
     Example::start("errors-python", &node, &session)
-        .prints_the_rest()
+        .expect_remaining_lines()
         .await;
 }
 
 #[tokio::test]
-async fn a_client_gets_what_it_missed() {
+async fn recovery_example_receives_missed_events() {
     let mut node = Node::new().start().await;
     let mut example = Example::start("recovery", &node, &node.session("alice").await);
-    example.prints(1).await;
+    example.expect_lines(1).await;
     eventually("alice has subscribed", async || {
         let room = node.get("/api/v1/rooms/trades%3Aalice").await;
         room["count"] == 1
     })
     .await;
-    node.trade("alice", json!({"orderId": "o-1"})).await;
-    example.prints(2).await;
-    upgraded(&node).await;
+    node.post_trade("alice", json!({"orderId": "o-1"})).await;
+    example.expect_lines(2).await;
+    wait_for_upgrade(&node).await;
     assert!(node.term().await.success());
     node.start_again().await;
-    node.trade("alice", json!({"orderId": "o-2"})).await;
-    example.prints_the_rest().await;
+    node.post_trade("alice", json!({"orderId": "o-2"})).await;
+    example.expect_remaining_lines().await;
 }
 
 #[tokio::test]
-async fn a_backend_emits_in_javascript_and_python() {
+async fn backend_examples_emit() {
     let node = Node::new().start().await;
     let session = node.session("somebody").await;
     for name in ["backend", "backend-python"] {
         let mut example = Example::start(name, &node, &session);
-        example.prints_the_rest().await;
-        example.ends_well().await;
+        example.expect_remaining_lines().await;
+        example.expect_success().await;
     }
 }
 
 #[tokio::test]
-async fn a_linked_server_in_python_answers() {
+async fn python_linked_server_example_acks_events() {
     let linked = Node::new().tables("[[namespaces]]\nname = '/'\nlinked = true");
     let node = linked.config("auth.mode", "backend").start().await;
     let mut server = Example::start("link-python", &node, &node.session("alice").await);
-    server.prints_the_rest().await;
+    server.expect_remaining_lines().await;
     let mut client = EngineWs::open(node.public(), "/socket.io/").await.0;
     client.send("40").await;
-    assert!(client.text_past_pings().await.starts_with("40{\"sid\""));
+    assert!(client.text_skipping_pings().await.starts_with("40{\"sid\""));
     client.send("427[\"echo\",\"hi\",{\"n\":[1]}]").await;
-    assert_eq!(client.text_past_pings().await, "437[\"hi\", {\"n\": [1]}]");
+    assert_eq!(
+        client.text_skipping_pings().await,
+        "437[\"hi\", {\"n\": [1]}]"
+    );
 }
 
 #[tokio::test]
-async fn emitters_send_what_the_page_says() {
+async fn emitter_examples_print_documented_output() {
     let node = Node::new().start().await;
     let session = node.session("alice").await;
     for name in ["emitter-node", "emitter-python"] {
         let mut example = Example::start(name, &node, &session);
-        example.prints_the_rest().await;
-        example.ends_well().await;
+        example.expect_remaining_lines().await;
+        example.expect_success().await;
     }
 }
 
 #[tokio::test]
-async fn hooks_are_answered_by_three_servers_that_know_who_asks() {
+async fn hook_server_examples_respond_and_verify_signatures() {
     const SECRET: &str = "what both sides know";
     for name in ["hook-express", "hook-fastapi", "hook-php"] {
         let port = port::free().to_string();
@@ -242,37 +251,37 @@ async fn hooks_are_answered_by_three_servers_that_know_who_asks() {
             tokio::net::TcpStream::connect(&address).await.is_ok()
         })
         .await;
-        let mut alice = node.connected(&session).await;
+        let mut alice = node.connect(&session).await;
         let order = json!({"symbol": "AAPL"});
         assert_eq!(
-            alice.ask("order:place", order.clone()).await,
+            alice.call("order:place", order.clone()).await,
             json!({"ok": true}),
             "{name}"
         );
         assert_eq!(alice.expect("order:placed").await.args[0], order);
-        let answer = alice.ask("subscribe:trades", Value::Null).await;
-        assert_eq!(answer["ok"], true, "{name}");
-        let mut eve = node.client_of("eve").await;
-        let answer = eve.ask("subscribe:trades", Value::Null).await;
-        assert_eq!(answer["error"]["message"], "no trades for you", "{name}");
+        let response = alice.call("subscribe:trades", Value::Null).await;
+        assert_eq!(response["ok"], true, "{name}");
+        let mut eve = node.connect_new_session("eve").await;
+        let response = eve.call("subscribe:trades", Value::Null).await;
+        assert_eq!(response["error"]["message"], "no trades for you", "{name}");
 
         let body = br#"{"events":[]}"#;
         let now = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .expect("it is late")
             .as_secs();
-        let copy = signature(SECRET, now - 301, body);
+        let replayed = signature(SECRET, now - 301, body);
         let good = signature(SECRET, now, body);
         for (signature, status) in [
             (&*good, 200),
-            (&*copy, 401),
+            (&*replayed, 401),
             (&*good.replace("v1=", "v1=0"), 401),
             ("", 401),
         ] {
             let json = ("Content-Type", "application/json");
             let headers = [("Tidings-Signature", signature), json];
-            let answer = RawHttp::once(&address, "POST", "/tidings", &headers, body).await;
-            assert_eq!(answer.status, status, "{name} {signature}");
+            let response = RawHttp::once(&address, "POST", "/tidings", &headers, body).await;
+            assert_eq!(response.status, status, "{name} {signature}");
         }
     }
 }
@@ -291,7 +300,7 @@ fn signature(secret: &str, at: u64, body: &[u8]) -> String {
 }
 
 /// Waits until the one client has left polling for WebSocket.
-async fn upgraded(node: &RunningNode) {
+async fn wait_for_upgrade(node: &RunningNode) {
     eventually("the client has upgraded", async || {
         let sockets = node.get("/api/v1/sockets").await;
         sockets["sockets"][0]["transport"] == "websocket"
@@ -309,7 +318,7 @@ struct Example {
     /// How many of them it has printed.
     printed: usize,
     /// Holds the script and the way to the installed packages.
-    _home: TempDir,
+    _dir: TempDir,
 }
 
 impl Example {
@@ -327,7 +336,7 @@ impl Example {
         let code = block("test", name);
         let expected = find_block("prints", name).map(|block| block.text);
         let expected = expected.unwrap_or_default();
-        let home = tempfile::tempdir().expect("a temporary folder can be made");
+        let dir = tempfile::tempdir().expect("a temporary folder can be made");
         let (interpreter, file) = match code.language() {
             "js" => (PathBuf::from("node"), "example.mjs"),
             "python" => (root().join(".tools/venv/bin/python"), "example.py"),
@@ -342,17 +351,18 @@ impl Example {
             packages.is_dir(),
             "no tests/node_modules: run `tests/run --setup` first"
         );
-        std::os::unix::fs::symlink(packages, home.path().join("node_modules"))
+        std::os::unix::fs::symlink(packages, dir.path().join("node_modules"))
             .expect("the test's folder can be written");
-        fs::write(home.path().join(file), code.text).expect("the test's folder can be written");
+        fs::write(dir.path().join(file), code.text).expect("the test's folder can be written");
         let port = env.iter().find(|(name, _)| *name == "PORT");
-        let serves = port.filter(|_| file.ends_with(".php"));
-        let serves = serves.map(|(_, port)| ["-S".to_owned(), format!("127.0.0.1:{port}")]);
+        let server_args = port.filter(|_| file.ends_with(".php"));
+        let server_args =
+            server_args.map(|(_, port)| ["-S".to_owned(), format!("127.0.0.1:{port}")]);
         let mut child = Command::new(&interpreter)
-            .args(serves.into_iter().flatten())
+            .args(server_args.into_iter().flatten())
             .arg(file)
             .envs(env.iter().copied())
-            .current_dir(home.path())
+            .current_dir(dir.path())
             .env("GATEWAY", format!("http://{}", node.public()))
             .env("API", format!("http://{}", node.private()))
             .env("API_KEY", API_KEY)
@@ -375,15 +385,15 @@ impl Example {
                 .map(|line| line.trim_end().to_owned())
                 .collect(),
             printed: 0,
-            _home: home,
+            _dir: dir,
         }
     }
 
     /// Waits until so many lines are printed in all, each as the page has it.
-    async fn prints(&mut self, lines: usize) {
+    async fn expect_lines(&mut self, lines: usize) {
         while self.printed < lines {
             let expected = self.expected[self.printed].clone();
-            match timeout(PATIENCE, self.output.next_line()).await {
+            match timeout(DEFAULT_TIMEOUT, self.output.next_line()).await {
                 Ok(Ok(Some(line))) if line.trim_end() == expected => self.printed += 1,
                 Ok(Ok(Some(line))) => panic!("{} printed {line:?}, not {expected:?}", self.name),
                 Ok(_) => self.fail(&format!("ended before {expected:?}")).await,
@@ -392,12 +402,12 @@ impl Example {
         }
     }
 
-    async fn prints_the_rest(&mut self) {
-        self.prints(self.expected.len()).await;
+    async fn expect_remaining_lines(&mut self) {
+        self.expect_lines(self.expected.len()).await;
     }
 
-    async fn ends_well(mut self) {
-        let status = timeout(PATIENCE, self.child.wait())
+    async fn expect_success(mut self) {
+        let status = timeout(DEFAULT_TIMEOUT, self.child.wait())
             .await
             .expect("it ends in time");
         assert!(
@@ -408,18 +418,18 @@ impl Example {
     }
 
     /// Fails the test with what the example wrote to standard error.
-    async fn fail(&mut self, what: &str) {
+    async fn fail(&mut self, problem: &str) {
         let _ = self.child.start_kill();
         let mut errors = String::new();
         if let Some(stderr) = &mut self.child.stderr {
             let _ = stderr.read_to_string(&mut errors).await;
         }
-        panic!("{} {what}; its errors:\n{errors}", self.name);
+        panic!("{} {problem}; its errors:\n{errors}", self.name);
     }
 }
 
 /// A fenced block.
-pub(super) struct Block {
+pub(super) struct CodeBlock {
     /// Where it stands.
     pub(super) page: String,
     /// What follows the opening fence.
@@ -427,13 +437,13 @@ pub(super) struct Block {
     pub(super) text: String,
 }
 
-impl Block {
+impl CodeBlock {
     pub(super) fn language(&self) -> &str {
         self.info.split(' ').next().unwrap_or_default()
     }
 
     /// The name in `key=NAME`.
-    pub(super) fn named(&self, key: &str) -> Option<String> {
+    pub(super) fn attribute(&self, key: &str) -> Option<String> {
         let words = self.info.split(' ').skip(1);
         let mut pairs = words.filter_map(|word| word.split_once('='));
         pairs
@@ -442,17 +452,17 @@ impl Block {
     }
 }
 
-pub(super) fn block(key: &str, name: &str) -> Block {
+pub(super) fn block(key: &str, name: &str) -> CodeBlock {
     find_block(key, name).unwrap_or_else(|| panic!("no page has a block {key}={name}"))
 }
 
-fn find_block(key: &str, name: &str) -> Option<Block> {
+fn find_block(key: &str, name: &str) -> Option<CodeBlock> {
     let mut blocks = blocks().into_iter();
-    blocks.find(|block| block.named(key).as_deref() == Some(name))
+    blocks.find(|block| block.attribute(key).as_deref() == Some(name))
 }
 
 /// Those of the manual.
-pub(super) fn blocks() -> Vec<Block> {
+pub(super) fn blocks() -> Vec<CodeBlock> {
     let mut blocks = Vec::new();
     let root = root();
     for path in pages() {
@@ -466,7 +476,7 @@ pub(super) fn blocks() -> Vec<Block> {
         while let Some(line) = lines.next() {
             if let Some(info) = line.strip_prefix("```") {
                 let inside: Vec<&str> = lines.by_ref().take_while(|line| *line != "```").collect();
-                blocks.push(Block {
+                blocks.push(CodeBlock {
                     page: page.clone(),
                     info: info.to_owned(),
                     text: inside.join("\n") + "\n",
@@ -545,7 +555,7 @@ pub(super) fn root() -> PathBuf {
 }
 
 #[test]
-fn advice_cites_sections_that_exist() {
+fn doctor_and_alerts_cite_existing_doc_sections() {
     let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let doctor = std::fs::read_dir(root.join("daemon/src/cli/doctor")).expect("a folder");
     let files = doctor.map(|entry| entry.expect("an entry").path());

@@ -3,28 +3,28 @@
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use tidings_tests::sio::End;
+use tidings_tests::sio::SocketEnd;
 use tidings_tests::{Node, RawHttp, assert_within};
 
 #[tokio::test]
-async fn closes_transports_so_that_clients_come_back() {
+async fn drain_closes_transports_so_clients_reconnect() {
     let mut node = Node::new().start().await;
-    let mut client = node.client_of("alice").await;
+    let mut client = node.connect_new_session("alice").await;
     node.signal_term();
-    let End::Closed(frame) = client.end().await else {
+    let SocketEnd::Closed(frame) = client.wait_for_end().await else {
         panic!("DISCONNECT would keep the client away for good")
     };
     if let Some((code, reason)) = frame {
         assert_eq!((code, reason.as_str()), (1013, "shutting_down"));
     }
-    assert!(node.ended(Duration::from_secs(10)).await.success());
+    assert!(node.wait_for_exit(Duration::from_secs(10)).await.success());
 }
 
 #[tokio::test]
-async fn delivers_what_it_accepted() {
+async fn drain_delivers_accepted_emits() {
     let mut node = Node::new().config("drain.spread", "500ms").start().await;
     let alice = node.session("alice").await;
-    let mut client = node.connected(&alice).await;
+    let mut client = node.connect(&alice).await;
     for n in 0..50 {
         node.emit(json!({"user": "alice", "event": "e", "args": [n]}))
             .await;
@@ -33,20 +33,20 @@ async fn delivers_what_it_accepted() {
     for n in 0..50 {
         assert_eq!(client.expect("e").await.args[0], n);
     }
-    assert!(node.ended(Duration::from_secs(10)).await.success());
+    assert!(node.wait_for_exit(Duration::from_secs(10)).await.success());
 }
 
 #[tokio::test]
-async fn refuses_new_clients_in_a_way_that_lets_them_retry() {
+async fn drain_rejects_new_clients_with_retry_after() {
     let mut node = Node::new().config("drain.spread", "3s").start().await;
     let alice = node.session("alice").await;
     let mut clients = Vec::new();
     for _ in 0..20 {
-        clients.push(node.connected(&alice).await);
+        clients.push(node.connect(&alice).await);
     }
     let (public, private) = (node.public().to_owned(), node.private().to_owned());
     node.signal_term();
-    let begun = Instant::now();
+    let start = Instant::now();
     loop {
         let health = RawHttp::get(&private, "/health").await;
         if health.status == 503 {
@@ -54,12 +54,12 @@ async fn refuses_new_clients_in_a_way_that_lets_them_retry() {
             break;
         }
         assert!(
-            begun.elapsed() < Duration::from_secs(2),
+            start.elapsed() < Duration::from_secs(2),
             "health still says {}",
             health.text()
         );
     }
-    let refused = node.client().auth(alice.auth()).refused().await;
+    let refused = node.client().auth(alice.auth()).upgrade_error().await;
     assert_eq!(refused.status, 503);
     assert!(refused.body.contains("shutting_down"), "{}", refused.body);
     assert!(refused.retry_after.is_some());
@@ -68,14 +68,14 @@ async fn refuses_new_clients_in_a_way_that_lets_them_retry() {
     assert_eq!(polled.json()["code"], "shutting_down");
     assert!(polled.header("retry-after").is_some());
     drop(clients);
-    assert!(node.ended(Duration::from_secs(10)).await.success());
+    assert!(node.wait_for_exit(Duration::from_secs(10)).await.success());
 }
 
 #[tokio::test]
-async fn ends_in_time_with_a_client_that_does_not_read() {
+async fn drain_meets_deadline_despite_stalled_client() {
     let mut node = Node::new().config("drain.deadline", "2s").start().await;
     let alice = node.session("alice").await;
-    let mut stuck = node.client().engine().await.expect("it opens");
+    let mut stuck = node.client().open_engine().await.expect("it opens");
     stuck.send(format!("40{}", alice.auth())).await;
     stuck.text().await;
     let filler = "x".repeat(100_000);
@@ -83,16 +83,16 @@ async fn ends_in_time_with_a_client_that_does_not_read() {
         node.emit(json!({"user": "alice", "event": "e", "args": [filler]}))
             .await;
     }
-    let begun = Instant::now();
+    let start = Instant::now();
     node.signal_term();
-    assert!(node.ended(Duration::from_secs(10)).await.success());
-    assert_within(Duration::from_secs(6), begun);
+    assert!(node.wait_for_exit(Duration::from_secs(10)).await.success());
+    assert_within(Duration::from_secs(6), start);
 }
 
 #[tokio::test]
-async fn of_an_idle_node_is_quick() {
+async fn idle_node_drains_quickly() {
     let mut node = Node::new().config("drain.spread", "5s").start().await;
-    let begun = Instant::now();
+    let start = Instant::now();
     assert!(node.term().await.success());
-    assert_within(Duration::from_secs(3), begun);
+    assert_within(Duration::from_secs(3), start);
 }

@@ -2,7 +2,9 @@
 
 use serde_json::{Value, json};
 use tidings_tests::node::API_KEY;
-use tidings_tests::{EnginePolling, EngineWs, Node, RawHttp, RunningNode, SILENCE, SioClient};
+use tidings_tests::{
+    EnginePolling, EngineWs, Node, RawHttp, RunningNode, SILENCE_PERIOD, SioClient,
+};
 
 async fn join(node: &RunningNode, socket: &SioClient, room: &str) {
     let sockets = json!({"sockets": [socket.sid()]});
@@ -13,10 +15,10 @@ mod targets {
     use super::*;
 
     #[tokio::test]
-    async fn are_rooms_users_or_everybody() {
+    async fn emit_targets_rooms_users_or_everyone() {
         let node = Node::new().start().await;
-        let mut alice = node.client_of("alice").await;
-        let mut bob = node.client_of("bob").await;
+        let mut alice = node.connect_new_session("alice").await;
+        let mut bob = node.connect_new_session("bob").await;
         join(&node, &alice, "news").await;
         join(&node, &bob, "sport").await;
         for (target, to_alice, to_bob) in [
@@ -30,8 +32,8 @@ mod targets {
             let mut emit = target.clone();
             emit["event"] = json!("e");
             emit["data"] = target.clone();
-            let answer = node.emit(emit).await;
-            assert!(answer["id"].is_string(), "{answer}");
+            let response = node.emit(emit).await;
+            assert!(response["id"].is_string(), "{response}");
             if to_alice {
                 assert_eq!(alice.expect("e").await.args[0], target);
             }
@@ -39,44 +41,44 @@ mod targets {
                 assert_eq!(bob.expect("e").await.args[0], target);
             }
         }
-        alice.silent_for(SILENCE).await;
-        bob.silent_for(SILENCE).await;
+        alice.assert_silent_for(SILENCE_PERIOD).await;
+        bob.assert_silent_for(SILENCE_PERIOD).await;
     }
 
     #[tokio::test]
-    async fn get_an_event_once_however_many_of_their_rooms_are_named() {
+    async fn socket_in_several_target_rooms_gets_event_once() {
         let node = Node::new().start().await;
-        let mut alice = node.client_of("alice").await;
+        let mut alice = node.connect_new_session("alice").await;
         join(&node, &alice, "one").await;
         join(&node, &alice, "two").await;
         let rooms = json!(["one", "two", "user:alice"]);
         node.emit(json!({"rooms": rooms, "event": "e", "args": [1]}))
             .await;
         alice.expect("e").await;
-        alice.silent_for(SILENCE).await;
+        alice.assert_silent_for(SILENCE_PERIOD).await;
     }
 
     #[tokio::test]
-    async fn leave_out_exceptions() {
+    async fn except_excludes_rooms_and_sockets() {
         let node = Node::new().start().await;
-        let mut alice = node.client_of("alice").await;
-        let mut bob = node.client_of("bob").await;
+        let mut alice = node.connect_new_session("alice").await;
+        let mut bob = node.connect_new_session("bob").await;
         for except in [json!(["user:bob"]), json!([bob.sid()])] {
             let emit = json!({"broadcast": true, "except": except, "event": "e", "args": [1]});
             node.emit(emit).await;
             alice.expect("e").await;
         }
-        bob.silent_for(SILENCE).await;
+        bob.assert_silent_for(SILENCE_PERIOD).await;
     }
 
     #[tokio::test]
-    async fn may_be_in_another_namespace() {
+    async fn emit_can_target_another_namespace() {
         let node = Node::new()
             .tables("[[namespaces]]\nname = \"/\"\n[[namespaces]]\nname = \"/admin\"")
             .start()
             .await;
         let session = node.session("alice").await;
-        let mut main = node.connected(&session).await;
+        let mut main = node.connect(&session).await;
         let mut admin = node
             .client()
             .namespace("/admin")
@@ -87,7 +89,7 @@ mod targets {
         node.emit(json!({"user": "alice", "namespace": "/admin", "event": "e", "args": [1]}))
             .await;
         admin.expect("e").await;
-        main.silent_for(SILENCE).await;
+        main.assert_silent_for(SILENCE_PERIOD).await;
     }
 }
 
@@ -95,9 +97,9 @@ mod arguments {
     use super::*;
 
     #[tokio::test]
-    async fn are_one_datum_or_a_list() {
+    async fn data_is_one_argument_and_args_is_a_list() {
         let node = Node::new().start().await;
-        let mut alice = node.client_of("alice").await;
+        let mut alice = node.connect_new_session("alice").await;
         for (given, args) in [
             (
                 json!({"data": {"z": 1, "a": [true, null]}}),
@@ -120,9 +122,9 @@ mod arguments {
     }
 
     #[tokio::test]
-    async fn keep_their_order_from_one_caller() {
+    async fn sequential_emits_keep_their_order() {
         let node = Node::new().start().await;
-        let mut alice = node.client_of("alice").await;
+        let mut alice = node.connect_new_session("alice").await;
         for n in 0..200 {
             node.emit(json!({"user": "alice", "event": "e", "args": [n]}))
                 .await;
@@ -133,17 +135,19 @@ mod arguments {
     }
 
     #[tokio::test]
-    async fn keep_numbers_and_keys_as_they_were_written() {
+    async fn numbers_and_key_order_are_preserved() {
         let node = Node::new().start().await;
         let session = node.session("alice").await;
-        let mut ws = node.client().engine().await.expect("it opens");
+        let mut ws = node.client().open_engine().await.expect("it opens");
         ws.send(format!("40{}", session.auth())).await;
         ws.text().await;
         let data = r#"{"price":12345678901234567890.10,"b":1e400,"a":"\u00e9"}"#;
         let body = format!(r#"{{"user":"alice","event":"e","data":{data}}}"#);
-        let answer = node.with_key(API_KEY, "POST", "/api/v1/emit", &body).await;
-        assert_eq!(answer.status, 202, "{}", answer.text());
-        let packet = ws.text_past_pings().await;
+        let response = node
+            .request_with_key(API_KEY, "POST", "/api/v1/emit", &body)
+            .await;
+        assert_eq!(response.status, 202, "{}", response.text());
+        let packet = ws.text_skipping_pings().await;
         assert!(packet.starts_with(&format!(r#"42["e",{data}"#)), "{packet}");
     }
 }
@@ -152,91 +156,91 @@ mod acknowledgements {
     use super::*;
 
     #[tokio::test]
-    async fn are_collected_with_the_names_of_those_who_gave_none() {
+    async fn acks_are_collected_and_missing_sockets_listed() {
         let node = Node::new().start().await;
-        let mut alice = node.client_of("alice").await;
-        let bob = node.client_of("bob").await;
+        let mut alice = node.connect_new_session("alice").await;
+        let bob = node.connect_new_session("bob").await;
         let emit = json!({
             "users": ["alice", "bob"], "event": "ask", "args": ["q"], "ack": {"timeoutMs": 600}
         });
-        let answering = async {
+        let send_ack = async {
             let event = alice.expect("ask").await;
             alice
                 .ack(event.id.expect("an answer is wanted"), json!([{"yes": 1}]))
                 .await;
         };
-        let ((status, answer), ()) =
-            tokio::join!(node.api("POST", "/api/v1/emit", emit), answering);
-        assert_eq!(status, 200, "{answer}");
-        let responses = answer["responses"].as_array().expect("a list");
-        assert_eq!(responses.len(), 1, "{answer}");
+        let ((status, response), ()) =
+            tokio::join!(node.api("POST", "/api/v1/emit", emit), send_ack);
+        assert_eq!(status, 200, "{response}");
+        let responses = response["responses"].as_array().expect("a list");
+        assert_eq!(responses.len(), 1, "{response}");
         assert!(
-            answer["responses"].to_string().contains(r#"{"yes":1}"#),
-            "{answer}"
+            response["responses"].to_string().contains(r#"{"yes":1}"#),
+            "{response}"
         );
-        let missing = answer["missing"].as_array().expect("a list");
-        assert_eq!(missing.len(), 1, "{answer}");
+        let missing = response["missing"].as_array().expect("a list");
+        assert_eq!(missing.len(), 1, "{response}");
         assert!(
-            answer["missing"].to_string().contains(bob.sid()),
-            "{answer}"
+            response["missing"].to_string().contains(bob.sid()),
+            "{response}"
         );
     }
 
     #[tokio::test]
-    async fn are_not_waited_for_where_nobody_is() {
+    async fn emit_with_ack_to_empty_room_returns_immediately() {
         let node = Node::new().start().await;
         let emit = json!({"room": "empty", "event": "e", "args": [], "ack": {"timeoutMs": 60000}});
-        let (status, answer) = node.api("POST", "/api/v1/emit", emit).await;
-        assert_eq!(status, 200, "{answer}");
+        let (status, response) = node.api("POST", "/api/v1/emit", emit).await;
+        assert_eq!(status, 200, "{response}");
         assert_eq!(
-            (&answer["responses"], &answer["missing"]),
+            (&response["responses"], &response["missing"]),
             (&json!([]), &json!([]))
         );
     }
 }
 
 #[tokio::test]
-async fn a_repeated_id_is_emitted_once_and_answered_alike() {
+async fn duplicate_id_is_emitted_once_with_same_response() {
     let node = Node::new().start().await;
-    let mut alice = node.client_of("alice").await;
+    let mut alice = node.connect_new_session("alice").await;
     let emit = json!({"user": "alice", "event": "e", "args": [1], "id": "order-17"});
     let first = node.emit(emit.clone()).await;
     let second = node.emit(emit).await;
     assert_eq!(first["id"], "order-17");
     assert_eq!(first, second);
     alice.expect("e").await;
-    alice.silent_for(SILENCE).await;
+    alice.assert_silent_for(SILENCE_PERIOD).await;
 }
 
-mod many {
+mod bulk {
     use super::*;
 
     #[tokio::test]
-    async fn go_in_a_batch_each_with_its_result() {
+    async fn batch_returns_one_result_per_emit() {
         let node = Node::new().start().await;
-        let mut alice = node.client_of("alice").await;
+        let mut alice = node.connect_new_session("alice").await;
         let batch = json!([
             {"user": "alice", "event": "one", "data": 1},
             {"event": "nobody"},
             {"user": "alice", "event": "two", "data": 2},
         ]);
-        let (status, answer) = node.api("POST", "/api/v1/emit/batch", batch).await;
-        assert!(matches!(status, 200 | 202), "{status} {answer}");
-        let results = answer["results"].as_array().expect("a list");
-        assert_eq!(results.len(), 3, "{answer}");
+        let (status, response) = node.api("POST", "/api/v1/emit/batch", batch).await;
+        assert!(matches!(status, 200 | 202), "{status} {response}");
+        let results = response["results"].as_array().expect("a list");
+        assert_eq!(results.len(), 3, "{response}");
         assert!(
             results[0]["id"].is_string() && results[2]["id"].is_string(),
-            "{answer}"
+            "{response}"
         );
-        assert!(results[1]["error"]["code"].is_string(), "{answer}");
+        assert!(results[1]["error"]["code"].is_string(), "{response}");
         alice.expect("one").await;
         alice.expect("two").await;
     }
 
     #[tokio::test]
-    async fn go_in_a_stream_line_by_line() {
+    async fn stream_returns_one_result_per_line() {
         let node = Node::new().start().await;
-        let mut alice = node.client_of("alice").await;
+        let mut alice = node.connect_new_session("alice").await;
         let mut body = String::new();
         for n in 0..100 {
             body.push_str(&json!({"user": "alice", "event": "e", "data": n}).to_string());
@@ -250,9 +254,10 @@ mod many {
             ("Content-Type", "application/x-ndjson"),
         ];
         let target = "/api/v1/emit/stream";
-        let answer = RawHttp::once(node.private(), "POST", target, &headers, body.as_bytes()).await;
-        assert_eq!(answer.status, 200, "{}", answer.text());
-        let lines: Vec<Value> = answer
+        let response =
+            RawHttp::once(node.private(), "POST", target, &headers, body.as_bytes()).await;
+        assert_eq!(response.status, 200, "{}", response.text());
+        let lines: Vec<Value> = response
             .text()
             .lines()
             .map(|line| serde_json::from_str(line).expect("a line of JSON"))
@@ -270,7 +275,7 @@ mod many {
     }
 
     #[tokio::test]
-    async fn are_answered_while_the_stream_goes_on() {
+    async fn stream_delivers_emits_before_it_ends() {
         let node = Node::new().start().await;
         let mut http = RawHttp::connect(node.private()).await;
         let head = format!(
@@ -280,7 +285,7 @@ mod many {
         http.send_bytes(head.as_bytes())
             .await
             .expect("the head is taken");
-        let mut alice = node.client_of("alice").await;
+        let mut alice = node.connect_new_session("alice").await;
         for n in 0..3 {
             let line = format!("{}\n", json!({"user": "alice", "event": "e", "data": n}));
             let chunk = format!("{:x}\r\n{line}\r\n", line.len());
@@ -292,16 +297,16 @@ mod many {
         http.send_bytes(b"0\r\n\r\n")
             .await
             .expect("the stream is open");
-        let answer = http.response().await.expect("an answer");
-        assert_eq!(answer.text().lines().count(), 3, "{}", answer.text());
+        let response = http.response().await.expect("an answer");
+        assert_eq!(response.text().lines().count(), 3, "{}", response.text());
     }
 }
 
-mod refusals {
+mod rejections {
     use super::*;
 
     #[tokio::test]
-    async fn tell_what_was_wrong() {
+    async fn invalid_emit_gets_error_code_and_message() {
         let node = Node::new().start().await;
         for emit in [
             json!({}),
@@ -323,41 +328,44 @@ mod refusals {
             json!({"user": "a", "event": "e", "ack": {"timeoutMs": -1}}),
             json!({"user": "a", "event": "e", "id": ""}),
         ] {
-            let (status, answer) = node.api("POST", "/api/v1/emit", emit.clone()).await;
+            let (status, response) = node.api("POST", "/api/v1/emit", emit.clone()).await;
             assert!(
                 matches!(status, 400 | 404 | 422),
-                "{emit}: {status} {answer}"
+                "{emit}: {status} {response}"
             );
-            assert!(answer["error"]["code"].is_string(), "{emit}: {answer}");
-            assert!(answer["error"]["message"].is_string(), "{emit}: {answer}");
+            assert!(response["error"]["code"].is_string(), "{emit}: {response}");
+            assert!(
+                response["error"]["message"].is_string(),
+                "{emit}: {response}"
+            );
         }
     }
 
     #[tokio::test]
-    async fn meet_those_without_a_key() {
+    async fn request_without_valid_key_gets_401() {
         let node = Node::new().start().await;
         let body = br#"{"broadcast":true,"event":"e"}"#;
         for key in ["", "Bearer", "Bearer wrong", "Basic dGVzdDp0ZXN0", API_KEY] {
             let headers = [("Authorization", key), ("Content-Type", "application/json")];
-            let answer =
+            let response =
                 RawHttp::once(node.private(), "POST", "/api/v1/emit", &headers, body).await;
-            assert_eq!(answer.status, 401, "{key:?}");
-            assert!(answer.json()["error"]["code"].is_string());
+            assert_eq!(response.status, 401, "{key:?}");
+            assert!(response.json()["error"]["code"].is_string());
         }
     }
 
     #[tokio::test]
-    async fn meet_bodies_beyond_the_limit() {
+    async fn oversized_body_gets_413() {
         let node = Node::new().config("limits.api_body", "10KB").start().await;
         let emit = json!({"user": "alice", "event": "e", "data": "a".repeat(20_000)});
-        let (status, answer) = node.api("POST", "/api/v1/emit", emit).await;
-        assert_eq!(status, 413, "{answer}");
+        let (status, response) = node.api("POST", "/api/v1/emit", emit).await;
+        assert_eq!(status, 413, "{response}");
         node.emit(json!({"user": "alice", "event": "e", "data": 1}))
             .await;
     }
 
     #[tokio::test]
-    async fn are_not_needed_on_the_public_listener() {
+    async fn api_is_not_served_on_public_listener() {
         let node = Node::new().start().await;
         let key = format!("Bearer {API_KEY}");
         let headers = [("Authorization", key.as_str())];
@@ -367,19 +375,19 @@ mod refusals {
             "/metrics",
             "/api/health/detailed",
         ] {
-            let answer = RawHttp::once(node.public(), "POST", path, &headers, b"{}").await;
-            assert_eq!(answer.status, 404, "{path}");
+            let response = RawHttp::once(node.public(), "POST", path, &headers, b"{}").await;
+            assert_eq!(response.status, 404, "{path}");
         }
     }
 }
 
-mod looking {
+mod inspect {
     use super::*;
 
     #[tokio::test]
-    async fn shows_rooms_sockets_and_users() {
+    async fn api_lists_rooms_sockets_and_users() {
         let node = Node::new().start().await;
-        let alice = node.client_of("alice").await;
+        let alice = node.connect_new_session("alice").await;
         join(&node, &alice, "news").await;
         let sid = alice.sid();
         for (path, part) in [
@@ -390,37 +398,37 @@ mod looking {
             ("users/alice", sid),
         ] {
             let path = format!("/api/v1/{path}");
-            let (status, shown) = node.api("GET", &path, Value::Null).await;
-            assert_eq!(status, 200, "{path}: {shown}");
-            assert!(shown.to_string().contains(part), "{path}: {shown}");
+            let (status, body) = node.api("GET", &path, Value::Null).await;
+            assert_eq!(status, 200, "{path}: {body}");
+            assert!(body.to_string().contains(part), "{path}: {body}");
         }
         let nobody = "/api/v1/sockets/nobody";
         assert_eq!(node.api("GET", nobody, Value::Null).await.0, 404);
     }
 
     #[tokio::test]
-    async fn acts_on_sockets_and_users() {
-        use tidings_tests::sio::End;
+    async fn api_disconnects_sockets_and_removes_users_from_rooms() {
+        use tidings_tests::sio::SocketEnd;
         let node = Node::new().start().await;
-        let mut one = node.client_of("alice").await;
-        let mut two = node.client_of("alice").await;
-        let mut bob = node.client_of("bob").await;
+        let mut one = node.connect_new_session("alice").await;
+        let mut two = node.connect_new_session("alice").await;
+        let mut bob = node.connect_new_session("bob").await;
         let path = format!("sockets/{}/disconnect", one.sid());
         node.post(&path, json!({})).await;
-        assert_eq!(one.end().await, End::Disconnected);
+        assert_eq!(one.wait_for_end().await, SocketEnd::Disconnected);
         node.post("users/alice/disconnect", json!({})).await;
-        assert_eq!(two.end().await, End::Disconnected);
+        assert_eq!(two.wait_for_end().await, SocketEnd::Disconnected);
         join(&node, &bob, "news").await;
         let leave = json!({"users": ["bob"]});
         node.post("rooms/news/leave", leave).await;
         node.emit(json!({"room": "news", "event": "e", "args": [1]}))
             .await;
-        bob.silent_for(SILENCE).await;
+        bob.assert_silent_for(SILENCE_PERIOD).await;
     }
 
     /// It has stopped polling and hears this on its WebSocket, or it would come back.
     #[tokio::test]
-    async fn ends_a_client_that_is_changing_to_a_websocket() {
+    async fn disconnect_reaches_client_during_upgrade() {
         const PATH: &str = "/socket.io/";
         let node = Node::new().start().await;
         let session = node.session("alice").await;
@@ -436,11 +444,11 @@ mod looking {
         node.post("users/alice/disconnect", close).await;
         ws.send("5").await;
         assert_eq!(ws.text().await, "41");
-        ws.closed().await;
+        ws.wait_for_close().await;
     }
 
     #[tokio::test]
-    async fn finds_the_description_of_itself() {
+    async fn openapi_document_lists_routes() {
         let node = Node::new().start().await;
         let (status, document) = node.api("GET", "/api/openapi.json", Value::Null).await;
         assert_eq!(status, 200);
@@ -461,7 +469,7 @@ mod looking {
     }
 
     #[tokio::test]
-    async fn shows_health_and_metrics() {
+    async fn health_and_metrics_are_served() {
         let node = Node::new().start().await;
         for address in [node.public(), node.private()] {
             let health = RawHttp::get(address, "/health").await;
@@ -470,7 +478,7 @@ mod looking {
                 (200, json!({"status": "ok"}))
             );
         }
-        let _alice = node.client_of("alice").await;
+        let _alice = node.connect_new_session("alice").await;
         let metrics = RawHttp::get(node.private(), "/metrics").await;
         assert_eq!(metrics.status, 200);
         assert!(

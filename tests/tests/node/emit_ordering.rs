@@ -1,7 +1,9 @@
 //! What one emitter says reaches a client in that order, whatever the rooms promise.
 
 use serde_json::{Value, json};
-use tidings_tests::{Hooked, Node, PATIENCE, RunningNode, SioClient, node::API_KEY, port};
+use tidings_tests::{
+    DEFAULT_TIMEOUT, HookServer, Node, RunningNode, SioClient, node::API_KEY, port,
+};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -30,12 +32,12 @@ const EVENTS: usize = 200;
 async fn node(tables: &str) -> (RunningNode, SioClient) {
     let node = Node::in_memory().tables(&format!("{CHANNELS}{tables}"));
     let node = node.start().await;
-    let ann = listener(&node).await;
+    let ann = subscriber(&node).await;
     (node, ann)
 }
 
-async fn listener(node: &RunningNode) -> SioClient {
-    let mut ann = node.client_of("ann").await;
+async fn subscriber(node: &RunningNode) -> SioClient {
+    let mut ann = node.connect_new_session("ann").await;
     for channel in ["trades", "portfolio", "kept", "news"] {
         ann.subscribe(channel, json!({})).await;
     }
@@ -56,24 +58,29 @@ async fn expect_all(ann: &mut SioClient) {
 }
 
 #[tokio::test]
-async fn of_a_batch() {
+async fn batch_keeps_order() {
     let (node, mut ann) = node("").await;
     node.post("emit/batch", emits().collect()).await;
     expect_all(&mut ann).await;
 }
 
 #[tokio::test]
-async fn of_a_stream() {
+async fn stream_keeps_order() {
     let (node, mut ann) = node("").await;
     let lines: String = emits().map(|emit| format!("{emit}\n")).collect();
     let path = "/api/v1/emit/stream";
-    let answer = node.with_key(API_KEY, "POST", path, &lines).await;
-    assert_eq!(answer.text().lines().count(), EVENTS, "{}", answer.text());
+    let response = node.request_with_key(API_KEY, "POST", path, &lines).await;
+    assert_eq!(
+        response.text().lines().count(),
+        EVENTS,
+        "{}",
+        response.text()
+    );
     expect_all(&mut ann).await;
 }
 
 #[tokio::test]
-async fn of_requests_that_follow_the_answer_to_the_one_before() {
+async fn sequential_requests_keep_order() {
     let (node, mut ann) = node("").await;
     for emit in emits() {
         node.emit(emit).await;
@@ -82,32 +89,35 @@ async fn of_requests_that_follow_the_answer_to_the_one_before() {
 }
 
 #[tokio::test]
-async fn of_a_connection_by_redis_protocol() {
+async fn redis_connection_keeps_order() {
     let address = port::address();
     let node = Node::in_memory().config("listen.redis", address.as_str());
     let node = node.tables(CHANNELS).start().await;
-    let mut ann = listener(&node).await;
+    let mut ann = subscriber(&node).await;
     let events = emits().map(|emit| {
         let (room, n) = (&emit["room"], &emit["data"]);
         let event = json!({"method": "emit", "event": "e", "data": [n], "room": room});
         format!("PUBLISH socketio {event}\r\n")
     });
-    let said = format!("AUTH {API_KEY}\r\n{}QUIT\r\n", events.collect::<String>());
+    let commands = format!("AUTH {API_KEY}\r\n{}QUIT\r\n", events.collect::<String>());
     let mut stream = TcpStream::connect(&address).await.expect("it listens");
-    stream.write_all(said.as_bytes()).await.expect("it is read");
-    let mut answers = String::new();
-    let read = timeout(PATIENCE, stream.read_to_string(&mut answers)).await;
+    stream
+        .write_all(commands.as_bytes())
+        .await
+        .expect("it is read");
+    let mut replies = String::new();
+    let read = timeout(DEFAULT_TIMEOUT, stream.read_to_string(&mut replies)).await;
     read.expect("it answers in time").expect("it is text");
-    assert_eq!(answers.matches(":1\r\n").count(), EVENTS, "{answers}");
+    assert_eq!(replies.matches(":1\r\n").count(), EVENTS, "{replies}");
     expect_all(&mut ann).await;
 }
 
 #[tokio::test]
-async fn of_a_hooks_answer() {
+async fn hook_actions_keep_order() {
     let all = emits().map(|emit| json!({ "emit": emit }));
     let all: Value = all.collect();
-    let server = Hooked::start(move |_| json!({ "do": all, "ack": [] })).await;
-    let (_node, mut ann) = node(&server.tables(&["go"])).await;
+    let server = HookServer::start(move |_| json!({ "do": all, "ack": [] })).await;
+    let (_node, mut ann) = node(&server.config_toml(&["go"])).await;
     ann.emit_with_ack("go", json!([])).await;
     expect_all(&mut ann).await;
 }

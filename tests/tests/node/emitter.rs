@@ -18,18 +18,18 @@ fn script(file: &str, node: &RunningNode) -> Script {
 }
 
 #[tokio::test]
-async fn trades_arrive_once_and_in_order_whatever_becomes_of_the_node() {
+async fn trades_arrive_once_and_in_order_across_node_crashes() {
     for file in ["emitter/trades.mjs", "emitter/trades.py"] {
         let mut node = Node::new().start().await;
         let mut backend = script(file, &node).start();
-        backend.says("begins").await;
+        backend.wait_for_line("begins").await;
         for _ in 0..2 {
             sleep(Duration::from_millis(300)).await;
             node.kill9();
             sleep(Duration::from_millis(200)).await;
             node.start_again().await;
         }
-        backend.says("all there true troubles true").await;
+        backend.wait_for_line("all there true troubles true").await;
         let path = "/api/v1/rooms/trades:ann/history?limit=1000";
         let history = node.get(path).await;
         let events = history["events"].as_array().expect("a list");
@@ -40,7 +40,7 @@ async fn trades_arrive_once_and_in_order_whatever_becomes_of_the_node() {
 }
 
 #[tokio::test]
-async fn each_call_reaches_whom_it_names() {
+async fn each_emitter_method_reaches_its_targets() {
     let news = "[[namespaces]]\nname = '/'\n[[namespaces]]\nname = '/news'\n";
     let node = Node::new().tables(news).config("limits.api_body", "1MB");
     let node = node.start().await;
@@ -51,7 +51,7 @@ async fn each_call_reaches_whom_it_names() {
             client
                 .send(&format!("40{namespace}{}", session.auth()))
                 .await;
-            let packet = client.text_past_pings().await;
+            let packet = client.text_skipping_pings().await;
             assert!(packet.starts_with(&format!("40{namespace}")), "{packet}");
         }
         let printed = script(file, &node).run().await;
@@ -64,7 +64,7 @@ async fn each_call_reaches_whom_it_names() {
             json!(["last"]),
         ];
         for expected in expected {
-            let packet = client.text_past_pings().await;
+            let packet = client.text_skipping_pings().await;
             let start = packet.find('[').expect("an event");
             let mut event: Value = serde_json::from_str(&packet[start..]).expect("JSON");
             // Clients that may recover get an offset behind the arguments.
@@ -89,7 +89,7 @@ async fn each_call_reaches_whom_it_names() {
 }
 
 #[tokio::test]
-async fn processes_send_all_of_theirs_however_they_were_forked() {
+async fn forked_processes_deliver_all_their_emits() {
     let node = Node::new().start().await;
     let names = script("emitter/forks.py", &node).run().await;
     let path = "/api/v1/rooms/trades:ann/history?limit=1000";
@@ -106,10 +106,10 @@ async fn processes_send_all_of_theirs_however_they_were_forked() {
 }
 
 #[tokio::test]
-async fn addresses_are_taken_as_they_were_meant_or_refused_with_the_reason() {
+async fn addresses_are_normalized_or_rejected_with_reason() {
     let node = Node::new().start().await;
     let (private, public) = (node.private(), node.public_url());
-    let reached = [
+    let reachable = [
         private.to_owned(),
         format!("\"http://{private}\""),
         format!("'{private}/'"),
@@ -125,40 +125,40 @@ async fn addresses_are_taken_as_they_were_meant_or_refused_with_the_reason() {
         (format!("http://{private} # ours"), "must be a URL".into()),
         ("http://ann:secret@[::1".into(), "http://***@[::1".into()),
     ];
-    let reached = reached.map(|it| (it, "reached".to_owned()));
-    let cases: Vec<_> = reached.into_iter().chain(others).collect();
+    let reachable = reachable.map(|it| (it, "reached".to_owned()));
+    let cases: Vec<_> = reachable.into_iter().chain(others).collect();
     for file in ["emitter/address.mjs", "emitter/address.py"] {
         let addresses = cases.iter().map(|(address, _)| &**address);
-        let said = script(file, &node).args(addresses).run().await;
-        assert_eq!(said.lines().count(), cases.len(), "{file}: {said}");
-        for (said, (address, expected)) in said.lines().zip(&cases) {
-            assert!(said.contains(expected), "{file}: {address}: {said}");
+        let output = script(file, &node).args(addresses).run().await;
+        assert_eq!(output.lines().count(), cases.len(), "{file}: {output}");
+        for (output, (address, expected)) in output.lines().zip(&cases) {
+            assert!(output.contains(expected), "{file}: {address}: {output}");
         }
     }
 }
 
 #[tokio::test]
-async fn a_node_over_tls_needs_an_authority_that_is_known() {
+async fn tls_connection_requires_trusted_ca() {
     let certificate = Certificate::new();
     let node = Node::new().tls(&certificate);
-    let authority = node.file("authority.pem", &certificate.authority);
+    let ca_file = node.file("authority.pem", &certificate.ca_pem);
     let node = node.start().await;
     // Only the public listener speaks TLS on this machine alone. That it is the wrong one is heard over TLS.
     let address = format!("https://{}", node.public());
     for file in ["emitter/address.mjs", "emitter/address.py"] {
-        let ask = || script(file, &node).arg(&address);
-        let said = ask().arg(node.public()).run().await;
-        assert!(said.contains("certificate"), "{file}: {said}");
-        assert!(said.contains("it speaks TLS"), "{file}: {said}");
-        let said = ask().env("AUTHORITY", &authority).run().await;
-        assert!(said.contains("its private listener"), "{file}: {said}");
-        let said = ask().env("AUTHORITY", "/no/such").run().await;
-        assert!(said.contains("cannot be used"), "{file}: {said}");
+        let address_script = || script(file, &node).arg(&address);
+        let output = address_script().arg(node.public()).run().await;
+        assert!(output.contains("certificate"), "{file}: {output}");
+        assert!(output.contains("it speaks TLS"), "{file}: {output}");
+        let output = address_script().env("AUTHORITY", &ca_file).run().await;
+        assert!(output.contains("its private listener"), "{file}: {output}");
+        let output = address_script().env("AUTHORITY", "/no/such").run().await;
+        assert!(output.contains("cannot be used"), "{file}: {output}");
     }
 }
 
 #[tokio::test]
-async fn calls_of_the_trading_profile_stand_among_emits_and_have_ids() {
+async fn trading_routes_can_be_batched_and_are_idempotent() {
     let node = Node::new().start().await;
     let path = "/api/v1/users/ann/trades/executed";
     let batch = json!([
@@ -168,8 +168,8 @@ async fn calls_of_the_trading_profile_stand_among_emits_and_have_ids() {
         {"path": "/api/v1/emit", "data": {}},
         {"path": "/api/v1/nowhere"},
     ]);
-    let answer = node.post("emit/batch", batch).await;
-    let results = answer["results"].as_array().expect("a list");
+    let response = node.post("emit/batch", batch).await;
+    let results = response["results"].as_array().expect("a list");
     assert_eq!(results[0]["id"], "one");
     assert_eq!(results[0], results[2], "the repeat gets the first answer");
     assert_eq!(results[3]["error"]["code"], "invalid_params");
@@ -182,9 +182,9 @@ async fn calls_of_the_trading_profile_stand_among_emits_and_have_ids() {
     ] {
         let key = format!("Bearer {API_KEY}");
         let headers = [("Authorization", &*key), ("Idempotency-Key", id)];
-        let answer = RawHttp::once(node.private(), "POST", path, &headers, b"{\"n\":1}").await;
-        let code = &answer.json()["error"]["code"];
-        assert_eq!((answer.status, code), (status, &error));
+        let response = RawHttp::once(node.private(), "POST", path, &headers, b"{\"n\":1}").await;
+        let code = &response.json()["error"]["code"];
+        assert_eq!((response.status, code), (status, &error));
     }
     let path = "/api/v1/rooms/trades:ann/history";
     let history = node.get(path).await;

@@ -9,7 +9,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use tidings_tests::conformance::is_reference;
 use tidings_tests::{
-    Conformance, EnginePolling, EngineWs, Incoming, PATIENCE, Profile, RawHttp, eventually,
+    ConformanceServer, DEFAULT_TIMEOUT, EnginePolling, EngineWs, Incoming, Profile, RawHttp,
+    eventually,
 };
 
 const PATH: &str = "/engine.io/";
@@ -22,35 +23,35 @@ const CLOCK_SKEW: Duration = Duration::from_millis(20);
 
 /// With usual timers: a busy machine may take longer for anything than the suite's heartbeat lets it
 /// live.
-async fn server() -> Conformance {
-    Conformance::start(Profile::Patient).await
+async fn server() -> ConformanceServer {
+    ConformanceServer::start(Profile::Patient).await
 }
 
 /// A server, and a session over polling.
-async fn polled() -> (Conformance, EnginePolling) {
+async fn server_with_polling() -> (ConformanceServer, EnginePolling) {
     let server = server().await;
     let (polling, _) = EnginePolling::open(server.address(), PATH).await;
     (server, polling)
 }
 
 /// A server, and a session over WebSocket.
-async fn streamed() -> (Conformance, EngineWs) {
+async fn server_with_websocket() -> (ConformanceServer, EngineWs) {
     let server = server().await;
     let (ws, _) = EngineWs::open(server.address(), PATH).await;
     (server, ws)
 }
 
 /// With the timers of the official suites.
-async fn impatient() -> Conformance {
-    Conformance::start(Profile::Suite).await
+async fn server_with_suite_timers() -> ConformanceServer {
+    ConformanceServer::start(Profile::Suite).await
 }
 
 mod handshake {
     use super::*;
 
     #[tokio::test]
-    async fn over_polling_names_the_session_and_its_terms() {
-        let server = impatient().await;
+    async fn polling_handshake_returns_sid_and_parameters() {
+        let server = server_with_suite_timers().await;
         let response =
             RawHttp::get(server.address(), &format!("{PATH}?EIO=4&transport=polling")).await;
         assert_eq!(response.status, 200);
@@ -78,7 +79,7 @@ mod handshake {
     }
 
     #[tokio::test]
-    async fn over_websocket_offers_no_upgrade() {
+    async fn websocket_handshake_offers_no_upgrade() {
         let server = server().await;
         let (_ws, handshake) = EngineWs::open(server.address(), PATH).await;
         assert_eq!(handshake["upgrades"], serde_json::json!([]));
@@ -103,32 +104,32 @@ mod handshake {
     }
 
     /// The exact bodies of a 400.
-    const VERSION: &str = r#"{"code":5,"message":"Unsupported protocol version"}"#;
-    const TRANSPORT: &str = r#"{"code":0,"message":"Transport unknown"}"#;
-    const METHOD: &str = r#"{"code":2,"message":"Bad handshake method"}"#;
-    const REQUEST: &str = r#"{"code":3,"message":"Bad request"}"#;
-    const SESSION: &str = r#"{"code":1,"message":"Session ID unknown"}"#;
+    const BAD_VERSION: &str = r#"{"code":5,"message":"Unsupported protocol version"}"#;
+    const UNKNOWN_TRANSPORT: &str = r#"{"code":0,"message":"Transport unknown"}"#;
+    const BAD_METHOD: &str = r#"{"code":2,"message":"Bad handshake method"}"#;
+    const BAD_REQUEST: &str = r#"{"code":3,"message":"Bad request"}"#;
+    const UNKNOWN_SESSION: &str = r#"{"code":1,"message":"Session ID unknown"}"#;
 
     /// Method, query, and the answer's body.
-    const REFUSED: [(&str, &str, &str); 12] = [
-        ("GET", "transport=polling", VERSION),
-        ("GET", "EIO=abc&transport=polling", VERSION),
-        ("GET", "EIO=3&transport=polling", VERSION),
-        ("GET", "EIO=4", TRANSPORT),
-        ("GET", "EIO=4&transport=abc", TRANSPORT),
-        ("GET", "", TRANSPORT),
-        ("POST", "EIO=4&transport=polling", METHOD),
-        ("PUT", "EIO=4&transport=polling", METHOD),
-        ("DELETE", "EIO=4&transport=polling", METHOD),
-        ("GET", "EIO=4&transport=websocket", REQUEST),
-        ("GET", "EIO=4&transport=polling&sid=abc", SESSION),
-        ("POST", "EIO=4&transport=polling&sid=abc", SESSION),
+    const REJECTED_REQUESTS: [(&str, &str, &str); 12] = [
+        ("GET", "transport=polling", BAD_VERSION),
+        ("GET", "EIO=abc&transport=polling", BAD_VERSION),
+        ("GET", "EIO=3&transport=polling", BAD_VERSION),
+        ("GET", "EIO=4", UNKNOWN_TRANSPORT),
+        ("GET", "EIO=4&transport=abc", UNKNOWN_TRANSPORT),
+        ("GET", "", UNKNOWN_TRANSPORT),
+        ("POST", "EIO=4&transport=polling", BAD_METHOD),
+        ("PUT", "EIO=4&transport=polling", BAD_METHOD),
+        ("DELETE", "EIO=4&transport=polling", BAD_METHOD),
+        ("GET", "EIO=4&transport=websocket", BAD_REQUEST),
+        ("GET", "EIO=4&transport=polling&sid=abc", UNKNOWN_SESSION),
+        ("POST", "EIO=4&transport=polling&sid=abc", UNKNOWN_SESSION),
     ];
 
     #[tokio::test]
-    async fn that_is_wrong_is_refused_with_its_reason() {
+    async fn invalid_handshake_is_rejected_with_reason() {
         let server = server().await;
-        for (method, query, body) in REFUSED {
+        for (method, query, body) in REJECTED_REQUESTS {
             let target = format!("{PATH}?{query}");
             let response = RawHttp::once(server.address(), method, &target, &[], b"").await;
             assert_eq!(response.text(), body, "{method} {target}");
@@ -138,7 +139,7 @@ mod handshake {
         }
     }
 
-    const REFUSED_UPGRADES: [(&str, &str); 5] = [
+    const REJECTED_UPGRADES: [(&str, &str); 5] = [
         ("transport=websocket", "Unsupported protocol version"),
         (
             "EIO=abc&transport=websocket",
@@ -150,9 +151,9 @@ mod handshake {
     ];
 
     #[tokio::test]
-    async fn upgrade_that_is_wrong_is_refused_with_its_reason() {
+    async fn invalid_upgrade_is_rejected_with_reason() {
         let server = server().await;
-        for (query, message) in REFUSED_UPGRADES {
+        for (query, message) in REJECTED_UPGRADES {
             let mut http = RawHttp::connect(server.address()).await;
             let headers = [
                 ("Connection", "Upgrade"),
@@ -176,20 +177,20 @@ mod handshake {
                 "{query}"
             );
             assert_eq!(response.text(), message, "{query}");
-            assert!(http.closed().await);
+            assert!(http.wait_for_close().await);
         }
     }
 
     #[tokio::test]
-    async fn id_of_a_websocket_session_is_no_good_for_polling() {
+    async fn websocket_sid_is_rejected_for_polling() {
         let server = server().await;
         let (mut ws, handshake) = EngineWs::open(server.address(), PATH).await;
         let sid = handshake["sid"].as_str().expect("a sid");
         let target = format!("{PATH}?EIO=4&transport=polling&sid={sid}");
         let response = RawHttp::get(server.address(), &target).await;
-        let answer = (response.status, response.text());
-        assert_eq!(answer, (400, r#"{"code":3,"message":"Bad request"}"#));
-        ws.exchange("4still here", "4still here").await;
+        let actual = (response.status, response.text());
+        assert_eq!(actual, (400, r#"{"code":3,"message":"Bad request"}"#));
+        ws.assert_reply("4still here", "4still here").await;
     }
 }
 
@@ -197,8 +198,8 @@ mod messages {
     use super::*;
 
     #[tokio::test]
-    async fn are_carried_by_polling() {
-        let (_server, polling) = polled().await;
+    async fn message_is_echoed_over_polling() {
+        let (_server, polling) = server_with_polling().await;
         let posted = polling.post("4hello").await;
         assert_eq!((posted.status, posted.text()), (200, "ok"));
         assert_eq!(posted.header("content-type"), Some("text/html"));
@@ -207,22 +208,22 @@ mod messages {
     }
 
     #[tokio::test]
-    async fn of_one_payload_come_back_in_one_answer_in_order() {
-        let (_server, polling) = polled().await;
+    async fn payload_is_echoed_in_one_response_in_order() {
+        let (_server, polling) = server_with_polling().await;
         polling.send(&["4test1", "4test2", "4test3"]).await;
         assert_eq!(polling.poll().await, ["4test1", "4test2", "4test3"]);
     }
 
     #[tokio::test]
-    async fn that_are_binary_go_as_base64_in_a_payload() {
-        let (_server, polling) = polled().await;
+    async fn binary_is_base64_encoded_over_polling() {
+        let (_server, polling) = server_with_polling().await;
         let encoded = format!("b{}", BASE64.encode([0, 1, 2, 255]));
         polling.send(&["4hello", &encoded, "4"]).await;
         assert_eq!(polling.poll().await, ["4hello", encoded.as_str(), "4"]);
     }
 
     #[tokio::test]
-    async fn keep_every_character() {
+    async fn special_characters_are_preserved() {
         let server = server().await;
         let text = "4é € 😀 \u{2028} \u{0} \" \\ \u{7f}";
         let (polling, _) = EnginePolling::open(server.address(), PATH).await;
@@ -230,42 +231,42 @@ mod messages {
         assert_eq!(polling.poll().await, [text]);
         let (mut ws, _) = EngineWs::open(server.address(), PATH).await;
         ws.send(text).await;
-        assert_eq!(ws.text_past_pings().await, text);
+        assert_eq!(ws.text_skipping_pings().await, text);
     }
 
     #[tokio::test]
-    async fn that_came_first_are_given_to_a_poll_that_waits() {
-        let (_server, polling) = polled().await;
-        let mut waiting = polling.hanging_get().await;
+    async fn message_completes_pending_poll() {
+        let (_server, polling) = server_with_polling().await;
+        let mut waiting = polling.start_get().await;
         polling.send(&["4late"]).await;
         let response = waiting.response().await.expect("the poll is answered");
         assert_eq!(response.text(), "4late");
     }
 
     #[tokio::test]
-    async fn are_at_most_sixteen_in_an_answer() {
-        let (_server, polling) = polled().await;
+    async fn poll_returns_at_most_sixteen_packets() {
+        let (_server, polling) = server_with_polling().await;
         let sent: Vec<String> = (0..40).map(|n| format!("4m{n}")).collect();
         polling
             .send(&sent.iter().map(String::as_str).collect::<Vec<_>>())
             .await;
         let mut got = Vec::new();
         while got.len() < sent.len() {
-            let answer = polling.poll().await;
+            let packets = polling.poll().await;
             let limit = if is_reference() { 40 } else { 16 };
             assert!(
-                answer.len() <= limit,
+                packets.len() <= limit,
                 "{} packets in one answer",
-                answer.len()
+                packets.len()
             );
-            got.extend(answer.into_iter().filter(|packet| packet != "2"));
+            got.extend(packets.into_iter().filter(|packet| packet != "2"));
         }
         assert_eq!(got, sent);
     }
 
     /// engine.io-client takes any number: `decodePayload` in its parser.
     #[tokio::test]
-    async fn are_all_in_one_answer_where_javascript_asks() {
+    async fn poll_returns_all_packets_to_javascript_clients() {
         let server = server().await;
         let browser = ("Accept-Language", "de");
         let node = ("User-Agent", "node-XMLHttpRequest");
@@ -280,21 +281,21 @@ mod messages {
     }
 
     #[tokio::test]
-    async fn are_carried_by_websocket() {
-        let (_server, mut ws) = streamed().await;
-        ws.exchange("4hello", "4hello").await;
+    async fn message_is_echoed_over_websocket() {
+        let (_server, mut ws) = server_with_websocket().await;
+        ws.assert_reply("4hello", "4hello").await;
         ws.send_binary(vec![1, 2, 3, 4]).await;
         assert_eq!(ws.binary().await[..], [1, 2, 3, 4]);
     }
 
     #[tokio::test]
-    async fn keep_their_order_in_a_burst() {
-        let (_server, mut ws) = streamed().await;
+    async fn burst_keeps_its_order() {
+        let (_server, mut ws) = server_with_websocket().await;
         for n in 0..500 {
             ws.send(format!("4{n}")).await;
         }
         for n in 0..500 {
-            assert_eq!(ws.text_past_pings().await, format!("4{n}"));
+            assert_eq!(ws.text_skipping_pings().await, format!("4{n}"));
         }
     }
 }
@@ -303,7 +304,7 @@ mod bad_packets {
     use super::*;
 
     #[tokio::test]
-    async fn end_a_polling_session() {
+    async fn bad_packet_ends_polling_session() {
         let server = server().await;
         for packet in ["abc", "7", "4ok\u{1e}x", "\u{1e}", "2"] {
             let (polling, _) = EnginePolling::open(server.address(), PATH).await;
@@ -315,20 +316,20 @@ mod bad_packets {
     }
 
     #[tokio::test]
-    async fn end_a_websocket_session() {
+    async fn bad_packet_ends_websocket_session() {
         let server = server().await;
         for packet in ["abc", "7", "", "2", "\u{1e}"] {
             let (mut ws, _) = EngineWs::open(server.address(), PATH).await;
             ws.send(packet).await;
-            ws.closed().await;
+            ws.wait_for_close().await;
         }
         let (mut ws, _) = EngineWs::open(server.address(), PATH).await;
-        ws.exchange("4others go on", "4others go on").await;
+        ws.assert_reply("4others go on", "4others go on").await;
     }
 
     #[tokio::test]
-    async fn of_broken_base64_harm_nobody_else() {
-        let (server, polling) = polled().await;
+    async fn invalid_base64_does_not_affect_other_sessions() {
+        let (server, polling) = server_with_polling().await;
         polling.post("b%%%").await;
         let (other, _) = EnginePolling::open(server.address(), PATH).await;
         other.send(&["4fine"]).await;
@@ -340,8 +341,8 @@ mod polls {
     use super::*;
 
     #[tokio::test]
-    async fn that_overlap_end_the_session() {
-        let (_server, polling) = polled().await;
+    async fn overlapping_polls_end_session() {
+        let (_server, polling) = server_with_polling().await;
         // Either may reach the session first.
         let (one, other) = tokio::join!(polling.get(), polling.get());
         let mut responses = [one, other];
@@ -353,14 +354,14 @@ mod polls {
     }
 
     #[tokio::test]
-    async fn that_are_cancelled_end_the_session() {
+    async fn cancelled_poll_ends_session() {
         let server = server().await;
         // A client cannot see when its poll has reached the session, and one that is cancelled
         // earlier ends nothing. So retry with a new session and a longer delay.
         let mut delay = Duration::from_millis(30);
         loop {
             let (polling, _) = EnginePolling::open(server.address(), PATH).await;
-            let waiting = polling.hanging_get().await;
+            let waiting = polling.start_get().await;
             tokio::time::sleep(delay).await;
             drop(waiting);
             tokio::time::sleep(delay).await;
@@ -370,18 +371,21 @@ mod polls {
                 break;
             }
             delay *= 2;
-            assert!(delay < PATIENCE / 4, "no cancelled poll ended its session");
+            assert!(
+                delay < DEFAULT_TIMEOUT / 4,
+                "no cancelled poll ended its session"
+            );
         }
     }
 
     #[tokio::test]
-    async fn are_answered_with_noop_when_the_client_closes() {
+    async fn pending_poll_gets_noop_when_client_closes() {
         let server = server().await;
         // A poll that arrives after the close is refused. Retry then, as above.
         let mut delay = Duration::from_millis(30);
         loop {
             let (polling, _) = EnginePolling::open(server.address(), PATH).await;
-            let mut waiting = polling.hanging_get().await;
+            let mut waiting = polling.start_get().await;
             tokio::time::sleep(delay).await;
             polling.send(&["1"]).await;
             let response = waiting.response().await.expect("the poll is answered");
@@ -391,13 +395,13 @@ mod polls {
                 break;
             }
             delay *= 2;
-            assert!(delay < PATIENCE / 4, "every poll was refused");
+            assert!(delay < DEFAULT_TIMEOUT / 4, "every poll was refused");
         }
     }
 
     #[tokio::test]
-    async fn go_over_one_connection_as_well() {
-        let (server, polling) = polled().await;
+    async fn polls_and_posts_can_share_one_connection() {
+        let (server, polling) = server_with_polling().await;
         let mut http = RawHttp::connect(server.address()).await;
         let target = polling.target();
         for n in 0..5 {
@@ -414,14 +418,14 @@ mod heartbeat {
     use super::*;
 
     #[tokio::test]
-    async fn over_polling_waits_for_the_interval_each_time() {
-        let server = Conformance::start(Profile::Lenient).await;
-        let begun = Instant::now();
+    async fn polling_pings_respect_interval() {
+        let server = ConformanceServer::start(Profile::Lenient).await;
+        let start = Instant::now();
         let (polling, _) = EnginePolling::open(server.address(), PATH).await;
         for n in 1..=3 {
             assert_eq!(polling.poll().await, ["2"]);
             assert!(
-                begun.elapsed() + CLOCK_SKEW >= PING_INTERVAL * n,
+                start.elapsed() + CLOCK_SKEW >= PING_INTERVAL * n,
                 "ping {n} came early"
             );
             polling.send(&["3"]).await;
@@ -429,14 +433,14 @@ mod heartbeat {
     }
 
     #[tokio::test]
-    async fn over_websocket_waits_for_the_interval_each_time() {
-        let server = Conformance::start(Profile::Lenient).await;
-        let begun = Instant::now();
+    async fn websocket_pings_respect_interval() {
+        let server = ConformanceServer::start(Profile::Lenient).await;
+        let start = Instant::now();
         let (mut ws, _) = EngineWs::open(server.address(), PATH).await;
         for n in 1..=3 {
             assert_eq!(ws.text().await, "2");
             assert!(
-                begun.elapsed() + CLOCK_SKEW >= PING_INTERVAL * n,
+                start.elapsed() + CLOCK_SKEW >= PING_INTERVAL * n,
                 "ping {n} came early"
             );
             ws.send("3").await;
@@ -444,8 +448,8 @@ mod heartbeat {
     }
 
     #[tokio::test]
-    async fn unanswered_ends_a_polling_session() {
-        let server = impatient().await;
+    async fn missing_pong_ends_polling_session() {
+        let server = server_with_suite_timers().await;
         let (polling, _) = EnginePolling::open(server.address(), PATH).await;
         assert_eq!(polling.poll().await, ["2"]);
         tokio::time::sleep(PING_TIMEOUT + Duration::from_millis(60)).await;
@@ -453,29 +457,29 @@ mod heartbeat {
     }
 
     #[tokio::test]
-    async fn unanswered_ends_a_websocket_session_after_both_times() {
-        let server = impatient().await;
-        let begun = Instant::now();
+    async fn missing_pong_ends_websocket_after_interval_plus_timeout() {
+        let server = server_with_suite_timers().await;
+        let start = Instant::now();
         let (mut ws, _) = EngineWs::open(server.address(), PATH).await;
-        ws.closed().await;
-        let took = begun.elapsed();
+        ws.wait_for_close().await;
+        let took = start.elapsed();
         assert!(
             took + CLOCK_SKEW >= PING_INTERVAL + PING_TIMEOUT,
             "closed after {took:?}"
         );
-        assert!(took < PATIENCE / 2, "closed only after {took:?}");
+        assert!(took < DEFAULT_TIMEOUT / 2, "closed only after {took:?}");
     }
 
     #[tokio::test]
-    async fn answered_keeps_the_session() {
-        let server = impatient().await;
+    async fn pongs_keep_session_alive() {
+        let server = server_with_suite_timers().await;
         let (mut ws, _) = EngineWs::open(server.address(), PATH).await;
-        let begun = Instant::now();
-        while begun.elapsed() < Duration::from_millis(1500) {
+        let start = Instant::now();
+        while start.elapsed() < Duration::from_millis(1500) {
             assert_eq!(ws.text().await, "2");
             ws.send("3").await;
         }
-        ws.exchange("4alive", "4alive").await;
+        ws.assert_reply("4alive", "4alive").await;
     }
 }
 
@@ -483,7 +487,7 @@ mod close {
     use super::*;
 
     #[tokio::test]
-    async fn by_the_client_ends_the_websocket() {
+    async fn close_packet_ends_websocket() {
         // The reference passes over it, and leaves the end to the heartbeat.
         if is_reference() {
             return;
@@ -491,7 +495,7 @@ mod close {
         let server = server().await;
         let (mut ws, handshake) = EngineWs::open(server.address(), PATH).await;
         ws.send("1").await;
-        ws.closed().await;
+        ws.wait_for_close().await;
         let query = format!(
             "EIO=4&transport=polling&sid={}",
             handshake["sid"].as_str().unwrap()
@@ -501,14 +505,14 @@ mod close {
     }
 
     #[tokio::test]
-    async fn of_the_stream_ends_the_session() {
+    async fn dropped_connection_ends_session() {
         let server = server().await;
         let (ws, handshake) = EngineWs::open(server.address(), PATH).await;
         let target = format!(
             "{PATH}?EIO=4&transport=polling&sid={}",
             handshake["sid"].as_str().expect("a sid")
         );
-        ws.cut();
+        ws.drop_connection();
         eventually("the session is forgotten", async || {
             RawHttp::get(server.address(), &target)
                 .await
@@ -523,37 +527,37 @@ mod payload {
     use super::*;
 
     #[tokio::test]
-    async fn over_the_limit_is_refused_over_polling() {
-        let (_server, polling) = polled().await;
+    async fn oversized_payload_is_rejected_over_polling() {
+        let (_server, polling) = server_with_polling().await;
         let body = format!("4{}", "a".repeat(MAX_PAYLOAD));
         assert_eq!(polling.post(body).await.status, 413);
     }
 
     #[tokio::test]
-    async fn at_the_limit_is_carried_over_polling() {
-        let (_server, polling) = polled().await;
+    async fn max_payload_is_accepted_over_polling() {
+        let (_server, polling) = server_with_polling().await;
         let body = format!("4{}", "a".repeat(MAX_PAYLOAD - 1));
         polling.send(&[&body]).await;
         assert!(polling.poll().await.contains(&body));
     }
 
     #[tokio::test]
-    async fn at_the_limit_is_carried_over_websocket() {
-        let (_server, mut ws) = streamed().await;
+    async fn max_payload_is_accepted_over_websocket() {
+        let (_server, mut ws) = server_with_websocket().await;
         let text = format!("4{}", "a".repeat(MAX_PAYLOAD - 1));
         ws.send(text.as_str()).await;
         assert!(
-            ws.text_past_pings().await == text,
+            ws.text_skipping_pings().await == text,
             "the message came back changed"
         );
     }
 
     #[tokio::test]
-    async fn over_the_limit_closes_a_websocket_as_too_big() {
-        let (_server, mut ws) = streamed().await;
+    async fn oversized_payload_closes_websocket_with_1009() {
+        let (_server, mut ws) = server_with_websocket().await;
         ws.send_binary(vec![0; MAX_PAYLOAD + 1]).await;
         // The close may be overtaken by the reset that unread bytes cause.
-        if let Some((code, _)) = ws.closed().await {
+        if let Some((code, _)) = ws.wait_for_close().await {
             assert_eq!(code, 1009);
         }
     }
@@ -562,81 +566,81 @@ mod payload {
 mod upgrade {
     use super::*;
 
-    async fn probed(server: &Conformance, polling: &EnginePolling) -> EngineWs {
+    async fn send_probe(server: &ConformanceServer, polling: &EnginePolling) -> EngineWs {
         let mut ws = EngineWs::connect(server.address(), PATH, &polling.upgrade_query()).await;
         ws.send("2probe").await;
         assert_eq!(ws.text().await, "3probe");
         ws
     }
 
-    async fn upgraded(server: &Conformance) -> (EnginePolling, EngineWs) {
+    async fn complete_upgrade(server: &ConformanceServer) -> (EnginePolling, EngineWs) {
         let (polling, _) = EnginePolling::open(server.address(), PATH).await;
-        let mut ws = probed(server, &polling).await;
+        let mut ws = send_probe(server, &polling).await;
         assert_eq!(polling.poll().await, ["6"]);
         ws.send("5").await;
         (polling, ws)
     }
 
     #[tokio::test]
-    async fn moves_the_session_to_the_websocket() {
+    async fn upgrade_moves_session_to_websocket() {
         let server = server().await;
-        let (_, mut ws) = upgraded(&server).await;
-        ws.exchange("4hello", "4hello").await;
+        let (_, mut ws) = complete_upgrade(&server).await;
+        ws.assert_reply("4hello", "4hello").await;
     }
 
     #[tokio::test]
-    async fn releases_a_poll_that_waits() {
-        let (server, polling) = polled().await;
-        let mut waiting = polling.hanging_get().await;
+    async fn upgrade_releases_pending_poll() {
+        let (server, polling) = server_with_polling().await;
+        let mut waiting = polling.start_get().await;
         tokio::time::sleep(Duration::from_millis(30)).await;
-        let mut ws = probed(&server, &polling).await;
+        let mut ws = send_probe(&server, &polling).await;
         let released = waiting.response().await.expect("the poll is answered");
         assert_eq!(released.text(), "6");
         ws.send("5").await;
-        ws.exchange("4hello", "4hello").await;
+        ws.assert_reply("4hello", "4hello").await;
     }
 
     #[tokio::test]
-    async fn loses_and_reorders_nothing_that_was_posted_before() {
-        let (server, polling) = polled().await;
-        let mut ws = probed(&server, &polling).await;
+    async fn upgrade_preserves_earlier_messages_in_order() {
+        let (server, polling) = server_with_polling().await;
+        let mut ws = send_probe(&server, &polling).await;
         polling.send(&["4one", "4two"]).await;
         let polled = polling.poll().await;
         ws.send("5").await;
         ws.send("4three").await;
         let mut got: Vec<String> = polled.into_iter().filter(|p| p.starts_with('4')).collect();
         while got.len() < 3 {
-            got.push(ws.text_past_pings().await);
+            got.push(ws.text_skipping_pings().await);
         }
         assert_eq!(got, ["4one", "4two", "4three"]);
     }
 
     #[tokio::test]
-    async fn makes_polling_requests_bad() {
+    async fn polling_is_rejected_after_upgrade() {
         let server = server().await;
-        let (polling, mut ws) = upgraded(&server).await;
-        ws.exchange("4after", "4after").await;
+        let (polling, mut ws) = complete_upgrade(&server).await;
+        ws.assert_reply("4after", "4after").await;
         assert_eq!(polling.get().await.status, 400);
-        ws.exchange("4hello", "4hello").await;
+        ws.assert_reply("4hello", "4hello").await;
     }
 
     #[tokio::test]
-    async fn happens_once() {
+    async fn second_upgrade_is_rejected() {
         let server = server().await;
-        let (polling, mut ws) = upgraded(&server).await;
-        ws.exchange("4after", "4after").await;
+        let (polling, mut ws) = complete_upgrade(&server).await;
+        ws.assert_reply("4after", "4after").await;
         let query = polling.upgrade_query();
         if let Ok(mut second) = EngineWs::try_connect(server.address(), PATH, &query, &[]).await {
             assert!(matches!(second.recv().await, Incoming::Closed(_)));
         }
-        ws.exchange("4hello", "4hello").await;
+        ws.assert_reply("4hello", "4hello").await;
     }
 
     #[tokio::test]
-    async fn that_breaks_off_leaves_polling_as_it_was() {
-        let (server, polling) = polled().await;
-        let ws = probed(&server, &polling).await;
-        ws.cut();
+    async fn aborted_upgrade_leaves_polling_intact() {
+        let (server, polling) = server_with_polling().await;
+        let ws = send_probe(&server, &polling).await;
+        ws.drop_connection();
         polling.send(&["4still polling"]).await;
         let mut got = Vec::new();
         while !got.contains(&"4still polling".to_owned()) {
@@ -645,11 +649,11 @@ mod upgrade {
     }
 
     #[tokio::test]
-    async fn that_starts_with_anything_but_a_probe_is_closed() {
-        let (server, polling) = polled().await;
+    async fn upgrade_starting_with_message_is_closed() {
+        let (server, polling) = server_with_polling().await;
         let mut ws = EngineWs::connect(server.address(), PATH, &polling.upgrade_query()).await;
         ws.send("4hello").await;
-        ws.closed().await;
+        ws.wait_for_close().await;
         polling.send(&["4polling"]).await;
         assert!(polling.poll().await.contains(&"4polling".to_owned()));
     }

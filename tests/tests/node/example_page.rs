@@ -10,43 +10,43 @@ use tidings_tests::process::Process;
 use tidings_tests::{Node, Script, port};
 
 use super::docs::{block, root};
-use super::migration_guide::{DEADLINE, listens};
+use super::migration_guide::{BROWSER_TIMEOUT, wait_for_port};
 
 #[tokio::test]
-async fn a_page_logs_in_and_comes_back_after_a_kill() {
+async fn example_page_logs_in_and_recovers_after_crash() {
     let port = port::free();
     let origin = format!("http://127.0.0.1:{port}");
     let node = Node::new().env("TIDINGS_HTTP__ORIGINS", &origin);
     let mut node = node.start().await;
     let add = ["user", "add", "alice", "--password-stdin"];
-    node.does(&add, "alice's password");
+    node.run_ok(&add, "alice's password");
 
-    let home = tempfile::tempdir().expect("a temporary folder can be made");
+    let dir = tempfile::tempdir().expect("a temporary folder can be made");
     let page = block("test", "page").text;
     let page = page.replace("http://127.0.0.1:8080", &node.public_url());
-    fs::write(home.path().join("index.html"), page).expect("the test's folder can be written");
+    fs::write(dir.path().join("index.html"), page).expect("the test's folder can be written");
     let packages = root().join("tests/node_modules");
-    symlink(packages, home.path().join("node_modules")).expect("the folder is new");
+    symlink(packages, dir.path().join("node_modules")).expect("the folder is new");
     let mut command = Command::new("python3");
     command
         .args(["-m", "http.server", &port.to_string()])
         .args(["--bind", "127.0.0.1"])
-        .current_dir(home.path());
-    let mut server = Process::spawn("the web server", command, &home.path().join("log"));
-    listens(port).await;
+        .current_dir(dir.path());
+    let mut server = Process::spawn("the web server", command, &dir.path().join("log"));
+    wait_for_port(port).await;
 
     let browser = Script::node("browser/example.mjs");
     let browser = browser.args([&*origin, "alice", "alice's password"]);
-    let mut browser = browser.deadline(DEADLINE).start();
-    browser.says("CONNECTED").await;
-    node.trade("alice", json!({"orderId": "o-1"})).await;
-    browser.says("SEEN").await;
+    let mut browser = browser.deadline(BROWSER_TIMEOUT).start();
+    browser.wait_for_line("CONNECTED").await;
+    node.post_trade("alice", json!({"orderId": "o-1"})).await;
+    browser.wait_for_line("SEEN").await;
     node.kill9();
-    browser.says("LOST").await;
+    browser.wait_for_line("LOST").await;
     node.start_again().await;
-    node.trade("alice", json!({"orderId": "o-2"})).await;
-    browser.says("BACK").await;
-    node.trade("alice", json!({"orderId": "o-3"})).await;
-    browser.ended().await;
+    node.post_trade("alice", json!({"orderId": "o-2"})).await;
+    browser.wait_for_line("BACK").await;
+    node.post_trade("alice", json!({"orderId": "o-3"})).await;
+    browser.wait_for_success().await;
     server.kill9();
 }

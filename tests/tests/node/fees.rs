@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tidings_tests::{cases, eventually, trader::Trader};
 
-use crate::{brokers, trader_orders::executed, trader_orders::market_with};
+use crate::{brokers, trader_orders::expect_fills, trader_orders::setup_with_cash};
 
 /// The trades of ann's account.
 async fn trades(trader: &Trader) -> Value {
@@ -13,7 +13,7 @@ async fn trades(trader: &Trader) -> Value {
 }
 
 /// The same once all fees are known.
-async fn settled(trader: &Trader) -> Value {
+async fn trades_with_fees(trader: &Trader) -> Value {
     eventually("all fees are known", async || {
         trades(trader).await["fee"].is_number()
     })
@@ -28,8 +28,8 @@ fn number(value: &Value) -> f64 {
 }
 
 /// The sum of a field of all trades.
-fn sum(found: &Value, name: &str) -> f64 {
-    let trades = found["trades"].as_array().expect("a list");
+fn sum(statement: &Value, name: &str) -> f64 {
+    let trades = statement["trades"].as_array().expect("a list");
     trades.iter().map(|trade| number(&trade[name])).sum()
 }
 
@@ -38,71 +38,78 @@ fn columns(row: &str) -> Vec<&str> {
 }
 
 /// Buys and sells two shares at a broker that tells the fee of each trade; both cost so much, from and to.
-async fn each_trade_has_its_fee(broker: &str, (from, to): (f64, f64)) {
-    let (_node, exchange, mut trader, mut ann) = brokers::market(broker).await;
+async fn assert_per_trade_fees(broker: &str, (min_fee, max_fee): (f64, f64)) {
+    let (_node, exchange, mut trader, mut ann) = brokers::setup_broker(broker).await;
     trader.order("in", "buy 2 AAPL");
-    executed(&mut ann, "in", 2.0).await;
-    let found = trades(&trader).await;
+    expect_fills(&mut ann, "in", 2.0).await;
+    let statement = trades(&trader).await;
     assert_eq!(
         (
-            &found["trades"][0]["fee"],
-            &found["fee"],
-            &found["netProfit"]
+            &statement["trades"][0]["fee"],
+            &statement["fee"],
+            &statement["netProfit"]
         ),
         (&Value::Null, &Value::Null, &Value::Null),
-        "nobody knows it yet: {found}"
+        "nobody knows it yet: {statement}"
     );
     // By then the broker was asked in vain.
     tokio::time::sleep(Duration::from_secs(6)).await;
     trader.order("out", "sell 2 AAPL");
-    executed(&mut ann, "out", 2.0).await;
-    exchange.ask("POST", "/exchange/fees", Value::Null).await;
-    let found = settled(&trader).await;
-    let fee = number(&found["fee"]);
-    assert!((from..=to).contains(&fee), "{found}");
-    assert!((sum(&found, "fee") - fee).abs() < 1e-6, "{found}");
-    let net = number(&found["profit"]) - fee;
-    assert!((number(&found["netProfit"]) - net).abs() < 1e-5, "{found}");
-    assert_eq!(found["charges"], json!([]));
+    expect_fills(&mut ann, "out", 2.0).await;
+    exchange
+        .request("POST", "/exchange/fees", Value::Null)
+        .await;
+    let statement = trades_with_fees(&trader).await;
+    let fee = number(&statement["fee"]);
+    assert!((min_fee..=max_fee).contains(&fee), "{statement}");
+    assert!((sum(&statement, "fee") - fee).abs() < 1e-6, "{statement}");
+    let net = number(&statement["profit"]) - fee;
+    assert!(
+        (number(&statement["netProfit"]) - net).abs() < 1e-5,
+        "{statement}"
+    );
+    assert_eq!(statement["charges"], json!([]));
 
     // The broker forgets them, and this program does not.
     drop(exchange);
-    trader.dies_and_returns().await;
-    assert_eq!(trades(&trader).await, found);
-    let table = trader.does("trades --account ann --csv");
+    trader.kill_and_restart().await;
+    assert_eq!(trades(&trader).await, statement);
+    let table = trader.run_ok("trades --account ann --csv");
     let rows: Vec<Vec<&str>> = table.lines().map(columns).collect();
     assert_eq!(rows[0][12..15], ["fee", "net_profit", "charge"], "{table}");
     let fees = rows[1..].iter().map(|row| row[12].parse::<f64>());
     let fees: f64 = fees.map(|fee| fee.expect("a number")).sum();
     assert!((fees - fee).abs() < 1e-6, "{table}");
-    let said = trader.does("trades --account ann");
-    assert!(said.contains("after fees: "), "{said}");
+    let output = trader.run_ok("trades --account ann");
+    assert!(output.contains("after fees: "), "{output}");
 }
 
 cases! {
     /// A dollar for each order, and what authorities take for the sale.
-    interactive_brokers_tell_the_commission_of_each_trade_later:
-        each_trade_has_its_fee("ibkr", (1.99, 2.03)),
+    ibkr_reports_commissions_after_the_trade:
+        assert_per_trade_fees("ibkr", (1.99, 2.03)),
     /// Only what authorities take for the sale.
-    schwab_tells_fees_with_its_transactions: each_trade_has_its_fee("schwab", (0.0, 0.02)),
+    schwab_reports_fees_with_transactions: assert_per_trade_fees("schwab", (0.0, 0.02)),
 }
 
 /// It charges a day of trades, after its end.
 #[tokio::test]
-async fn what_alpaca_books_for_a_day_has_rows_of_its_own() {
-    let (_node, exchange, trader, mut ann) = market_with("100000").await;
+async fn alpaca_daily_fees_get_separate_rows() {
+    let (_node, exchange, trader, mut ann) = setup_with_cash("100000").await;
     trader.order("in", "buy 2 AAPL");
-    executed(&mut ann, "in", 2.0).await;
+    expect_fills(&mut ann, "in", 2.0).await;
     trader.order("out", "sell 2 AAPL");
-    executed(&mut ann, "out", 2.0).await;
+    expect_fills(&mut ann, "out", 2.0).await;
     assert_eq!(trades(&trader).await["charges"], json!([]));
-    exchange.ask("POST", "/exchange/fees", Value::Null).await;
+    exchange
+        .request("POST", "/exchange/fees", Value::Null)
+        .await;
     eventually("the charges are known", async || {
         trades(&trader).await["charges"] != json!([])
     })
     .await;
-    let found = trades(&trader).await;
-    let charges = found["charges"].as_array().expect("a list");
+    let statement = trades(&trader).await;
+    let charges = statement["charges"].as_array().expect("a list");
     let mut kinds: Vec<(&str, f64)> = charges
         .iter()
         .map(|charge| {
@@ -114,12 +121,12 @@ async fn what_alpaca_books_for_a_day_has_rows_of_its_own() {
         .collect();
     kinds.sort_by_key(|(kind, _)| *kind);
     assert_eq!(kinds, [("CAT", 0.01), ("REG", 0.01), ("TAF", 0.01)]);
-    assert_eq!(charges[0]["date"], found["trades"][0]["date"]);
+    assert_eq!(charges[0]["date"], statement["trades"][0]["date"]);
     // More may come for this day, and none of it is for one trade.
-    for value in [&found["netProfit"], &found["trades"][0]["fee"]] {
-        assert_eq!(value, &Value::Null, "{found}");
+    for value in [&statement["netProfit"], &statement["trades"][0]["fee"]] {
+        assert_eq!(value, &Value::Null, "{statement}");
     }
-    let table = trader.does("trades --account ann --csv");
+    let table = trader.run_ok("trades --account ann --csv");
     let last = columns(table.lines().last().expect("a row"));
     assert_eq!(last.len(), 19, "{table}");
     assert_eq!((last[2], last[4], last[12]), ("ann", "", "0.01"), "{table}");

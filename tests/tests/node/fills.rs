@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tidings_tests::{eventually, trader::Trader};
 
-use crate::trader_orders::{executed, market_with, told};
+use crate::trader_orders::{expect_fills, expect_trade_event, setup_with_cash};
 
 async fn trades(trader: &Trader) -> Vec<Value> {
     let statement = trader.get("accounts/ann/trades").await;
@@ -12,31 +12,31 @@ async fn trades(trader: &Trader) -> Vec<Value> {
 
 /// The orders are older than the broker's list of recent ones, and their fills take two pages.
 #[tokio::test]
-async fn fills_of_old_orders_during_an_outage_come_once_and_oldest_first() {
+async fn fills_missed_during_outage_arrive_once_oldest_first() {
     const ORDERS: usize = 120;
-    let (_node, exchange, mut trader, mut ann) = market_with("100000").await;
-    trader.has_read_fills().await;
+    let (_node, exchange, mut trader, mut ann) = setup_with_cash("100000").await;
+    trader.wait_for_fill_baseline().await;
     trader.kill();
     for round in 0..2 {
         for _ in 0..ORDERS / 2 {
             let side = ["buy", "sell"][round];
             let order = json!({"symbol": "AAPL", "side": side, "quantity": 1, "days_ago": 3});
-            exchange.ask("POST", "/exchange/orders", order).await;
+            exchange.request("POST", "/exchange/orders", order).await;
         }
         eventually("the orders are filled", async || {
             exchange.get("/v2/orders").await == json!([])
         })
         .await;
-        exchange.price(110).await;
+        exchange.set_price(110).await;
     }
     let first = exchange
         .get("/v2/account/activities/FILL?direction=asc")
         .await[0]
         .clone();
-    trader.start_through(&[]).await;
+    trader.start_with_wrapper(&[]).await;
     let mut events = Vec::new();
     for _ in 0..ORDERS {
-        events.push(told(&mut ann, "trade:executed").await);
+        events.push(expect_trade_event(&mut ann, "trade:executed").await);
     }
     assert!(events.is_sorted_by_key(|event| event["time"].as_str()));
     let second = |time: &Value| time.as_str().expect("a time")[..19].to_owned();
@@ -45,9 +45,9 @@ async fn fills_of_old_orders_during_an_outage_come_once_and_oldest_first() {
         second(&first["transaction_time"])
     );
 
-    trader.dies_and_returns().await;
+    trader.kill_and_restart().await;
     trader.order("after", "buy 1 AAPL");
-    executed(&mut ann, "after", 1.0).await;
+    expect_fills(&mut ann, "after", 1.0).await;
     let statement = trader.get("accounts/ann/trades").await;
     assert_eq!(
         statement["trades"].as_array().map(Vec::len),
@@ -58,14 +58,16 @@ async fn fills_of_old_orders_during_an_outage_come_once_and_oldest_first() {
 }
 
 #[tokio::test]
-async fn a_profit_is_empty_after_a_split_or_a_transfer_and_the_row_says_why() {
-    let (_node, exchange, trader, _ann) = market_with("100000").await;
+async fn profit_is_unknown_after_split_or_transfer() {
+    let (_node, exchange, trader, _ann) = setup_with_cash("100000").await;
     trader.order("in", "buy 10 AAPL --wait 10");
     exchange
-        .ask("POST", "/exchange/splits/AAPL", json!({"into": 10}))
+        .request("POST", "/exchange/splits/AAPL", json!({"into": 10}))
         .await;
     let transfer = json!({"symbol": "MSFT", "quantity": 3});
-    exchange.ask("POST", "/exchange/transfers", transfer).await;
+    exchange
+        .request("POST", "/exchange/transfers", transfer)
+        .await;
     trader.order("split", "sell 5 AAPL --wait 10");
     trader.order("moved", "sell 1 MSFT --wait 10");
     for trade in trades(&trader)
@@ -79,8 +81,8 @@ async fn a_profit_is_empty_after_a_split_or_a_transfer_and_the_row_says_why() {
             "{trade}"
         );
     }
-    let table = trader.does("trades --account ann --csv");
+    let table = trader.run_ok("trades --account ann --csv");
     assert!(table.ends_with("(a split or a transfer)\"\r\n"), "{table}");
-    let said = trader.does("trades --account ann");
-    assert!(said.contains("profit is not known"), "{said}");
+    let output = trader.run_ok("trades --account ann");
+    assert!(output.contains("profit is not known"), "{output}");
 }

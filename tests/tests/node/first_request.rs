@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use serde_json::json;
-use tidings_tests::{EnginePolling, Node, PATIENCE, RunningNode};
+use tidings_tests::{DEFAULT_TIMEOUT, EnginePolling, Node, RunningNode};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
     time::timeout,
 };
 
-const UPGRADE: &str = "GET /socket.io/?EIO=4&transport=websocket HTTP/1.1\r\nHost: node\r\n\
+const UPGRADE_REQUEST: &str = "GET /socket.io/?EIO=4&transport=websocket HTTP/1.1\r\nHost: node\r\n\
     Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
     Sec-WebSocket-Key: dGlkaW5ncy1sb2FkLWtleQ==\r\n";
 
@@ -30,9 +30,9 @@ async fn connect(node: &RunningNode) -> TcpStream {
 }
 
 /// Reads until all of these have come, in this order.
-async fn expect(stream: &mut TcpStream, parts: &[&str]) -> String {
+async fn expect_in_order(stream: &mut TcpStream, parts: &[&str]) -> String {
     let mut text = String::new();
-    let all = |text: &str| {
+    let has_all_parts = |text: &str| {
         let mut rest = text;
         parts.iter().all(|part| match rest.split_once(part) {
             Some((_, after)) => {
@@ -42,9 +42,9 @@ async fn expect(stream: &mut TcpStream, parts: &[&str]) -> String {
             None => false,
         })
     };
-    while !all(&text) {
+    while !has_all_parts(&text) {
         let mut chunk = [0; 4096];
-        let read = timeout(PATIENCE, stream.read(&mut chunk)).await;
+        let read = timeout(DEFAULT_TIMEOUT, stream.read(&mut chunk)).await;
         let count = read.unwrap_or_else(|_| panic!("{parts:?} were due, came {text:?}"));
         let count = count.unwrap_or_default();
         assert!(count > 0, "{parts:?} were due, it ended with {text:?}");
@@ -61,152 +61,157 @@ fn frame(text: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn may_come_in_pieces() {
+async fn request_may_arrive_in_chunks() {
     let (_node, mut stream) = open().await;
-    for piece in [&UPGRADE[..20], &UPGRADE[20..70], &UPGRADE[70..], "\r\n"] {
-        stream.write_all(piece.as_bytes()).await.expect("it reads");
+    for chunk in [
+        &UPGRADE_REQUEST[..20],
+        &UPGRADE_REQUEST[20..70],
+        &UPGRADE_REQUEST[70..],
+        "\r\n",
+    ] {
+        stream.write_all(chunk.as_bytes()).await.expect("it reads");
         tokio::time::sleep(Duration::from_millis(30)).await;
     }
-    expect(&mut stream, &["HTTP/1.1 101 ", "\r\n\r\n", "0{\"sid\":"]).await;
+    expect_in_order(&mut stream, &["HTTP/1.1 101 ", "\r\n\r\n", "0{\"sid\":"]).await;
     stream.write_all(&frame("40")).await.expect("it reads");
-    expect(&mut stream, &["40{\"sid\":"]).await;
+    expect_in_order(&mut stream, &["40{\"sid\":"]).await;
 }
 
 #[tokio::test]
-async fn may_have_frames_right_behind_it() {
+async fn frames_may_be_pipelined_after_request() {
     let (_node, mut stream) = open().await;
-    let mut bytes = format!("{UPGRADE}\r\n").into_bytes();
+    let mut bytes = format!("{UPGRADE_REQUEST}\r\n").into_bytes();
     bytes.extend(frame("3"));
     bytes.extend(frame("40"));
     // The last frame comes in two parts, the first of them with the request.
-    let cut = bytes.len() - 3;
-    stream.write_all(&bytes[..cut]).await.expect("it reads");
+    let split = bytes.len() - 3;
+    stream.write_all(&bytes[..split]).await.expect("it reads");
     tokio::time::sleep(Duration::from_millis(30)).await;
-    stream.write_all(&bytes[cut..]).await.expect("it reads");
-    let wanted = ["HTTP/1.1 101 ", "\r\n\r\n", "0{\"sid\":", "40{\"sid\":"];
-    expect(&mut stream, &wanted).await;
+    stream.write_all(&bytes[split..]).await.expect("it reads");
+    let expected = ["HTTP/1.1 101 ", "\r\n\r\n", "0{\"sid\":", "40{\"sid\":"];
+    expect_in_order(&mut stream, &expected).await;
 }
 
 #[tokio::test]
-async fn is_refused_as_any_other_and_the_connection_goes_on() {
+async fn other_requests_fall_back_to_http_server() {
     let (_node, mut stream) = open().await;
-    let foreign = format!("{UPGRADE}Origin: https://elsewhere.example\r\n\r\n");
+    let cross_origin = format!("{UPGRADE_REQUEST}Origin: https://elsewhere.example\r\n\r\n");
     stream
-        .write_all(foreign.as_bytes())
+        .write_all(cross_origin.as_bytes())
         .await
         .expect("it reads");
-    let answer = expect(&mut stream, &["HTTP/1.1 403 ", "\r\n\r\n"]).await;
+    let response = expect_in_order(&mut stream, &["HTTP/1.1 403 ", "\r\n\r\n"]).await;
     assert!(
-        answer.to_lowercase().contains("content-length:"),
-        "{answer}"
+        response.to_lowercase().contains("content-length:"),
+        "{response}"
     );
 
     let (node, mut stream) = open().await;
-    let elsewhere = UPGRADE.replace("/socket.io/", "/health");
+    let health_request = UPGRADE_REQUEST.replace("/socket.io/", "/health");
     stream
-        .write_all(format!("{elsewhere}\r\n").as_bytes())
+        .write_all(format!("{health_request}\r\n").as_bytes())
         .await
         .expect("it reads");
-    expect(&mut stream, &["HTTP/1.1 200 ", "\r\n\r\n", "}"]).await;
+    expect_in_order(&mut stream, &["HTTP/1.1 200 ", "\r\n\r\n", "}"]).await;
     // The same connection may still become a WebSocket, by way of the HTTP server.
     stream
-        .write_all(format!("{UPGRADE}\r\n").as_bytes())
+        .write_all(format!("{UPGRADE_REQUEST}\r\n").as_bytes())
         .await
         .expect("it reads");
-    expect(&mut stream, &["HTTP/1.1 101 ", "\r\n\r\n", "0{\"sid\":"]).await;
+    expect_in_order(&mut stream, &["HTTP/1.1 101 ", "\r\n\r\n", "0{\"sid\":"]).await;
     drop(node);
 }
 
 /// A stream goes to the shard that has the fewest, and so not to that of the session it is for.
 #[tokio::test]
-async fn may_be_for_a_session_on_another_shard() {
+async fn upgrade_reaches_session_on_another_shard() {
     let node = Node::new()
         .config("auth.mode", "none")
         .config("node.shards", 2)
         .start()
         .await;
-    let (first, mut one) = moved_to_websocket(&node).await;
-    let (second, mut other) = moved_to_websocket(&node).await;
+    let (first, mut one) = upgraded_session(&node).await;
+    let (second, mut other) = upgraded_session(&node).await;
     // An id begins with its place: node and shard.
     assert_ne!(first.sid()[..8], second.sid()[..8], "both ways were tried");
     node.emit(json!({"broadcast": true, "event": "e"})).await;
     for stream in [&mut one, &mut other] {
-        expect(stream, &["42[\"e\""]).await;
+        expect_in_order(stream, &["42[\"e\""]).await;
     }
 }
 
 /// A session that began by polling, and the WebSocket that it has now.
-async fn moved_to_websocket(node: &RunningNode) -> (EnginePolling, TcpStream) {
+async fn upgraded_session(node: &RunningNode) -> (EnginePolling, TcpStream) {
     let (session, _) = EnginePolling::open(node.public(), "/socket.io/").await;
     let mut stream = connect(node).await;
-    let named = format!("transport=websocket&sid={}", session.sid());
-    let request = UPGRADE.replace("transport=websocket", &named);
+    let query = format!("transport=websocket&sid={}", session.sid());
+    let request = UPGRADE_REQUEST.replace("transport=websocket", &query);
     let mut bytes = format!("{request}\r\n").into_bytes();
     bytes.extend(frame("2probe"));
     stream.write_all(&bytes).await.expect("it reads");
-    expect(&mut stream, &["HTTP/1.1 101 ", "\r\n\r\n", "3probe"]).await;
+    expect_in_order(&mut stream, &["HTTP/1.1 101 ", "\r\n\r\n", "3probe"]).await;
     assert_eq!(session.poll().await, ["6"], "the client can let polling go");
     let packets = [frame("5"), frame("40")].concat();
     stream.write_all(&packets).await.expect("it reads");
-    expect(&mut stream, &["40{\"sid\":"]).await;
+    expect_in_order(&mut stream, &["40{\"sid\":"]).await;
     (session, stream)
 }
 
 /// What was asked before a close is answered before it or not at all: a browser takes a frame after
 /// the close for an error.
 #[tokio::test]
-async fn may_be_followed_by_an_event_and_a_close_at_once() {
+async fn no_ack_is_sent_after_close_frame() {
     let (_node, mut stream) = open().await;
     stream
-        .write_all(format!("{UPGRADE}\r\n").as_bytes())
+        .write_all(format!("{UPGRADE_REQUEST}\r\n").as_bytes())
         .await
         .expect("it reads");
     stream.write_all(&frame("40")).await.expect("it reads");
-    expect(&mut stream, &["40{\"sid\":"]).await;
+    expect_in_order(&mut stream, &["40{\"sid\":"]).await;
     let event = frame("421[\"subscribe:none\",{}]");
-    closes_cleanly(&mut stream, event).await;
+    assert_clean_close(&mut stream, event).await;
 }
 
 /// What waits for the next poll while a client changes over must not come behind the close, either.
 #[tokio::test]
-async fn may_end_a_session_in_the_moment_of_its_upgrade() {
+async fn close_during_upgrade_is_clean() {
     let (node, mut stream) = open().await;
     let (session, _) = EnginePolling::open(node.public(), "/socket.io/").await;
     session.send(&["40"]).await;
     assert!(session.poll().await[0].starts_with("40"));
-    let named = format!("transport=websocket&sid={}", session.sid());
-    let request = UPGRADE.replace("transport=websocket", &named);
+    let query = format!("transport=websocket&sid={}", session.sid());
+    let request = UPGRADE_REQUEST.replace("transport=websocket", &query);
     let mut bytes = format!("{request}\r\n").into_bytes();
     bytes.extend(frame("2probe"));
     stream.write_all(&bytes).await.expect("it reads");
-    expect(&mut stream, &["HTTP/1.1 101 ", "\r\n\r\n", "3probe"]).await;
+    expect_in_order(&mut stream, &["HTTP/1.1 101 ", "\r\n\r\n", "3probe"]).await;
     node.emit(json!({"broadcast": true, "event": "e"})).await;
-    closes_cleanly(&mut stream, frame("5")).await;
+    assert_clean_close(&mut stream, frame("5")).await;
 }
 
 /// As a page does that is left while it changes over.
 #[tokio::test]
-async fn may_end_in_the_moment_of_its_probe() {
+async fn close_during_probe_is_clean() {
     let (node, mut stream) = open().await;
     let (session, _) = EnginePolling::open(node.public(), "/socket.io/").await;
-    let named = format!("transport=websocket&sid={}", session.sid());
-    let request = UPGRADE.replace("transport=websocket", &named);
+    let query = format!("transport=websocket&sid={}", session.sid());
+    let request = UPGRADE_REQUEST.replace("transport=websocket", &query);
     let request = format!("{request}\r\n");
     stream
         .write_all(request.as_bytes())
         .await
         .expect("it reads");
-    expect(&mut stream, &["HTTP/1.1 101 ", "\r\n\r\n"]).await;
-    closes_cleanly(&mut stream, frame("2probe")).await;
+    expect_in_order(&mut stream, &["HTTP/1.1 101 ", "\r\n\r\n"]).await;
+    assert_clean_close(&mut stream, frame("2probe")).await;
 }
 
 /// Sends packets with a close right behind them: the server's is the last that comes.
-async fn closes_cleanly(stream: &mut TcpStream, mut packets: Vec<u8>) {
+async fn assert_clean_close(stream: &mut TcpStream, mut packets: Vec<u8>) {
     // A close frame without a reason, masked with nothing.
     packets.extend([0x88, 0x80, 0, 0, 0, 0]);
     stream.write_all(&packets).await.expect("it reads");
     let mut rest = Vec::new();
-    let read = timeout(PATIENCE, stream.read_to_end(&mut rest)).await;
+    let read = timeout(DEFAULT_TIMEOUT, stream.read_to_end(&mut rest)).await;
     read.expect("the stream ends").expect("it can be read");
     let close = rest.iter().position(|byte| *byte == 0x88);
     let close = close.unwrap_or_else(|| panic!("no close frame in {rest:?}"));
@@ -216,12 +221,12 @@ async fn closes_cleanly(stream: &mut TcpStream, mut packets: Vec<u8>) {
 
 /// Simple clients say all that they have to say at once. Whom nothing has to be kept for is in by then.
 #[tokio::test]
-async fn may_be_followed_by_an_event_right_behind_the_wish_to_come_in() {
+async fn event_may_be_pipelined_after_connect() {
     let (_node, mut stream) = open().await;
-    let simple = UPGRADE.replace("websocket HTTP", "websocket&recovery=0 HTTP");
+    let simple = UPGRADE_REQUEST.replace("websocket HTTP", "websocket&recovery=0 HTTP");
     let mut bytes = format!("{simple}\r\n").into_bytes();
     bytes.extend(frame("40"));
     bytes.extend(frame("421[\"subscribe:none\",{}]"));
     stream.write_all(&bytes).await.expect("it reads");
-    expect(&mut stream, &["40{\"sid\":", "431["]).await;
+    expect_in_order(&mut stream, &["40{\"sid\":", "431["]).await;
 }

@@ -4,14 +4,15 @@ use serde_json::{Value, json};
 use tidings_tests::node::API_KEY;
 use tidings_tests::{EnginePolling, Node, RunningNode, SioClient};
 
-const LIVE: &str = "[channels.news]\nrooms = [\"news\"]\n[channels.sport]\nrooms = [\"sport\"]\n";
-const RECOVERABLE: &str = "[channels.kept]\nrooms = [\"kept\"]\nclass = \"recoverable\"\n";
+const LIVE_CHANNELS: &str =
+    "[channels.news]\nrooms = [\"news\"]\n[channels.sport]\nrooms = [\"sport\"]\n";
+const RECOVERABLE_CHANNELS: &str = "[channels.kept]\nrooms = [\"kept\"]\nclass = \"recoverable\"\n";
 
 /// Emits of one flood.
-const FLOOD: usize = 4000;
+const FLOOD_EVENTS: usize = 4000;
 
-async fn subscribed(node: &RunningNode, user: &str, channels: &[&str]) -> SioClient {
-    let mut client = node.client_of(user).await;
+async fn connect_subscribed(node: &RunningNode, user: &str, channels: &[&str]) -> SioClient {
+    let mut client = node.connect_new_session(user).await;
     for channel in channels {
         client.subscribe(channel, json!({})).await;
     }
@@ -19,13 +20,13 @@ async fn subscribed(node: &RunningNode, user: &str, channels: &[&str]) -> SioCli
 }
 
 /// Sends all lines as one stream, which the node takes as fast as it can.
-async fn stream(node: &RunningNode, lines: Vec<Value>) {
+async fn emit_stream(node: &RunningNode, lines: Vec<Value>) {
     let body: String = lines.iter().map(|line| format!("{line}\n")).collect();
     let path = "/api/v1/emit/stream";
-    let answer = node.with_key(API_KEY, "POST", path, &body).await;
-    assert_eq!(answer.status, 200);
-    assert_eq!(answer.text().lines().count(), lines.len());
-    assert!(!answer.text().contains("error"), "{}", answer.text());
+    let response = node.request_with_key(API_KEY, "POST", path, &body).await;
+    assert_eq!(response.status, 200);
+    assert_eq!(response.text().lines().count(), lines.len());
+    assert!(!response.text().contains("error"), "{}", response.text());
 }
 
 fn emit(room: &str, args: Value) -> Value {
@@ -43,37 +44,47 @@ async fn numbers(client: &mut SioClient, count: usize) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn everybody_gets_all_of_it_once_and_in_order() {
-    let node = Node::new().tables(LIVE).start().await;
-    let mut one = subscribed(&node, "one", &["news"]).await;
-    let mut both = subscribed(&node, "both", &["news", "sport"]).await;
-    let polling = Polling::subscribed(&node, "polling", "news").await;
+async fn flood_is_delivered_once_and_in_order() {
+    let node = Node::new().tables(LIVE_CHANNELS).start().await;
+    let mut one = connect_subscribed(&node, "one", &["news"]).await;
+    let mut both = connect_subscribed(&node, "both", &["news", "sport"]).await;
+    let polling = PollingClient::connect_subscribed(&node, "polling", "news").await;
     // Long runs for one room, then single events that change rooms.
     let room = |n: usize| {
-        if n < FLOOD / 2 || n.is_multiple_of(3) {
+        if n < FLOOD_EVENTS / 2 || n.is_multiple_of(3) {
             "news"
         } else {
             "sport"
         }
     };
-    let lines = (0..FLOOD).map(|n| emit(room(n), json!([n]))).collect();
-    let news: Vec<u64> = (0..FLOOD)
+    let lines = (0..FLOOD_EVENTS)
+        .map(|n| emit(room(n), json!([n])))
+        .collect();
+    let news: Vec<u64> = (0..FLOOD_EVENTS)
         .filter(|n| room(*n) == "news")
         .map(|n| n as u64)
         .collect();
-    let (_, polled) = tokio::join!(stream(&node, lines), polling.numbers(news.len()));
+    let (_, polled) = tokio::join!(emit_stream(&node, lines), polling.numbers(news.len()));
     assert_eq!(numbers(&mut one, news.len()).await, news);
     assert_eq!(polled, news);
-    let all: Vec<u64> = (0..FLOOD as u64).collect();
-    assert_eq!(numbers(&mut both, FLOOD).await, all, "across rooms, too");
+    let all: Vec<u64> = (0..FLOOD_EVENTS as u64).collect();
+    assert_eq!(
+        numbers(&mut both, FLOOD_EVENTS).await,
+        all,
+        "across rooms, too"
+    );
 }
 
 /// A client with a `pid` takes an event's last string for its offset; joined or not, it must not
 /// find one there.
 #[tokio::test]
-async fn strings_are_guarded_for_clients_that_can_recover() {
-    let node = Node::new().tables(LIVE).tables(RECOVERABLE).start().await;
-    let mut with = subscribed(&node, "with", &["news"]).await;
+async fn trailing_string_is_padded_for_recoverable_clients() {
+    let node = Node::new()
+        .tables(LIVE_CHANNELS)
+        .tables(RECOVERABLE_CHANNELS)
+        .start()
+        .await;
+    let mut with = connect_subscribed(&node, "with", &["news"]).await;
     assert!(with.pid().is_some());
     let session = node.session("without").await;
     let connector = node.client().auth(session.auth()).query("recovery=0");
@@ -83,7 +94,7 @@ async fn strings_are_guarded_for_clients_that_can_recover() {
         0 => emit("news", json!([n, "text"])),
         _ => emit("news", json!([n])),
     });
-    stream(&node, lines.collect()).await;
+    emit_stream(&node, lines.collect()).await;
     for n in 0..1000 {
         let (plain, guarded) = (without.expect("e").await.args, with.expect("e").await.args);
         match n % 2 {
@@ -99,28 +110,28 @@ async fn strings_are_guarded_for_clients_that_can_recover() {
 
 /// A turn of the shard may bring more than an outbox holds. Who reads is no slow reader for it.
 #[tokio::test]
-async fn of_long_events_closes_nobody_who_reads() {
+async fn flood_of_large_events_does_not_close_active_readers() {
     let node = Node::new()
-        .tables(LIVE)
+        .tables(LIVE_CHANNELS)
         .config("limits.outbox", "64KiB")
         .config("limits.payload", "64KiB")
         .start()
         .await;
-    let mut one = subscribed(&node, "one", &["news"]).await;
-    let mut both = subscribed(&node, "both", &["news", "sport"]).await;
+    let mut one = connect_subscribed(&node, "one", &["news"]).await;
+    let mut both = connect_subscribed(&node, "both", &["news", "sport"]).await;
     let filler = "x".repeat(2000);
     let room = |n: usize| match n % 4 {
         0 => "sport",
         _ => "news",
     };
-    let lines = (0..FLOOD).map(|n| emit(room(n), json!([n, {"filler": filler}])));
+    let lines = (0..FLOOD_EVENTS).map(|n| emit(room(n), json!([n, {"filler": filler}])));
     let lines: Vec<Value> = lines.collect();
-    let news: Vec<u64> = (0..FLOOD as u64).filter(|n| n % 4 != 0).collect();
-    let all: Vec<u64> = (0..FLOOD as u64).collect();
+    let news: Vec<u64> = (0..FLOOD_EVENTS as u64).filter(|n| n % 4 != 0).collect();
+    let all: Vec<u64> = (0..FLOOD_EVENTS as u64).collect();
     let (_, first, second) = tokio::join!(
-        stream(&node, lines),
+        emit_stream(&node, lines),
         numbers(&mut one, news.len()),
-        numbers(&mut both, FLOOD)
+        numbers(&mut both, FLOOD_EVENTS)
     );
     assert_eq!(first, news);
     assert_eq!(second, all);
@@ -129,20 +140,20 @@ async fn of_long_events_closes_nobody_who_reads() {
 /// What stands behind an emit in the mailbox takes place behind it: the emit was answered before the
 /// leave was asked for.
 #[tokio::test]
-async fn who_leaves_has_what_came_before() {
+async fn emit_before_leave_is_delivered() {
     let node = Node::new()
-        .tables(LIVE)
+        .tables(LIVE_CHANNELS)
         .config("limits.events_per_minute_per_user", 0)
         .start()
         .await;
-    let mut client = subscribed(&node, "leaves", &["news"]).await;
+    let mut client = connect_subscribed(&node, "leaves", &["news"]).await;
     let leave = json!({"sockets": [client.sid()]});
     for n in 0..300 {
         node.emit(emit("news", json!([n]))).await;
-        let (status, answer) = node
+        let (status, response) = node
             .api("POST", "/api/v1/rooms/news/leave", leave.clone())
             .await;
-        assert!(status < 300, "{status} {answer}");
+        assert!(status < 300, "{status} {response}");
         // The acknowledgement's flush begins a rest, in which the next two commands gather.
         client.subscribe("news", json!({})).await;
         assert_eq!(client.expect("e").await.args[0], n);
@@ -150,10 +161,10 @@ async fn who_leaves_has_what_came_before() {
 }
 
 /// A client over long polling.
-struct Polling(EnginePolling);
+struct PollingClient(EnginePolling);
 
-impl Polling {
-    async fn subscribed(node: &RunningNode, user: &str, channel: &str) -> Self {
+impl PollingClient {
+    async fn connect_subscribed(node: &RunningNode, user: &str, channel: &str) -> Self {
         let session = node.session(user).await;
         let (engine, _) = EnginePolling::open(node.public(), "/socket.io/").await;
         engine.send(&[&format!("40{}", session.auth())]).await;

@@ -5,7 +5,8 @@ use std::{fs, path::PathBuf, time::Duration};
 
 use serde_json::{Value, json};
 use tidings_tests::{
-    Node, PATIENCE, RunningNode, SILENCE, Script, SioClient, eventually, node::API_KEY, port,
+    DEFAULT_TIMEOUT, Node, RunningNode, SILENCE_PERIOD, Script, SioClient, eventually,
+    node::API_KEY, port,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -25,123 +26,135 @@ class = 'recoverable'
 ";
 
 /// The store's folder is a disk of its own, which only the node sees.
-const SMALL_DISK: &str = "mkdir -p data/store && mount -t tmpfs -o size=100m none data/store &&
+const MOUNT_SMALL_DISK: &str =
+    "mkdir -p data/store && mount -t tmpfs -o size=100m none data/store &&
                           exec \"$0\" \"$@\"";
 
 /// Below so much free room nothing is written.
-const RESERVE: u64 = 64 << 20;
+const DISK_RESERVE_BYTES: u64 = 64 << 20;
 
 /// A node with its store on a small disk, and listeners of a live, a conflated and a recoverable
 /// room.
-struct Story {
+struct FullDiskFixture {
     node: RunningNode,
     live: SioClient,
     conflated: SioClient,
-    kept: SioClient,
+    recoverable: SioClient,
 }
 
-impl Story {
-    async fn begin(node: Node) -> Self {
-        let apart = ["unshare", "-m", "--propagation", "private"];
-        let through = [&apart[..], &["bash", "-c", SMALL_DISK]].concat();
-        let node = node.tables(CHANNELS).through(&through).start().await;
-        let (live, conflated, kept) = (
-            listener(&node, "news").await,
-            listener(&node, "quotes").await,
-            listener(&node, "kept").await,
+impl FullDiskFixture {
+    async fn start(node: Node) -> Self {
+        let unshare = ["unshare", "-m", "--propagation", "private"];
+        let wrapper = [&unshare[..], &["bash", "-c", MOUNT_SMALL_DISK]].concat();
+        let node = node.tables(CHANNELS).wrapper(&wrapper).start().await;
+        let (live, conflated, recoverable) = (
+            subscriber(&node, "news").await,
+            subscriber(&node, "quotes").await,
+            subscriber(&node, "kept").await,
         );
-        let story = Self {
+        let fixture = Self {
             node,
             live,
             conflated,
-            kept,
+            recoverable,
         };
-        story.fill();
+        fixture.fill_disk();
         eventually("the disk is seen to be full", async || {
-            let health = story.node.health().await;
+            let health = fixture.node.health().await;
             health["storage"].to_string().contains("full")
         })
         .await;
-        story
+        fixture
     }
 
     /// What fills the disk, as this process can reach it.
-    fn filler(&self) -> PathBuf {
+    fn filler_path(&self) -> PathBuf {
         let store = self.node.data_dir().join("store/filler");
         let store = store.strip_prefix("/").expect("it is absolute");
         PathBuf::from(format!("/proc/{}/root", self.node.id())).join(store)
     }
 
-    fn fill(&self) {
-        let bytes = vec![0; (RESERVE - (8 << 20)) as usize];
-        fs::write(self.filler(), bytes).expect("there is as much room");
+    fn fill_disk(&self) {
+        let bytes = vec![0; (DISK_RESERVE_BYTES - (8 << 20)) as usize];
+        fs::write(self.filler_path(), bytes).expect("there is as much room");
     }
 
-    fn free(&self) {
-        fs::remove_file(self.filler()).expect("it was written");
+    fn free_disk(&self) {
+        fs::remove_file(self.filler_path()).expect("it was written");
     }
 
     /// Each listener has an event once.
-    async fn all_got(mut self, event: &str) {
-        for client in [&mut self.live, &mut self.conflated, &mut self.kept] {
+    async fn expect_once_each(mut self, event: &str) {
+        for client in [&mut self.live, &mut self.conflated, &mut self.recoverable] {
             client.expect(event).await;
         }
         tokio::join!(
-            self.live.silent_for(SILENCE),
-            self.conflated.silent_for(SILENCE),
-            self.kept.silent_for(SILENCE)
+            self.live.assert_silent_for(SILENCE_PERIOD),
+            self.conflated.assert_silent_for(SILENCE_PERIOD),
+            self.recoverable.assert_silent_for(SILENCE_PERIOD)
         );
     }
 }
 
-async fn listener(node: &RunningNode, channel: &str) -> SioClient {
-    let mut client = node.client_of(channel).await;
+async fn subscriber(node: &RunningNode, channel: &str) -> SioClient {
+    let mut client = node.connect_new_session(channel).await;
     client.subscribe(channel, json!({})).await;
     client
 }
 
-fn to_all(event: &str) -> Value {
+fn emit_to_all_rooms(event: &str) -> Value {
     json!({"rooms": ["news", "quotes", "kept", "other:kept"], "event": event, "id": event})
 }
 
 #[tokio::test]
-async fn sends_what_an_application_repeats_once() {
-    let story = Story::begin(Node::new()).await;
+async fn retried_http_emit_is_delivered_once() {
+    let fixture = FullDiskFixture::start(Node::new()).await;
     for _ in 0..3 {
-        let (status, answer) = story.node.api("POST", "/api/v1/emit", to_all("e")).await;
-        assert_eq!(answer["error"]["code"], "unavailable", "{status} {answer}");
-        let batch = json!([to_all("e")]);
-        let (_, answer) = story.node.api("POST", "/api/v1/emit/batch", batch).await;
-        assert_eq!(answer["results"][0]["error"]["code"], "unavailable");
+        let (status, response) = fixture
+            .node
+            .api("POST", "/api/v1/emit", emit_to_all_rooms("e"))
+            .await;
+        assert_eq!(
+            response["error"]["code"], "unavailable",
+            "{status} {response}"
+        );
+        let batch = json!([emit_to_all_rooms("e")]);
+        let (_, response) = fixture.node.api("POST", "/api/v1/emit/batch", batch).await;
+        assert_eq!(response["results"][0]["error"]["code"], "unavailable");
     }
-    story.free();
+    fixture.free_disk();
     eventually("it is kept", async || {
-        let (status, _) = story.node.api("POST", "/api/v1/emit", to_all("e")).await;
+        let (status, _) = fixture
+            .node
+            .api("POST", "/api/v1/emit", emit_to_all_rooms("e"))
+            .await;
         status == 202
     })
     .await;
-    story.all_got("e").await;
+    fixture.expect_once_each("e").await;
 }
 
 #[tokio::test]
-async fn sends_what_came_by_redis_protocol_once() {
+async fn redis_emit_is_delivered_once() {
     let address = port::address();
-    let story = Story::begin(Node::new().config("listen.redis", address.as_str())).await;
+    let fixture =
+        FullDiskFixture::start(Node::new().config("listen.redis", address.as_str())).await;
     let url = format!("redis://:{API_KEY}@{address}");
     let script = Script::node("redis/once.mjs").env("REDIS_URL", &url);
-    let (answer, ()) = tokio::join!(script.run(), async {
+    let (response, ()) = tokio::join!(script.run(), async {
         sleep(Duration::from_secs(1)).await;
-        story.free();
+        fixture.free_disk();
     });
-    assert_eq!(answer.trim(), "1");
-    story.all_got("e").await;
+    assert_eq!(response.trim(), "1");
+    fixture.expect_once_each("e").await;
 }
 
 /// The password is due within ten seconds. The event is tried for four, and so beyond them.
 #[tokio::test]
-async fn answers_what_came_by_redis_protocol_with_a_late_password() {
+async fn redis_emit_after_late_auth_gets_reply() {
     let address = port::address();
-    let story = Story::begin(Node::new().config("listen.redis", address.as_str())).await;
+    let fixture =
+        FullDiskFixture::start(Node::new().config("listen.redis", address.as_str())).await;
     let mut stream = TcpStream::connect(address).await.expect("the port is open");
     sleep(Duration::from_millis(6500)).await;
     let event = b"\x93\xa1x\x82\xa4data\x91\xa1e\xa3nsp\xa1/\x81\xa5rooms\x91\xa4kept";
@@ -149,46 +162,49 @@ async fn answers_what_came_by_redis_protocol_with_a_late_password() {
         "AUTH {API_KEY}\r\n*3\r\n$7\r\nPUBLISH\r\n$12\r\nsocket.io#/#\r\n${}\r\n",
         event.len()
     );
-    let said = [head.as_bytes(), event, b"\r\nQUIT\r\n"].concat();
-    stream.write_all(&said).await.expect("it is read");
-    let mut answers = String::new();
-    let read = timeout(PATIENCE, stream.read_to_string(&mut answers)).await;
+    let commands = [head.as_bytes(), event, b"\r\nQUIT\r\n"].concat();
+    stream.write_all(&commands).await.expect("it is read");
+    let mut replies = String::new();
+    let read = timeout(DEFAULT_TIMEOUT, stream.read_to_string(&mut replies)).await;
     read.expect("it ends").expect("it can be read");
-    assert_eq!(answers, "+OK\r\n:0\r\n+OK\r\n");
-    assert!(story.node.log().contains("could not be kept in time"));
-    story.free();
+    assert_eq!(replies, "+OK\r\n:0\r\n+OK\r\n");
+    assert!(fixture.node.log().contains("could not be kept in time"));
+    fixture.free_disk();
 }
 
 #[tokio::test]
-async fn sends_what_emitters_repeat_once() {
-    let story = Story::begin(Node::new()).await;
+async fn emitter_retries_are_delivered_once() {
+    let fixture = FullDiskFixture::start(Node::new()).await;
     let mut emitter = Script::node("emitter/once.mjs")
-        .env("TIDINGS_URL", &story.node.private_url())
+        .env("TIDINGS_URL", &fixture.node.private_url())
         .env("TIDINGS_API_KEY", API_KEY)
         .start();
-    emitter.says("trouble").await;
+    emitter.wait_for_line("trouble").await;
     sleep(Duration::from_secs(1)).await;
-    story.free();
-    emitter.says("all there true").await;
-    story.all_got("e").await;
+    fixture.free_disk();
+    emitter.wait_for_line("all there true").await;
+    fixture.expect_once_each("e").await;
 }
 
 #[tokio::test]
-async fn holds_up_no_other_event() {
-    let mut story = Story::begin(Node::new()).await;
+async fn full_disk_does_not_block_live_events() {
+    let mut fixture = FullDiskFixture::start(Node::new()).await;
     let emits = (0..20).flat_map(|n| {
-        let kept = json!({"room": "kept", "event": "e", "data": n});
-        [kept, json!({"room": "news", "event": "e", "data": n})]
+        let recoverable = json!({"room": "kept", "event": "e", "data": n});
+        [
+            recoverable,
+            json!({"room": "news", "event": "e", "data": n}),
+        ]
     });
-    let (_, answer) = story
+    let (_, response) = fixture
         .node
         .api("POST", "/api/v1/emit/batch", emits.collect())
         .await;
-    assert_eq!(answer["results"][0]["error"]["code"], "unavailable");
+    assert_eq!(response["results"][0]["error"]["code"], "unavailable");
     for n in 0..20 {
-        assert_eq!(story.live.expect("e").await.args[0], json!(n));
+        assert_eq!(fixture.live.expect("e").await.args[0], json!(n));
     }
-    story.kept.silent_for(SILENCE).await;
+    fixture.recoverable.assert_silent_for(SILENCE_PERIOD).await;
     // Else it could not end well.
-    story.free();
+    fixture.free_disk();
 }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tidings_tests::trader::Trader;
 
-use crate::trader_orders::{becomes, market_with};
+use crate::trader_orders::{setup_with_cash, wait_for_state};
 
 async fn states(trader: &Trader) -> Vec<Value> {
     let accounts = trader.get("accounts").await;
@@ -12,46 +12,46 @@ async fn states(trader: &Trader) -> Vec<Value> {
 }
 
 #[tokio::test]
-async fn one_account_is_halted_and_resumed_by_itself() {
-    let (_node, exchange, mut trader, _ann) = market_with("100000").await;
+async fn single_account_can_be_halted_and_resumed() {
+    let (_node, exchange, mut trader, _ann) = setup_with_cash("100000").await;
     let url = exchange.url();
     trader.add_settings(&format!(
         "[accounts.bob]\nbroker = 'alpaca'\nurl = '{url}'\nkey = 'bob'\nsecret = 'secret'"
     ));
-    trader.does("reload");
+    trader.run_ok("reload");
     for name in ["ann", "bob"] {
-        trader.does(&format!(
+        trader.run_ok(&format!(
             "order buy 1 AAPL --limit 50 --account {name} --id {name}"
         ));
-        becomes(&trader, name, "working").await;
+        wait_for_state(&trader, name, "working").await;
     }
-    trader.does("halt --account ann --cancel");
-    becomes(&trader, "ann", "canceled").await;
-    trader.dies_and_returns().await;
+    trader.run_ok("halt --account ann --cancel");
+    wait_for_state(&trader, "ann", "canceled").await;
+    trader.kill_and_restart().await;
     let are_confirmed = |all: &Value| all[0]["state"] != "asked" && all[1]["state"] != "asked";
     trader
-        .comes_to("both are confirmed", "accounts", are_confirmed)
+        .wait_until("both are confirmed", "accounts", are_confirmed)
         .await;
     assert_eq!(states(&trader).await, ["halted", "ok"]);
     assert_eq!(trader.get("orders/bob").await["state"], "working");
 
-    trader.does("halt");
-    let (is_done, said) = trader.command("resume --account ann");
+    trader.run_ok("halt");
+    let (succeeded, output) = trader.command("resume --account ann");
     assert!(
-        !is_done && said.contains("all accounts are halted"),
-        "{said}"
+        !succeeded && output.contains("all accounts are halted"),
+        "{output}"
     );
-    assert!(trader.does("resume").contains("ann stays halted"));
+    assert!(trader.run_ok("resume").contains("ann stays halted"));
     assert_eq!(states(&trader).await, ["halted", "ok"]);
-    trader.does("resume --account ann");
+    trader.run_ok("resume --account ann");
     assert_eq!(states(&trader).await, ["ok", "ok"]);
 }
 
 #[tokio::test]
-async fn input_that_would_be_ignored_is_refused_and_changes_nothing() {
-    let (_node, _exchange, trader, _ann) = market_with("100000").await;
+async fn unrecognized_input_is_rejected_without_effect() {
+    let (_node, _exchange, trader, _ann) = setup_with_cash("100000").await;
     trader.order("open", "buy 2 AAPL --limit 50");
-    becomes(&trader, "open", "working").await;
+    wait_for_state(&trader, "open", "working").await;
     for (method, path, body, status) in [
         (
             "POST",
@@ -78,7 +78,10 @@ async fn input_that_would_be_ignored_is_refused_and_changes_nothing() {
         ("POST", "accounts/ann/flatten", json!(["ann"]), 400),
         ("DELETE", "orders/open", json!({"quantity": 1}), 400),
     ] {
-        let response = trader.ask(method, path, &body).await.expect("it responds");
+        let response = trader
+            .request(method, path, &body)
+            .await
+            .expect("it responds");
         assert_eq!(response.0, status, "{path} {body}: {}", response.1);
     }
     let account = &trader.get("accounts").await[0];

@@ -11,46 +11,46 @@ use serde_json::json;
 use tempfile::TempDir;
 use tidings::config::Config;
 use tidings::event::{EmitRequest, Event, RoomClass};
-use tidings::gateway::{self, Application, Extras, Gateway};
+use tidings::gateway::{self, Application, Gateway, TestOptions};
 use tidings::handler::{
-    Admission, BoxFuture, ClientEvent, ConnectRequest, Effect, Handler, NamespaceRules, Refusal,
-    SocketContext,
+    Admission, BoxFuture, ClientEvent, ConnectError, ConnectRequest, Effect, Handler,
+    NamespaceRules, SocketContext,
 };
-use tidings::http::public::{PublicRequest, Routes};
+use tidings::http::public::{AppRoutes, PublicRequest};
 use tidings::node::Node;
 use tidings_tests::sio::Connector;
 use tidings_tests::{EngineWs, SioClient, eventually};
 use tokio::sync::watch;
 
 /// More than the control plane has under way and in its queue.
-const FLOOD: usize = 6000;
+const FLOOD_JOBS: usize = 6000;
 
 /// The room of those whose answers settle.
-const ROOM: &str = "settled";
+const BUFFERED_ROOM: &str = "settled";
 
 /// Echoes, unless an event's name tells it to panic, or to answer later.
 #[derive(Default)]
-struct Obedient {
+struct ScriptedHandler {
     /// How long it takes to let a client in.
-    admission: Duration,
+    admission_delay: Duration,
     /// The CONNECT payloads that it was asked about.
-    asked: Mutex<Vec<String>>,
+    connect_payloads: Mutex<Vec<String>>,
     /// True when it is time for the answers that are to come later.
-    time: watch::Sender<bool>,
+    gate: watch::Sender<bool>,
 }
 
-impl Obedient {
-    fn asked(&self) -> Vec<String> {
-        let asked = self.asked.lock().expect("nobody panics with it");
-        asked.clone()
+impl ScriptedHandler {
+    fn connect_payloads(&self) -> Vec<String> {
+        let connect_payloads = self.connect_payloads.lock().expect("nobody panics with it");
+        connect_payloads.clone()
     }
 }
 
-impl Handler for Obedient {
+impl Handler for ScriptedHandler {
     fn namespace(&self, name: &str) -> Option<NamespaceRules> {
         (name == "/").then_some(NamespaceRules {
             recoverable: false,
-            lasts: true,
+            is_static: true,
         })
     }
 
@@ -58,13 +58,13 @@ impl Handler for Obedient {
         RoomClass::Live
     }
 
-    fn connect(&self, request: ConnectRequest) -> BoxFuture<Result<Admission, Refusal>> {
+    fn connect(&self, request: ConnectRequest) -> BoxFuture<Result<Admission, ConnectError>> {
         let auth = request.auth.map(|auth| auth.get().to_owned());
-        let mut asked = self.asked.lock().expect("nobody panics with it");
-        asked.push(auth.unwrap_or_default());
-        let time = self.admission;
+        let mut connect_payloads = self.connect_payloads.lock().expect("nobody panics with it");
+        connect_payloads.push(auth.unwrap_or_default());
+        let delay = self.admission_delay;
         Box::pin(async move {
-            tokio::time::sleep(time).await;
+            tokio::time::sleep(delay).await;
             Ok(Admission::default())
         })
     }
@@ -80,62 +80,58 @@ impl Handler for Obedient {
         let Some(id) = event.ack else {
             return;
         };
-        let answer = Effect::Ack {
+        let ack = Effect::Ack {
             id,
             args,
             attachments: Vec::new(),
         };
-        let mut time = self.time.subscribe();
+        let mut gate = self.gate.subscribe();
         let work: BoxFuture<Vec<Effect>> = match &*event.event.name {
             "later" | "settled" => Box::pin(async move {
-                let _ = time.wait_for(|is_now| *is_now).await;
-                vec![answer]
+                let _ = gate.wait_for(|is_open| *is_open).await;
+                vec![ack]
             }),
             "settled panic" => Box::pin(async { panic!("as it was told to") }),
-            _ => return context.ask(answer),
+            _ => return context.push_effect(ack),
         };
         if event.event.name == "later" {
-            return context.ask(Effect::Later(work));
+            return context.push_effect(Effect::Spawn(work));
         }
-        context.ask(Effect::Join(ROOM.into()));
-        context.ask(Effect::Settled {
-            rooms: vec![ROOM.into()],
+        context.push_effect(Effect::Join(BUFFERED_ROOM.into()));
+        context.push_effect(Effect::Snapshot {
+            rooms: vec![BUFFERED_ROOM.into()],
             work,
         });
     }
 }
 
 /// No routes of its own.
-struct Nothing;
+struct NoRoutes;
 
-impl Routes for Nothing {
-    fn has(&self, _path: &str) -> bool {
+impl AppRoutes for NoRoutes {
+    fn has_path(&self, _path: &str) -> bool {
         false
     }
 
-    fn answer(
-        &self,
-        _node: Arc<Node>,
-        _: PublicRequest,
-    ) -> BoxFuture<Response<Full<bytes::Bytes>>> {
+    fn reply(&self, _node: Arc<Node>, _: PublicRequest) -> BoxFuture<Response<Full<bytes::Bytes>>> {
         Box::pin(async { Response::default() })
     }
 }
 
 /// A node that obeys.
-struct Served {
-    handler: Arc<Obedient>,
+struct EmbeddedNode {
+    handler: Arc<ScriptedHandler>,
     gateway: Gateway,
     address: String,
     /// Goes after the node that uses it.
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
-impl Served {
-    async fn new(handler: Obedient, configure: impl FnOnce(&mut Config)) -> Served {
-        let folder = tempfile::tempdir().expect("a temporary folder can be made");
+impl EmbeddedNode {
+    async fn new(handler: ScriptedHandler, configure: impl FnOnce(&mut Config)) -> EmbeddedNode {
+        let dir = tempfile::tempdir().expect("a temporary folder can be made");
         let mut config = Config::default();
-        config.node.data_dir = folder.path().to_owned();
+        config.node.data_dir = dir.path().to_owned();
         config.node.shards = 1;
         config.limits.connections_per_minute_per_ip = Some(0);
         configure(&mut config);
@@ -143,12 +139,12 @@ impl Served {
         let application = async |_| {
             Ok(Application {
                 handler: handler.clone(),
-                routes: Arc::new(Nothing),
+                routes: Arc::new(NoRoutes),
                 admin_ui: None,
                 hooks: Default::default(),
             })
         };
-        let gateway = gateway::build(&config, Extras::default(), application).await;
+        let gateway = gateway::build(&config, TestOptions::default(), application).await;
         let gateway = gateway.expect("a node can be built in an empty folder");
         let listener = gateway::bind("test", "127.0.0.1:0".parse().expect("an address")).await;
         let listener = listener.expect("the system has a port");
@@ -156,12 +152,12 @@ impl Served {
             .local_addr()
             .expect("a bound listener has an address");
         gateway.accept(listener).expect("a thread can be started");
-        gateway.ready();
-        Served {
+        gateway.mark_ready();
+        EmbeddedNode {
             handler,
             gateway,
             address: address.to_string(),
-            _folder: folder,
+            _dir: dir,
         }
     }
 
@@ -178,120 +174,122 @@ impl Served {
     }
 
     /// The same, joined under a name.
-    async fn joined(&self, name: &str) -> (EngineWs, String) {
-        let (mut client, place) = self.open().await;
+    async fn connect_as(&self, name: &str) -> (EngineWs, String) {
+        let (mut client, shard_prefix) = self.open().await;
         client.send(format!("40{{\"name\":\"{name}\"}}")).await;
-        assert!(client.text_past_pings().await.starts_with("40{"));
-        (client, place)
+        assert!(client.text_skipping_pings().await.starts_with("40{"));
+        (client, shard_prefix)
     }
 
-    async fn end(self) {
+    async fn shut_down(self) {
         assert!(self.gateway.drain().await.is_clean());
     }
 
-    fn is_time(&self, is_now: bool) {
-        self.handler.time.send_replace(is_now);
+    fn set_gate(&self, is_open: bool) {
+        self.handler.gate.send_replace(is_open);
     }
 }
 
 /// Asks for answers that are to come later; returns when the shard has taken in all of it.
-async fn ask_later(client: &mut EngineWs, ids: Range<usize>) {
+async fn request_deferred_acks(client: &mut EngineWs, ids: Range<usize>) {
     for id in ids {
         client.send(format!("42{id}[\"later\"]")).await;
     }
-    client.exchange("420[\"echo\"]", "430[]").await;
+    client.assert_reply("420[\"echo\"]", "430[]").await;
 }
 
 /// Waits for these answers, in any order.
-async fn answered(client: &mut EngineWs, ids: Range<usize>) {
-    let mut wanted: std::collections::HashSet<_> = ids.map(|id| format!("43{id}[]")).collect();
-    while !wanted.is_empty() {
-        let answer = client.text_past_pings().await;
-        assert!(wanted.remove(&answer), "nobody waits for {answer}");
+async fn expect_acks(client: &mut EngineWs, ids: Range<usize>) {
+    let mut pending: std::collections::HashSet<_> = ids.map(|id| format!("43{id}[]")).collect();
+    while !pending.is_empty() {
+        let ack = client.text_skipping_pings().await;
+        assert!(pending.remove(&ack), "nobody waits for {ack}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn that_panics_costs_its_own_connection_only() {
-    let served = Served::new(Obedient::default(), |_| {}).await;
-    let (mut bystander, mut victim) = (served.connect().await, served.connect().await);
+async fn handler_panic_closes_only_its_connection() {
+    let embedded = EmbeddedNode::new(ScriptedHandler::default(), |_| {}).await;
+    let (mut bystander, mut victim) = (embedded.connect().await, embedded.connect().await);
     victim.emit("panic", json!([])).await;
-    victim.end().await;
+    victim.wait_for_end().await;
     assert_eq!(
-        bystander.ask("echo", json!("still here")).await,
+        bystander.call("echo", json!("still here")).await,
         "still here"
     );
-    let mut next = served.connect().await;
-    assert_eq!(next.ask("echo", json!("new")).await, "new");
+    let mut next = embedded.connect().await;
+    assert_eq!(next.call("echo", json!("new")).await, "new");
     drop((bystander, next));
-    served.end().await;
+    embedded.shut_down().await;
 }
 
 /// The time to connect is the client's only until it has asked.
 #[tokio::test(flavor = "multi_thread")]
-async fn may_take_longer_to_admit_than_a_client_to_ask() {
-    let slow = Obedient {
-        admission: Duration::from_millis(900),
-        ..Obedient::default()
+async fn slow_admission_does_not_trigger_connect_timeout() {
+    let slow = ScriptedHandler {
+        admission_delay: Duration::from_millis(900),
+        ..ScriptedHandler::default()
     };
     let connect_timeout = Duration::from_millis(300);
-    let served = Served::new(slow, |config| config.auth.connect_timeout = connect_timeout).await;
-    let (mut silent, _) = served.open().await;
-    let (mut client, closed) = tokio::join!(served.connect(), silent.closed());
+    let embedded =
+        EmbeddedNode::new(slow, |config| config.auth.connect_timeout = connect_timeout).await;
+    let (mut silent, _) = embedded.open().await;
+    let (mut client, closed) = tokio::join!(embedded.connect(), silent.wait_for_close());
     assert_eq!(closed, Some((1008, "connect_timeout".to_owned())));
-    assert_eq!(client.ask("echo", json!("in")).await, "in");
-    served.end().await;
+    assert_eq!(client.call("echo", json!("in")).await, "in");
+    embedded.shut_down().await;
 }
 
 /// A shard asks again by itself whether the control plane has room.
 #[tokio::test(flavor = "multi_thread")]
-async fn whose_work_waits_behind_that_of_another_shard_does_it() {
-    let served = Served::new(Obedient::default(), |config| config.node.shards = 2).await;
-    let (mut flooding, one) = served.joined("flooding").await;
-    let (mut waiting, other) = served.joined("waiting").await;
+async fn deferred_work_runs_promptly_after_queue_drains() {
+    let embedded =
+        EmbeddedNode::new(ScriptedHandler::default(), |config| config.node.shards = 2).await;
+    let (mut flooding, one) = embedded.connect_as("flooding").await;
+    let (mut waiting, other) = embedded.connect_as("waiting").await;
     assert_ne!(one, other, "they are on two shards");
-    let mut late = Duration::ZERO;
+    let mut total_delay = Duration::ZERO;
     for _ in 0..5 {
-        served.is_time(false);
-        ask_later(&mut flooding, 1..FLOOD).await;
-        ask_later(&mut waiting, 1..2).await;
-        served.is_time(true);
-        answered(&mut flooding, 1..FLOOD).await;
-        let begun = Instant::now();
-        answered(&mut waiting, 1..2).await;
-        late += begun.elapsed();
+        embedded.set_gate(false);
+        request_deferred_acks(&mut flooding, 1..FLOOD_JOBS).await;
+        request_deferred_acks(&mut waiting, 1..2).await;
+        embedded.set_gate(true);
+        expect_acks(&mut flooding, 1..FLOOD_JOBS).await;
+        let start = Instant::now();
+        expect_acks(&mut waiting, 1..2).await;
+        total_delay += start.elapsed();
     }
     // The chores of once a second would find it, too.
     assert!(
-        late < Duration::from_millis(500),
-        "{late:?} behind all others"
+        total_delay < Duration::from_millis(500),
+        "{total_delay:?} behind all others"
     );
-    served.end().await;
+    embedded.shut_down().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn is_not_asked_about_who_has_gone() {
-    let served = Served::new(Obedient::default(), |_| {}).await;
-    let (mut flooding, _) = served.joined("flooding").await;
-    ask_later(&mut flooding, 1..FLOOD).await;
-    let (mut gone, _) = served.open().await;
+async fn handler_is_not_called_for_disconnected_client() {
+    let embedded = EmbeddedNode::new(ScriptedHandler::default(), |_| {}).await;
+    let (mut flooding, _) = embedded.connect_as("flooding").await;
+    request_deferred_acks(&mut flooding, 1..FLOOD_JOBS).await;
+    let (mut gone, _) = embedded.open().await;
     gone.send("40{\"name\":\"gone\"}").await;
     gone.ping().await;
-    gone.cut();
+    gone.drop_connection();
     eventually("it has gone", async || {
-        served.gateway.node().connections() == 1
+        embedded.gateway.node().connections() == 1
     })
     .await;
-    let (mut patient, _) = served.open().await;
+    let (mut patient, _) = embedded.open().await;
     patient.send("40{\"name\":\"patient\"}").await;
     patient.ping().await;
-    served.is_time(true);
-    assert!(patient.text_past_pings().await.starts_with("40{"));
-    let handler = served.handler.clone();
+    embedded.set_gate(true);
+    assert!(patient.text_skipping_pings().await.starts_with("40{"));
+    let handler = embedded.handler.clone();
     // All that was left to the control plane is done then.
-    served.end().await;
+    embedded.shut_down().await;
     assert_eq!(
-        handler.asked(),
+        handler.connect_payloads(),
         ["{\"name\":\"flooding\"}", "{\"name\":\"patient\"}"]
     );
 }
@@ -299,13 +297,17 @@ async fn is_not_asked_about_who_has_gone() {
 /// What happens to a room comes after the outcome of work that is about the room; all else does not
 /// wait for it.
 #[tokio::test(flavor = "multi_thread")]
-async fn whose_work_settles_is_answered_before_what_happens_meanwhile() {
-    let served = Served::new(Obedient::default(), |_| {}).await;
-    let (mut client, _) = served.joined("waiting").await;
+async fn room_emits_are_buffered_until_deferred_work_completes() {
+    let embedded = EmbeddedNode::new(ScriptedHandler::default(), |_| {}).await;
+    let (mut client, _) = embedded.connect_as("waiting").await;
     client.send("421[\"settled\"]").await;
-    client.exchange("422[\"echo\"]", "432[]").await;
-    let node = served.gateway.node();
-    for (room, name) in [(ROOM, "held"), ("", "all"), (ROOM, "held too")] {
+    client.assert_reply("422[\"echo\"]", "432[]").await;
+    let node = embedded.gateway.node();
+    for (room, name) in [
+        (BUFFERED_ROOM, "held"),
+        ("", "all"),
+        (BUFFERED_ROOM, "held too"),
+    ] {
         let rooms = [room].into_iter().filter(|room| !room.is_empty());
         let request = EmitRequest {
             namespace: "/".into(),
@@ -323,20 +325,20 @@ async fn whose_work_settles_is_answered_before_what_happens_meanwhile() {
         let emitted = node.hub().emit(node, request).await;
         emitted.expect("the node takes emits");
     }
-    assert_eq!(client.text_past_pings().await, "42[\"all\"]");
-    served.is_time(true);
+    assert_eq!(client.text_skipping_pings().await, "42[\"all\"]");
+    embedded.set_gate(true);
     for text in ["431[]", "42[\"held\"]", "42[\"held too\"]"] {
-        assert_eq!(client.text_past_pings().await, text);
+        assert_eq!(client.text_skipping_pings().await, text);
     }
     drop(client);
-    served.end().await;
+    embedded.shut_down().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whose_work_panics_holds_nothing_back_for_ever() {
-    let served = Served::new(Obedient::default(), |_| {}).await;
-    let mut victim = served.connect().await;
+async fn panic_in_deferred_work_closes_connection() {
+    let embedded = EmbeddedNode::new(ScriptedHandler::default(), |_| {}).await;
+    let mut victim = embedded.connect().await;
     victim.send("427[\"settled panic\"]".to_owned()).await;
-    victim.end().await;
-    served.end().await;
+    victim.wait_for_end().await;
+    embedded.shut_down().await;
 }

@@ -4,27 +4,27 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use tidings_tests::{EnginePolling, EngineWs, Hooked, Node, RunningNode, sio::Failure};
+use tidings_tests::{EnginePolling, EngineWs, HookServer, Node, RunningNode, sio::ConnectFailure};
 use tokio::time::sleep;
 
 const CHANNELS: &str = "[channels.news]\nrooms = ['news']\n[channels.orders]\n
                         rooms = ['orders:{user}']\nclass = 'recoverable'\n";
 
 /// A node that tells the server of these events, with a channel of news.
-async fn node(server: &Hooked, events: &[&str]) -> RunningNode {
-    let tables = server.tables(events) + CHANNELS;
+async fn node(server: &HookServer, events: &[&str]) -> RunningNode {
+    let tables = server.config_toml(events) + CHANNELS;
     let node = Node::new().config("limits.events_per_minute_per_user", 0);
     node.tables(&tables).start().await
 }
 
-fn code(answer: &Value) -> &str {
-    assert_eq!(answer["ok"], false, "{answer}");
-    answer["error"]["code"].as_str().unwrap_or_default()
+fn error_code(ack: &Value) -> &str {
+    assert_eq!(ack["ok"], false, "{ack}");
+    ack["error"]["code"].as_str().unwrap_or_default()
 }
 
 #[tokio::test]
-async fn an_event_is_answered_after_what_the_answer_asks_for() {
-    let server = Hooked::start(|event| match event["event"].as_str() {
+async fn hook_actions_run_before_ack() {
+    let server = HookServer::start(|event| match event["event"].as_str() {
         Some("order:place") => json!({
             "ack": [{"placed": event["args"][0]["symbol"]}, 2],
             "do": [
@@ -40,18 +40,18 @@ async fn an_event_is_answered_after_what_the_answer_asks_for() {
     });
     let server = server.await;
     let node = node(&server, &["order:*"]).await;
-    let mut ann = node.client_of("ann").await;
-    let answer = ann
+    let mut ann = node.connect_new_session("ann").await;
+    let ack = ann
         .emit_with_ack("order:place", json!([{"symbol": "AAPL"}, 1.5]))
         .await;
-    assert_eq!(answer, [json!({"placed": "AAPL"}), json!(2)]);
+    assert_eq!(ack, [json!({"placed": "AAPL"}), json!(2)]);
     // They came before the answer.
     assert_eq!(ann.expect("placed").await.args[0], "ann");
     assert_eq!(ann.expect("yours").await.args[0], 1);
 
-    let answer = ann.ask("order:cancel", json!({})).await;
+    let ack = ann.call("order:cancel", json!({})).await;
     assert_eq!(
-        answer["error"],
+        ack["error"],
         json!({"code": "too_late", "message": "it is filled"})
     );
     ann.emit("order:cancel", json!([])).await;
@@ -60,44 +60,47 @@ async fn an_event_is_answered_after_what_the_answer_asks_for() {
         ann.emit_with_ack("order:other", json!([])).await,
         [] as [Value; 0]
     );
-    assert_eq!(code(&ann.ask("other", json!({})).await), "unknown_event");
+    assert_eq!(
+        error_code(&ann.call("other", json!({})).await),
+        "unknown_event"
+    );
     // What only the node says cannot be said by a client.
-    let answer = ann.ask("snapshot:news", json!({})).await;
-    assert_eq!(code(&answer), "unknown_event");
+    let ack = ann.call("snapshot:news", json!({})).await;
+    assert_eq!(error_code(&ack), "unknown_event");
 
     let first = &server.events()[0];
     assert_eq!(first["args"], json!([{"symbol": "AAPL"}, 1.5]));
-    let about = [
+    let metadata = [
         &first["socket"],
         &first["user"],
         &first["namespace"],
         &first["ack"],
     ];
     assert_eq!(
-        about,
+        metadata,
         [&json!(ann.sid()), &json!("ann"), &json!("/"), &json!(true)]
     );
 }
 
 #[tokio::test]
-async fn events_of_one_client_are_dealt_with_one_after_the_other_and_those_of_many_at_once() {
-    let server = Hooked::start(|event| json!({"ack": [event["args"][0]]})).await;
-    server.slow(Duration::from_millis(50));
+async fn events_are_sequential_per_client_and_batched_across_clients() {
+    let server = HookServer::start(|event| json!({"ack": [event["args"][0]]})).await;
+    server.set_delay(Duration::from_millis(50));
     let node = node(&server, &["*"]).await;
     let mut clients = Vec::new();
     for user in 0..10 {
-        clients.push(node.client_of(&format!("u{user}")).await);
+        clients.push(node.connect_new_session(&format!("u{user}")).await);
     }
-    let begun = Instant::now();
+    let start = Instant::now();
     for number in 0..20 {
         for client in &mut clients {
             client.emit("e", json!([number])).await;
         }
     }
     for client in &mut clients {
-        assert_eq!(client.ask("last", json!("l")).await, "l");
+        assert_eq!(client.call("last", json!("l")).await, "l");
     }
-    let took = begun.elapsed();
+    let took = start.elapsed();
     let requests = server.requests();
     assert!(requests.len() < 100, "they are joined: {}", requests.len());
     assert!(
@@ -106,8 +109,8 @@ async fn events_of_one_client_are_dealt_with_one_after_the_other_and_those_of_ma
     );
     for client in &clients {
         let events = server.events();
-        let of = events.iter().filter(|it| it["socket"] == client.sid());
-        let (args, seqs): (Vec<_>, Vec<_>) = of
+        let client_events = events.iter().filter(|it| it["socket"] == client.sid());
+        let (args, seqs): (Vec<_>, Vec<_>) = client_events
             .map(|it| (it["args"][0].clone(), it["seq"].as_u64()))
             .unzip();
         let expected: Vec<Value> = (0..20).map(Value::from).chain([json!("l")]).collect();
@@ -117,91 +120,97 @@ async fn events_of_one_client_are_dealt_with_one_after_the_other_and_those_of_ma
 }
 
 #[tokio::test]
-async fn who_may_subscribe_and_what_subscribers_get_first_is_the_applications_to_say() {
-    let server = Hooked::start(
-        |event| match (event["event"].as_str(), event["user"].as_str()) {
-            (Some("subscribe:news"), Some("eve")) => json!({"refuse": {"message": "not you"}}),
-            (Some("snapshot:news"), _) => json!({"snapshot": {"of": event["rooms"], "n": 1.50}}),
-            _ => Value::Null,
-        },
-    );
+async fn hook_authorizes_subscriptions_and_supplies_snapshots() {
+    let server =
+        HookServer::start(
+            |event| match (event["event"].as_str(), event["user"].as_str()) {
+                (Some("subscribe:news"), Some("eve")) => json!({"refuse": {"message": "not you"}}),
+                (Some("snapshot:news"), _) => {
+                    json!({"snapshot": {"of": event["rooms"], "n": 1.50}})
+                }
+                _ => Value::Null,
+            },
+        );
     let server = server.await;
     let node = node(
         &server,
         &["subscribe:news", "snapshot:*", "subscribe:orders"],
     )
     .await;
-    let mut eve = node.client_of("eve").await;
-    let answer = eve.ask("subscribe:news", json!({})).await;
+    let mut eve = node.connect_new_session("eve").await;
+    let ack = eve.call("subscribe:news", json!({})).await;
     assert_eq!(
-        answer["error"],
+        ack["error"],
         json!({"code": "forbidden", "message": "not you"})
     );
-    let mut ann = node.client_of("ann").await;
-    let answer = ann.subscribe("news", json!({})).await;
-    assert_eq!(answer["snapshot"], json!({"of": ["news"], "n": 1.5}));
+    let mut ann = node.connect_new_session("ann").await;
+    let ack = ann.subscribe("news", json!({})).await;
+    assert_eq!(ack["snapshot"], json!({"of": ["news"], "n": 1.5}));
     node.emit(json!({"room": "news", "event": "headline"}))
         .await;
     ann.expect("headline").await;
-    eve.silent_for(Duration::from_millis(200)).await;
-    assert_eq!(ann.ask("unsubscribe:news", json!({})).await["ok"], true);
+    eve.assert_silent_for(Duration::from_millis(200)).await;
+    assert_eq!(ann.call("unsubscribe:news", json!({})).await["ok"], true);
     // Without a snapshot to give, there is none.
-    let answer = ann.ask("subscribe:orders", json!({})).await;
-    assert_eq!(answer["snapshot"], Value::Null);
-    server.fail(500, 1);
-    let answer = eve.ask("subscribe:orders", json!({})).await;
-    assert_eq!(code(&answer), "unavailable", "nobody is let in unasked");
+    let ack = ann.call("subscribe:orders", json!({})).await;
+    assert_eq!(ack["snapshot"], Value::Null);
+    server.fail_next(500, 1);
+    let ack = eve.call("subscribe:orders", json!({})).await;
+    assert_eq!(error_code(&ack), "unavailable", "nobody is let in unasked");
 }
 
 #[tokio::test]
-async fn what_may_pass_is_tried_again_with_the_same_id_and_what_is_wrong_is_not() {
-    let mut server = Hooked::start(|_| json!({"ack": ["ok"]})).await;
+async fn only_transient_failures_are_retried_with_same_id() {
+    let mut server = HookServer::start(|_| json!({"ack": ["ok"]})).await;
     let node = node(&server, &["*"]).await;
-    let mut ann = node.client_of("ann").await;
+    let mut ann = node.connect_new_session("ann").await;
     for status in [429, 502, 503, 504] {
-        server.fail(status, 2);
-        assert_eq!(ann.ask("e", json!(status)).await, "ok");
+        server.fail_next(status, 2);
+        assert_eq!(ann.call("e", json!(status)).await, "ok");
         let events = server.events();
         let ids: Vec<_> = events.iter().filter(|it| it["args"][0] == status).collect();
         assert_eq!(ids.len(), 3);
         assert!(ids.iter().all(|it| it["id"] == ids[0]["id"]));
     }
     for status in [302, 400, 500] {
-        server.fail(status, 1);
-        let answer = ann.ask("e", json!(status)).await;
-        assert_eq!(code(&answer), "unavailable");
+        server.fail_next(status, 1);
+        let ack = ann.call("e", json!(status)).await;
+        assert_eq!(error_code(&ack), "unavailable");
         let events = server.events();
         let count = events.iter().filter(|it| it["args"][0] == status).count();
         assert_eq!(count, 1, "{status}");
     }
-    server.down().await;
+    server.shutdown().await;
     ann.emit("e", json!(["while it is away"])).await;
     sleep(Duration::from_millis(500)).await;
-    server.up().await;
-    assert_eq!(ann.ask("e", json!("after")).await, "ok");
-    server.heard("e", 1).await;
+    server.listen().await;
+    assert_eq!(ann.call("e", json!("after")).await, "ok");
+    server.wait_for_events("e", 1).await;
     let all = server.events();
     assert!(all.iter().any(|it| it["args"][0] == "while it is away"));
 
-    server.down().await;
-    let begun = Instant::now();
-    assert_eq!(code(&ann.ask("e", json!("for long")).await), "unavailable");
-    assert!(begun.elapsed() >= Duration::from_secs(2), "it was tried");
+    server.shutdown().await;
+    let start = Instant::now();
+    assert_eq!(
+        error_code(&ann.call("e", json!("for long")).await),
+        "unavailable"
+    );
+    assert!(start.elapsed() >= Duration::from_secs(2), "it was tried");
     let health = node.health().await;
-    let trouble = health["hooks"][0]["trouble"]
+    let last_error = health["hooks"][0]["trouble"]
         .as_str()
         .expect("there is trouble");
-    assert!(trouble.contains("refused"), "{trouble}");
+    assert!(last_error.contains("refused"), "{last_error}");
 }
 
 #[tokio::test]
-async fn a_slow_server_keeps_ten_thousand_events_waiting_and_nobody_else() {
-    let server = Hooked::start(|_| Value::Null).await;
-    server.slow(Duration::from_secs(60));
+async fn slow_hook_has_bounded_queue_and_blocks_nothing_else() {
+    let server = HookServer::start(|_| Value::Null).await;
+    server.set_delay(Duration::from_secs(60));
     let node = node(&server, &["e"]).await;
     let mut clients = Vec::new();
     for user in 0..101 {
-        clients.push(node.client_of(&format!("u{user}")).await);
+        clients.push(node.connect_new_session(&format!("u{user}")).await);
     }
     for client in &mut clients {
         for number in 0..100 {
@@ -209,22 +218,22 @@ async fn a_slow_server_keeps_ten_thousand_events_waiting_and_nobody_else() {
         }
     }
     let first = &mut clients[0];
-    assert_eq!(code(&first.ask("e", json!({})).await), "unavailable");
-    let begun = Instant::now();
+    assert_eq!(error_code(&first.call("e", json!({})).await), "unavailable");
+    let start = Instant::now();
     first.subscribe("news", json!({})).await;
-    node.client_of("late").await;
-    let took = begun.elapsed();
+    node.connect_new_session("late").await;
+    let took = start.elapsed();
     assert!(
         took < Duration::from_secs(2),
         "others do not wait: {took:?}"
     );
-    let told = first.expect("error").await;
-    assert_eq!(told.args[0]["code"], "unavailable");
+    let error_event = first.expect("error").await;
+    assert_eq!(error_event.args[0]["code"], "unavailable");
 }
 
 #[tokio::test]
-async fn a_client_comes_in_once_the_application_has_heard_of_it() {
-    let server = Hooked::start(|event| {
+async fn connect_hook_accepts_or_rejects_client() {
+    let server = HookServer::start(|event| {
         if event["event"] == "connect" && event["user"] == "eve" {
             return json!({"refuse": {"code": "banned", "message": "go away"}});
         }
@@ -239,12 +248,15 @@ async fn a_client_comes_in_once_the_application_has_heard_of_it() {
         json!({"message": "go away", "data": {"code": "banned"}})
     );
 
-    node.client_of("ann").await.expect("welcome").await;
-    let event = server.heard("connect", 2).await.remove(1);
+    node.connect_new_session("ann")
+        .await
+        .expect("welcome")
+        .await;
+    let event = server.wait_for_events("connect", 2).await.remove(1);
     assert_eq!(event["args"][0]["recovered"], false);
     assert_eq!(event["args"][0]["transport"], "websocket");
 
-    server.fail(500, 1);
+    server.fail_next(500, 1);
     let ann = node.client().auth(node.session("ann").await.auth());
     assert!(ann.connect().await.is_err(), "she is to try again");
     ann.connect()
@@ -255,12 +267,12 @@ async fn a_client_comes_in_once_the_application_has_heard_of_it() {
 }
 
 #[tokio::test]
-async fn nothing_reaches_a_client_that_is_not_let_in_yet() {
-    let server = Hooked::start(|event| json!({"do": [{"join": event["user"]}]})).await;
-    server.slow(Duration::from_millis(400));
+async fn events_are_buffered_until_connect_hook_accepts() {
+    let server = HookServer::start(|event| json!({"do": [{"join": event["user"]}]})).await;
+    server.set_delay(Duration::from_millis(400));
     let node = node(&server, &["connect"]).await;
     let session = node.session("ann").await;
-    let (mut ann, ()) = tokio::join!(node.connected(&session), async {
+    let (mut ann, ()) = tokio::join!(node.connect(&session), async {
         sleep(Duration::from_millis(200)).await;
         node.emit(json!({"user": "ann", "event": "meanwhile"}))
             .await;
@@ -271,8 +283,8 @@ async fn nothing_reaches_a_client_that_is_not_let_in_yet() {
 }
 
 #[tokio::test]
-async fn who_comes_back_is_put_into_rooms_before_what_is_sent_there() {
-    let server = Hooked::start(|event| {
+async fn recovered_client_joins_rooms_before_hook_emits() {
+    let server = HookServer::start(|event| {
         let room = match event["args"][0]["recovered"].as_bool() {
             Some(true) => "orders:desk",
             _ => "orders:all",
@@ -280,19 +292,19 @@ async fn who_comes_back_is_put_into_rooms_before_what_is_sent_there() {
         json!({"do": [{"join": room}, {"emit": {"room": room, "event": "for", "data": room}}]})
     });
     let server = server.await;
-    let tables = server.tables(&["connect"])
+    let tables = server.config_toml(&["connect"])
         + "[channels.orders]\nrooms = ['orders:{room}']\nclass = 'recoverable'\n";
     let node = Node::new().tables(&tables).start().await;
     let session = node.session("ann").await;
-    let mut ann = node.connected(&session).await;
+    let mut ann = node.connect(&session).await;
     assert_eq!(ann.expect("for").await.args[0], "orders:all");
     for _ in 0..2 {
-        let back = ann.cut();
+        let recovery = ann.drop_connection();
         node.emit(json!({"room": "orders:all", "event": "missed"}))
             .await;
-        let begun = Instant::now();
-        ann = node.reconnected(&session, &back).await;
-        let took = begun.elapsed();
+        let start = Instant::now();
+        ann = node.reconnect(&session, &recovery).await;
+        let took = start.elapsed();
         assert!(took < Duration::from_secs(2), "{took:?}");
         assert!(ann.recovered());
         ann.expect("missed").await;
@@ -304,199 +316,206 @@ async fn who_comes_back_is_put_into_rooms_before_what_is_sent_there() {
 }
 
 #[tokio::test]
-async fn a_session_that_ends_while_the_application_decides_keeps_nobody_waiting() {
-    let server = Hooked::start(|_| Value::Null).await;
-    server.slow(Duration::from_secs(1));
+async fn logout_during_connect_hook_closes_connection() {
+    let server = HookServer::start(|_| Value::Null).await;
+    server.set_delay(Duration::from_secs(1));
     let node = node(&server, &["connect"]).await;
     let session = node.session("ann").await;
     let ann = node.client().auth(session.auth());
     let (first, ()) = tokio::join!(ann.connect(), async {
-        server.heard("connect", 1).await;
+        server.wait_for_events("connect", 1).await;
         node.end_session(&session).await;
     });
-    assert!(matches!(first, Err(Failure::Closed(_))));
+    assert!(matches!(first, Err(ConnectFailure::Closed(_))));
     ann.connect_error().await;
 }
 
 #[tokio::test]
-async fn what_a_client_gives_up_meanwhile_is_not_joined() {
-    let server = Hooked::start(|_| Value::Null).await;
-    server.slow(Duration::from_millis(300));
+async fn unsubscribe_cancels_pending_subscription() {
+    let server = HookServer::start(|_| Value::Null).await;
+    server.set_delay(Duration::from_millis(300));
     let node = node(&server, &["subscribe:news"]).await;
-    let mut ann = node.client_of("ann").await;
+    let mut ann = node.connect_new_session("ann").await;
     ann.emit("subscribe:news", json!([])).await;
-    assert_eq!(ann.ask("unsubscribe:news", json!({})).await["ok"], true);
-    server.heard("subscribe:news", 1).await;
+    assert_eq!(ann.call("unsubscribe:news", json!({})).await["ok"], true);
+    server.wait_for_events("subscribe:news", 1).await;
     sleep(Duration::from_millis(600)).await;
     node.emit(json!({"room": "news", "event": "headline"}))
         .await;
-    ann.silent_for(Duration::from_millis(300)).await;
+    ann.assert_silent_for(Duration::from_millis(300)).await;
     assert_eq!(
-        ann.ask("subscribe:news", json!({})).await["joined"],
+        ann.call("subscribe:news", json!({})).await["joined"],
         json!(["news"])
     );
 }
 
 #[tokio::test]
-async fn an_event_that_breaks_the_server_spoils_no_others() {
-    let server = Hooked::start(|event| match event["args"][0].as_str() {
+async fn malformed_result_does_not_fail_other_events() {
+    let server = HookServer::start(|event| match event["args"][0].as_str() {
         // As if it were not JSON.
         Some("bad") => json!({"ack": "no list"}),
         _ => json!({"ack": [event["args"][0]]}),
     });
     let server = server.await;
-    server.slow(Duration::from_millis(100));
+    server.set_delay(Duration::from_millis(100));
     let node = node(&server, &["e"]).await;
     let mut clients = Vec::new();
     for user in 0..10 {
-        clients.push(node.client_of(&format!("u{user}")).await);
+        clients.push(node.connect_new_session(&format!("u{user}")).await);
     }
-    let asked = clients
+    let requests = clients
         .iter_mut()
         .enumerate()
         .map(async |(number, client)| {
             let arg = if number == 5 { "bad" } else { "good" };
-            client.ask("e", json!(arg)).await
+            client.call("e", json!(arg)).await
         });
-    let answers = join_all(asked).await;
-    for (number, answer) in answers.iter().enumerate() {
+    let acks = join_all(requests).await;
+    for (number, ack) in acks.iter().enumerate() {
         match number {
-            5 => assert_eq!(code(answer), "unavailable"),
-            _ => assert_eq!(answer, "good"),
+            5 => assert_eq!(error_code(ack), "unavailable"),
+            _ => assert_eq!(ack, "good"),
         }
     }
 }
 
 #[tokio::test]
-async fn each_end_is_told_though_the_node_was_killed_unless_the_client_is_back() {
-    let server = Hooked::start(|_| Value::Null).await;
+async fn disconnect_is_reported_after_crash_unless_client_recovers() {
+    let server = HookServer::start(|_| Value::Null).await;
     let mut node = node(&server, &["connect", "disconnect"]).await;
     let session = node.session("ann").await;
-    let ann = node.connected(&session).await;
+    let ann = node.connect(&session).await;
     let sid = ann.sid().to_owned();
-    let back = ann.cut();
+    let recovery = ann.drop_connection();
     sleep(Duration::from_secs(1)).await;
-    let ann = node.reconnected(&session, &back).await;
+    let ann = node.reconnect(&session, &recovery).await;
     assert!(ann.recovered());
-    let bob = node.client_of("bob").await;
-    let bobs = bob.sid().to_owned();
-    server.heard("connect", 3).await;
-    let begun = Instant::now();
+    let bob = node.connect_new_session("bob").await;
+    let bob_sid = bob.sid().to_owned();
+    server.wait_for_events("connect", 3).await;
+    let start = Instant::now();
     bob.disconnect().await;
-    let event = server.heard("disconnect", 1).await.remove(0);
-    assert_eq!(event["socket"], bobs, "ann is back");
+    let event = server.wait_for_events("disconnect", 1).await.remove(0);
+    assert_eq!(event["socket"], bob_sid, "ann is back");
     assert_eq!(event["args"], json!(["client namespace disconnect"]));
     assert!(
-        begun.elapsed() >= Duration::from_secs(2),
+        start.elapsed() >= Duration::from_secs(2),
         "he could come back"
     );
 
     // Two that the node does not see go, of whom one comes back.
-    let cleo = node.client_of("cleo").await;
-    let cleos = cleo.sid().to_owned();
-    server.heard("connect", 4).await;
+    let cleo = node.connect_new_session("cleo").await;
+    let cleo_sid = cleo.sid().to_owned();
+    server.wait_for_events("connect", 4).await;
     node.kill9();
-    let back = ann.cut();
+    let recovery = ann.drop_connection();
     // The application is at another URL from now on.
-    let tables = server.tables(&["connect", "disconnect"]);
+    let tables = server.config_toml(&["connect", "disconnect"]);
     node.replace_tables(&(CHANNELS.to_owned() + &tables.replace("/hook", "/moved")));
     node.start_again().await;
-    let ann = node.reconnected(&session, &back).await;
+    let ann = node.reconnect(&session, &recovery).await;
     assert!(ann.recovered() && ann.sid() == sid);
     // The first time it is not heard.
-    server.fail(500, 1);
-    server.heard("disconnect", 2).await;
-    let ends = server.heard("disconnect", 3).await;
-    let sockets: Vec<_> = ends.iter().map(|it| it["socket"].clone()).collect();
-    assert_eq!(sockets, [json!(bobs), json!(cleos), json!(cleos)]);
-    assert_eq!(ends[1]["id"], ends[2]["id"], "the application can tell");
+    server.fail_next(500, 1);
+    server.wait_for_events("disconnect", 2).await;
+    let disconnects = server.wait_for_events("disconnect", 3).await;
+    let sockets: Vec<_> = disconnects.iter().map(|it| it["socket"].clone()).collect();
+    assert_eq!(sockets, [json!(bob_sid), json!(cleo_sid), json!(cleo_sid)]);
+    assert_eq!(
+        disconnects[1]["id"], disconnects[2]["id"],
+        "the application can tell"
+    );
     let last = server.requests().pop().expect("there were some");
     assert_eq!(last.path, "/moved");
 }
 
 #[tokio::test]
-async fn a_secret_in_the_url_is_shown_nowhere() {
+async fn secret_in_hook_url_is_redacted() {
     const SECRET: &str = "9f86d081884c7d65";
-    let server = Hooked::start(|_| Value::Null).await;
+    let server = HookServer::start(|_| Value::Null).await;
     let one = format!("/hooks/{SECRET}?token=very-{SECRET}");
     let two = format!("/hooks/other-{SECRET}?token={SECRET}");
     let tables = [("e", &one), ("f", &two)];
-    let tables = tables.map(|(event, path)| server.tables(&[event]).replace("/hook", path));
+    let tables = tables.map(|(event, path)| server.config_toml(&[event]).replace("/hook", path));
     let tables = tables.concat();
     let node = Node::new().tables(&tables).start().await;
-    server.fail(500, 1);
-    let mut ann = node.client_of("ann").await;
-    assert_eq!(code(&ann.ask("e", json!(1)).await), "unavailable");
+    server.fail_next(500, 1);
+    let mut ann = node.connect_new_session("ann").await;
+    assert_eq!(error_code(&ann.call("e", json!(1)).await), "unavailable");
     assert_eq!(server.requests()[0].path, one);
 
     let metrics = node.metrics().await;
-    let shown = server.url().replace("/hook", "/hooks/***?token=***");
-    for url in [shown.clone(), format!("{shown} (2)")] {
+    let redacted = server.url().replace("/hook", "/hooks/***?token=***");
+    for url in [redacted.clone(), format!("{redacted} (2)")] {
         let sample = format!("tidings_hook_waiting{{url={url:?}}} 0");
         assert!(metrics.contains(&sample), "{metrics}");
     }
     let health = node.health().await;
-    assert_eq!(health["hooks"][0]["url"], shown);
-    let mut said = vec![metrics, health.to_string(), node.log()];
+    assert_eq!(health["hooks"][0]["url"], redacted);
+    let mut outputs = vec![metrics, health.to_string(), node.log()];
     for command in ["check", "doctor"] {
         let (_, out, err) = node.command(&[command], "");
-        assert!(out.contains(&shown), "{command}: {out}{err}");
-        said.extend([out, err]);
+        assert!(out.contains(&redacted), "{command}: {out}{err}");
+        outputs.extend([out, err]);
     }
-    assert!(said[2].contains("a hook does not answer"), "{}", said[2]);
-    for text in said {
+    assert!(
+        outputs[2].contains("a hook does not answer"),
+        "{}",
+        outputs[2]
+    );
+    for text in outputs {
         assert!(!text.contains(SECRET), "{text}");
     }
 }
 
 #[tokio::test]
-async fn many_clients_at_once_are_waited_for() {
-    let server = Hooked::start(|_| Value::Null).await;
+async fn connect_storm_succeeds_with_slow_hook() {
+    let server = HookServer::start(|_| Value::Null).await;
     // One after the other, so that a full request would take much longer than it may.
-    server.slow_by_event(Duration::from_millis(40));
-    let tables = server.tables(&["connect"]);
+    server.set_per_event_delay(Duration::from_millis(40));
+    let tables = server.config_toml(&["connect"]);
     let node = Node::new().config("auth.mode", "none").tables(&tables);
     let node = node.start().await;
-    let come = (0..400).map(async |user| {
+    let connects = (0..400).map(async |user| {
         let auth = json!({"userId": format!("u{user}")});
         node.client().auth(auth).connect().await
     });
-    let came = join_all(come).await;
-    let failed = came.iter().filter(|came| came.is_err()).count();
+    let results = join_all(connects).await;
+    let failed = results.iter().filter(|results| results.is_err()).count();
     assert_eq!(failed, 0);
 }
 
 #[tokio::test]
-async fn who_cannot_come_in_as_the_application_is_away_may_try_as_often_as_it_takes() {
-    let server = Hooked::start(|_| Value::Null).await;
-    let tables = server.tables(&["connect"]);
+async fn hook_failures_do_not_count_against_connection_limit() {
+    let server = HookServer::start(|_| Value::Null).await;
+    let tables = server.config_toml(&["connect"]);
     let node = Node::new().config("limits.connections_per_minute_per_ip", 3);
     let node = node.tables(&tables).start().await;
     let session = node.session("ann").await;
-    server.fail(500, 30);
+    server.fail_next(500, 30);
     for _ in 0..30 {
         let failure = node.client().auth(session.auth()).connect().await;
         assert!(
-            matches!(failure, Err(Failure::Closed(_))),
+            matches!(failure, Err(ConnectFailure::Closed(_))),
             "{:?}",
             failure.err()
         );
     }
-    node.connected(&session).await;
+    node.connect(&session).await;
 }
 
 #[tokio::test]
-async fn what_fails_now_and_then_is_told_once() {
-    let server = Hooked::start(|event| match event["args"][0].as_u64() {
+async fn intermittent_failure_is_logged_once() {
+    let server = HookServer::start(|event| match event["args"][0].as_u64() {
         Some(number) if number % 10 == 0 => json!({"ack": "no list"}),
         _ => json!({"ack": null, "refuse": null, "snapshot": null, "do": null}),
     });
     let server = server.await;
     let node = node(&server, &["e"]).await;
-    let mut ann = node.client_of("ann").await;
+    let mut ann = node.connect_new_session("ann").await;
     for number in 0..100 {
-        let answer = ann.emit_with_ack("e", json!([number])).await;
-        assert_eq!(answer.is_empty(), number % 10 != 0, "{answer:?}");
+        let ack = ann.emit_with_ack("e", json!([number])).await;
+        assert_eq!(ack.is_empty(), number % 10 != 0, "{ack:?}");
     }
     let log = node.log();
     let lines: Vec<_> = log.lines().filter(|it| it.contains("hook")).collect();
@@ -506,11 +525,11 @@ async fn what_fails_now_and_then_is_told_once() {
 }
 
 #[tokio::test]
-async fn who_is_put_off_while_changing_to_a_websocket_learns_of_it_there() {
+async fn hook_failure_during_upgrade_closes_websocket() {
     const PATH: &str = "/socket.io/";
-    let server = Hooked::start(|_| Value::Null).await;
-    server.slow(Duration::from_secs(1));
-    server.fail(500, 1);
+    let server = HookServer::start(|_| Value::Null).await;
+    server.set_delay(Duration::from_secs(1));
+    server.fail_next(500, 1);
     let node = node(&server, &["connect"]).await;
     let session = node.session("ann").await;
     let (polling, _) = EnginePolling::open(node.public(), PATH).await;
@@ -520,31 +539,31 @@ async fn who_is_put_off_while_changing_to_a_websocket_learns_of_it_there() {
     assert_eq!(ws.text().await, "3probe");
     assert_eq!(polling.poll().await, ["6"]);
     // A browser's client has stopped polling, and would not notice that this one ends.
-    ws.silent_for(Duration::from_millis(1500)).await;
+    ws.assert_silent_for(Duration::from_millis(1500)).await;
     ws.send("5").await;
-    ws.closed().await;
+    ws.wait_for_close().await;
 }
 
 #[tokio::test]
-async fn integers_count_as_ids_and_an_invalid_request_reaches_no_hook() {
-    let server = Hooked::start(|_| Value::Null).await;
+async fn integer_ids_are_accepted_and_invalid_requests_skip_hook() {
+    let server = HookServer::start(|_| Value::Null).await;
     let tables =
-        server.tables(&["subscribe:project"]) + "[channels.project]\nrooms = ['project:{id}']";
+        server.config_toml(&["subscribe:project"]) + "[channels.project]\nrooms = ['project:{id}']";
     let node = Node::new().tables(&tables).start().await;
     let session = node.session_with(json!({"userId": 7})).await;
-    let mut client = node.connected(&session).await;
-    let answer = client.ask("subscribe:project", json!({"id": 4.2})).await;
-    assert_eq!(code(&answer), "invalid_params");
-    let answer = client
+    let mut client = node.connect(&session).await;
+    let ack = client.call("subscribe:project", json!({"id": 4.2})).await;
+    assert_eq!(error_code(&ack), "invalid_params");
+    let ack = client
         .subscribe("project", json!({"id": 42, "userId": 7}))
         .await;
-    assert_eq!(answer["joined"], json!(["42"]));
-    let asked: Vec<Value> = server
+    assert_eq!(ack["joined"], json!(["42"]));
+    let requests: Vec<Value> = server
         .events()
         .iter()
         .map(|it| it["rooms"].clone())
         .collect();
-    assert_eq!(asked, [json!(["project:42"])]);
+    assert_eq!(requests, [json!(["project:42"])]);
     for target in [
         json!({"user": 7}),
         json!({"users": [7, "bob"], "except": 8}),

@@ -3,54 +3,54 @@
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use tidings_tests::sio::End;
-use tidings_tests::{Node, SILENCE, assert_within};
+use tidings_tests::sio::SocketEnd;
+use tidings_tests::{Node, SILENCE_PERIOD, assert_within};
 
 /// What is promised.
-const WITHIN: Duration = Duration::from_secs(2);
+const MAX_LOGOUT_DELAY: Duration = Duration::from_secs(2);
 
 #[tokio::test]
-async fn deleting_a_session_closes_its_sockets_and_no_others() {
+async fn deleting_session_closes_only_its_sockets() {
     let node = Node::new().start().await;
     let (one, two) = (node.session("alice").await, node.session("alice").await);
-    let mut first = node.connected(&one).await;
-    let mut second = node.connected(&one).await;
-    let mut other = node.connected(&two).await;
-    let begun = Instant::now();
+    let mut first = node.connect(&one).await;
+    let mut second = node.connect(&one).await;
+    let mut other = node.connect(&two).await;
+    let start = Instant::now();
     node.end_session(&one).await;
-    assert_eq!(first.end().await, End::Disconnected);
-    assert_eq!(second.end().await, End::Disconnected);
-    assert_within(WITHIN, begun);
+    assert_eq!(first.wait_for_end().await, SocketEnd::Disconnected);
+    assert_eq!(second.wait_for_end().await, SocketEnd::Disconnected);
+    assert_within(MAX_LOGOUT_DELAY, start);
     let error = node.client().auth(one.auth()).connect_error().await;
     assert_eq!(error["data"]["code"], "invalid_session");
-    other.silent_for(SILENCE).await;
+    other.assert_silent_for(SILENCE_PERIOD).await;
 }
 
 #[tokio::test]
-async fn deleting_a_users_sessions_closes_all_of_them() {
+async fn deleting_user_sessions_closes_all_their_sockets() {
     let node = Node::new().start().await;
-    let mut alices = Vec::new();
+    let mut alice_clients = Vec::new();
     for _ in 0..3 {
         let session = node.session("alice").await;
-        alices.push(node.connected(&session).await);
+        alice_clients.push(node.connect(&session).await);
     }
-    let mut bob = node.client_of("bob").await;
-    let begun = Instant::now();
-    let (status, answer) = node
+    let mut bob = node.connect_new_session("bob").await;
+    let start = Instant::now();
+    let (status, response) = node
         .api("DELETE", "/api/v1/users/alice/sessions", Value::Null)
         .await;
-    assert!(matches!(status, 200 | 204), "{status} {answer}");
-    for alice in &mut alices {
-        assert_eq!(alice.end().await, End::Disconnected);
+    assert!(matches!(status, 200 | 204), "{status} {response}");
+    for alice in &mut alice_clients {
+        assert_eq!(alice.wait_for_end().await, SocketEnd::Disconnected);
     }
-    assert_within(WITHIN, begun);
+    assert_within(MAX_LOGOUT_DELAY, start);
     node.emit(json!({"user": "bob", "event": "still here", "args": [1]}))
         .await;
     bob.expect("still here").await;
 }
 
 #[tokio::test]
-async fn a_deleted_session_stays_deleted_after_a_kill() {
+async fn session_deletion_survives_crash() {
     let mut node = Node::new().start().await;
     let alice = node.session("alice").await;
     node.end_session(&alice).await;

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::{Value, json};
-use tidings_tests::cluster::{member, new_key};
+use tidings_tests::cluster::{cluster_node, new_key};
 use tidings_tests::node::API_KEY;
 use tidings_tests::trader::{Exchange, Trader};
 use tidings_tests::{Node, RawHttp, RunningNode, eventually, tools};
@@ -20,14 +20,14 @@ fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap_or_else(|e| panic!("{path}: {e}"))
 }
 
-const STREAM: &str = "[[mongodb.streams]]\nname = \"s\"\ncollection = \"c\"\n\
+const STREAM_CONFIG: &str = "[[mongodb.streams]]\nname = \"s\"\ncollection = \"c\"\n\
                       event = \"e\"\nroom = \"r:{userId}\"\n";
 
-const HOOK: &str = "[[hooks]]\nurl = \"http://127.0.0.1:1/\"\nevents = [\"e\"]\n\
+const HOOK_CONFIG: &str = "[[hooks]]\nurl = \"http://127.0.0.1:1/\"\nevents = [\"e\"]\n\
                     secret = \"0123456789abcdef\"\n";
 
 /// What users' alerts and dashboards rely on: `name kind labels` of all families of both programs.
-fn listed() -> BTreeSet<String> {
+fn expected_families() -> BTreeSet<String> {
     let list = read("tests/golden/metrics.txt");
     list.lines().map(str::to_owned).collect()
 }
@@ -50,18 +50,18 @@ fn families(text: &str) -> BTreeSet<String> {
 
 /// One of a cluster that shares a MongoDB and has its certificate from a CA, which need not be there: it
 /// has all that there are.
-async fn whole() -> RunningNode {
+async fn node_with_all_features() -> RunningNode {
     let key = new_key();
-    let peer = member("b", &key).start().await;
-    let node = member("a", &key)
+    let peer = cluster_node("b", &key).start().await;
+    let node = cluster_node("a", &key)
         .config("cluster.seeds", json!([peer.cluster_address()]))
         .config("acme.domains", json!(["localhost"]))
         .config("acme.directory", "https://127.0.0.1:1/dir")
         .config("acme.terms_agreed", true)
         .config("auth.mode", "session")
         .config("mongodb.uri", "mongodb://127.0.0.1:1/app")
-        .tables(STREAM)
-        .tables(HOOK)
+        .tables(STREAM_CONFIG)
+        .tables(HOOK_CONFIG)
         .tables("[[namespaces]]\nname = \"/linked\"\nlinked = true\n[[namespaces]]\nname = \"/\"");
     let node = node.start().await;
     eventually("it knows its peer", async || {
@@ -72,21 +72,21 @@ async fn whole() -> RunningNode {
 }
 
 #[tokio::test]
-async fn they_keep_their_names_kinds_and_labels() {
+async fn metric_names_types_and_labels_are_stable() {
     let (exchange, node) = tokio::join!(Exchange::start(&[]), Node::new().start());
     let trader = Trader::start(&node, &exchange).await;
-    let executors = RawHttp::get(&trader.address, "/metrics").await;
-    let mut there = families(&whole().await.metrics().await);
-    there.extend(families(executors.text()));
-    let listed = listed();
-    let differ: Vec<_> = listed.symmetric_difference(&there).collect();
+    let trader_metrics = RawHttp::get(&trader.address, "/metrics").await;
+    let mut actual = families(&node_with_all_features().await.metrics().await);
+    actual.extend(families(trader_metrics.text()));
+    let expected = expected_families();
+    let differ: Vec<_> = expected.symmetric_difference(&actual).collect();
     assert!(differ.is_empty(), "{differ:#?}");
 }
 
 #[test]
-fn alerts_and_dashboard_name_no_others() {
-    let listed = listed();
-    let there: BTreeSet<&str> = listed
+fn alerts_and_dashboard_use_only_existing_metrics() {
+    let expected = expected_families();
+    let actual: BTreeSet<&str> = expected
         .iter()
         .filter_map(|it| it.split(' ').next())
         .collect();
@@ -102,14 +102,14 @@ fn alerts_and_dashboard_name_no_others() {
         let families = words.map(|it| parts.iter().fold(it, |it, part| it.trim_end_matches(part)));
         let named: BTreeSet<&str> = families.collect();
         assert!(named.len() > 8, "{file} names {named:?}");
-        let unknown: Vec<_> = named.difference(&there).collect();
+        let unknown: Vec<_> = named.difference(&actual).collect();
         assert!(unknown.is_empty(), "{file} names {unknown:?}");
     }
     promtool(["check", "rules"], rules);
 }
 
 #[test]
-fn each_alert_is_given_for_its_trouble_alone_and_says_what_it_is() {
+fn every_alert_rule_passes_its_promtool_test() {
     let cases = "tests/tests/node/alerts.yml";
     promtool(["test", "rules"], cases);
     let (rules, cases) = (read("packaging/prometheus/tidings.rules.yml"), read(cases));
@@ -119,30 +119,31 @@ fn each_alert_is_given_for_its_trouble_alone_and_says_what_it_is() {
     // The tool compares the whole text with that of the alert.
     let texts = cases.split("alertname: ").skip(1);
     let texts = texts.filter(|it| it.contains("summary: "));
-    let tried: BTreeSet<_> = texts.filter_map(|it| it.lines().next()).collect();
-    let untried: Vec<_> = alerts.filter(|it| !tried.contains(it)).collect();
-    assert!(untried.is_empty(), "no case has the text of {untried:?}");
+    let tested: BTreeSet<_> = texts.filter_map(|it| it.lines().next()).collect();
+    let untested: Vec<_> = alerts.filter(|it| !tested.contains(it)).collect();
+    assert!(untested.is_empty(), "no case has the text of {untested:?}");
 }
 
 #[track_caller]
 fn promtool(args: [&str; 2], file: &str) {
-    let checked = Command::new(unpacked("promtool"))
+    let checked = Command::new(tool_path("promtool"))
         .args(args)
         .arg(root().join(file))
         .output()
         .expect("promtool is there: run `tests/run --setup` first");
-    let said = String::from_utf8_lossy(&checked.stdout) + String::from_utf8_lossy(&checked.stderr);
-    assert!(checked.status.success(), "{said}");
+    let output =
+        String::from_utf8_lossy(&checked.stdout) + String::from_utf8_lossy(&checked.stderr);
+    assert!(checked.status.success(), "{output}");
 }
 
 #[tokio::test]
-async fn they_count_how_clients_come_and_go() {
+async fn connects_and_closes_are_counted() {
     let node = Node::new().start().await;
     let alice = node.session("alice").await;
-    let client = node.connected(&alice).await;
+    let client = node.connect(&alice).await;
     let wrong = json!({"sessionID": "nobodys", "userId": "alice"});
     node.client().auth(wrong).connect_error().await;
-    drop(client.cut());
+    drop(client.drop_connection());
     eventually("all of it is counted", async || {
         let text = node.metrics().await;
         let has = |line: &str| text.lines().any(|it| it == line);
@@ -158,17 +159,17 @@ async fn they_count_how_clients_come_and_go() {
 }
 
 #[tokio::test]
-async fn they_count_how_long_events_take() {
+async fn emit_latency_is_recorded() {
     let node = Node::new().start().await;
-    let mut alice = node.client_of("alice").await;
+    let mut alice = node.connect_new_session("alice").await;
     for room in ["trades", "portfolio"] {
-        alice.ask(&format!("subscribe:{room}"), Value::Null).await;
+        alice.call(&format!("subscribe:{room}"), Value::Null).await;
     }
     let nobody = json!({"room": "nobody's", "event": "e", "data": 1});
     node.post("emit", nobody).await;
     let live = json!({"broadcast": true, "event": "e", "data": 1});
     node.post("emit", live).await;
-    node.trade("alice", json!({"orderId": "o-1"})).await;
+    node.post_trade("alice", json!({"orderId": "o-1"})).await;
     eventually(
         "both that had a listener are counted, and the one kept",
         async || {
@@ -186,19 +187,19 @@ async fn they_count_how_long_events_take() {
 
 /// Small events, of which most is what each takes besides its bytes.
 #[tokio::test]
-async fn they_tell_that_the_history_is_nearly_full_before_events_go() {
+async fn history_usage_nears_limit_before_eviction() {
     const LIMIT: u64 = 64 << 10;
     let node = Node::new().config("recovery.memory", LIMIT).start().await;
-    let figure = async |name: &str| {
+    let metric = async |name: &str| {
         let text = node.metrics().await;
         let value = text.lines().find_map(|line| line.strip_prefix(name));
         let value = value.and_then(|value| value.trim().parse::<u64>().ok());
         value.unwrap_or_else(|| panic!("no {name}: {text}"))
     };
-    assert_eq!(figure("tidings_recovery_limit_bytes ").await, LIMIT);
+    assert_eq!(metric("tidings_recovery_limit_bytes ").await, LIMIT);
     let doctor = || node.command(&["doctor"], "").1;
-    let said = doctor();
-    assert!(said.contains("ok       history"), "{said}");
+    let output = doctor();
+    assert!(output.contains("ok       history"), "{output}");
     let first = async || {
         let path = "/api/v1/rooms/trades%3Aalice/history?limit=1";
         let page = node.get(path).await;
@@ -206,29 +207,29 @@ async fn they_tell_that_the_history_is_nearly_full_before_events_go() {
     };
     let mut before = 0;
     for n in 0..1000 {
-        node.trade("alice", json!({ "n": n })).await;
+        node.post_trade("alice", json!({ "n": n })).await;
         if n % 10 == 0 {
             if first().await != 0 {
                 break;
             }
-            before = figure("tidings_recovery_bytes ").await;
+            before = metric("tidings_recovery_bytes ").await;
         }
     }
     assert_ne!(first().await, 0, "events go: {before}");
     assert!(before > LIMIT * 8 / 10, "{before} when the first went");
     eventually("it stays near the limit", async || {
-        let now = figure("tidings_recovery_bytes ").await;
+        let now = metric("tidings_recovery_bytes ").await;
         (LIMIT * 9 / 10..=LIMIT).contains(&now)
     })
     .await;
-    let said = doctor();
-    assert!(said.contains("warning  history"), "{said}");
+    let output = doctor();
+    assert!(output.contains("warning  history"), "{output}");
     let health = node.health().await;
     assert_eq!(health["recovery"]["limit"], LIMIT, "{health}");
 }
 
 #[tokio::test]
-async fn a_busy_nodes_log_has_no_secrets() {
+async fn trace_log_contains_no_secrets() {
     const PASSWORD: &str = "correct horse battery staple";
     const PAYLOAD: &str = "sell everything at noon";
     let secret = "the secret of all cookies";
@@ -237,40 +238,42 @@ async fn a_busy_nodes_log_has_no_secrets() {
         .config("log.level", "trace")
         .start()
         .await;
-    let said = format!("{PASSWORD}\n");
-    node.does(&["user", "add", "bob", "--password-stdin"], &said);
-    let key = node.does(&["key", "create", "shop", "--scope", "emit", "--json"], "");
+    let input = format!("{PASSWORD}\n");
+    node.run_ok(&["user", "add", "bob", "--password-stdin"], &input);
+    let key = node.run_ok(&["key", "create", "shop", "--scope", "emit", "--json"], "");
     let key: Value = serde_json::from_str(&key).expect("it is JSON");
     let key = key["key"].as_str().expect("a key").to_owned();
-    let answer = node.log_in("bob", PASSWORD).await;
-    let cookie = answer.cookie();
-    let bob = answer.json()["sessionID"]
+    let response = node.log_in("bob", PASSWORD).await;
+    let cookie = response.cookie();
+    let bob = response.json()["sessionID"]
         .as_str()
         .expect("an id")
         .to_owned();
     node.log_in("bob", "hunter2 hunter2").await;
 
     let alice = node.session("alice").await;
-    let mut client = node.connected(&alice).await;
-    client.ask("subscribe:trades", Value::Null).await;
-    client.ask("nobody:knows", json!(PAYLOAD)).await;
+    let mut client = node.connect(&alice).await;
+    client.call("subscribe:trades", Value::Null).await;
+    client.call("nobody:knows", json!(PAYLOAD)).await;
     let by_cookie = node.client().header("Cookie", &cookie);
     let by_cookie = by_cookie.connect().await.expect("the cookie is good");
     let emit = json!({"room": "trades:alice", "event": "trade:executed", "data": PAYLOAD});
     let emit = emit.to_string();
-    let answer = node.with_key(&key, "POST", "/api/v1/emit", &emit).await;
-    assert_eq!(answer.status, 202);
+    let response = node
+        .request_with_key(&key, "POST", "/api/v1/emit", &emit)
+        .await;
+    assert_eq!(response.status, 202);
     client.expect("trade:executed").await;
     let pid = client.pid().expect("it may come back").to_owned();
-    let recovery = client.cut();
-    drop(node.reconnected(&alice, &recovery).await);
+    let recovery = client.drop_connection();
+    drop(node.reconnect(&alice, &recovery).await);
     by_cookie.disconnect().await;
     node.end_session(&alice).await;
 
     let log = node.log();
     assert!(log.contains(" ready "), "it says nothing: {log}");
     let signed = cookie.split_once('=').expect("name and value").1;
-    for (what, secret) in [
+    for (label, secret) in [
         ("a password", PASSWORD),
         ("a wrong password", "hunter2 hunter2"),
         ("a payload", PAYLOAD),
@@ -283,6 +286,6 @@ async fn a_busy_nodes_log_has_no_secrets() {
         ("a connection's pid", &pid),
     ] {
         let line = log.lines().find(|line| line.contains(secret));
-        assert_eq!(line, None, "{what} is in the log");
+        assert_eq!(line, None, "{label} is in the log");
     }
 }

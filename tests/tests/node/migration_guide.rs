@@ -15,12 +15,12 @@ use tokio::net::TcpStream;
 use super::docs::{block, root};
 
 /// A browser on a busy machine takes its time.
-pub(super) const DEADLINE: Duration = Duration::from_secs(240);
+pub(super) const BROWSER_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// A folder whose name has no point, as Express serves nothing from those that begin with one.
 fn home() -> TempDir {
-    let folder = tempfile::Builder::new().prefix("chat").tempdir();
-    folder.expect("a temporary folder can be made")
+    let dir = tempfile::Builder::new().prefix("chat").tempdir();
+    dir.expect("a temporary folder can be made")
 }
 
 /// Starts the chat's application.
@@ -47,11 +47,11 @@ async fn application(home: &TempDir, node: &RunningNode) -> (Process, u16) {
         .env("TIDINGS_URL", node.private_url())
         .env("TIDINGS_API_KEY", API_KEY);
     let process = Process::spawn("the chat", command, &home.path().join("log"));
-    listens(port).await;
+    wait_for_port(port).await;
     (process, port)
 }
 
-pub(super) async fn listens(port: u16) {
+pub(super) async fn wait_for_port(port: u16) {
     eventually("a server takes connections", async || {
         TcpStream::connect(("127.0.0.1", port)).await.is_ok()
     })
@@ -59,26 +59,26 @@ pub(super) async fn listens(port: u16) {
 }
 
 /// Two people talk, each in a window.
-async fn talk(port: u16) {
+async fn run_browser_chat(port: u16) {
     let url = format!("http://127.0.0.1:{port}/");
     Script::node("browser/chat.mjs")
         .arg(url)
-        .deadline(DEADLINE)
+        .deadline(BROWSER_TIMEOUT)
         .run()
         .await;
 }
 
 #[tokio::test]
-async fn a_chat_runs_as_it_stands_there() {
+async fn documented_chat_works() {
     let home = home();
     let node = Node::new().start().await;
     let (mut application, port) = application(&home, &node).await;
-    talk(port).await;
+    run_browser_chat(port).await;
     application.kill9();
 }
 
 #[tokio::test]
-async fn behind_nginx_its_clients_go_to_the_node() {
+async fn documented_nginx_config_routes_clients_to_node() {
     let home = home();
     let trusted = json!(["127.0.0.1", "::1"]);
     let node = Node::new().config("http.trusted_proxies", trusted);
@@ -100,16 +100,26 @@ async fn behind_nginx_its_clients_go_to_the_node() {
     );
     let file = home.path().join("nginx.conf");
     fs::write(&file, settings).expect("the test's folder can be written");
-    let mut command = Command::new(unpacked("nginx"));
+    let mut command = Command::new(tool_path("nginx"));
     command.arg("-c").arg(&file);
     let _nginx = Process::spawn("nginx", command, &home.path().join("nginx.log"));
-    listens(public).await;
-    talk(public).await;
-    let ways = fs::read_to_string(home.path().join("access")).expect("nginx writes it");
-    let went = |path: &str, to: &str| ways.lines().any(|way| way == format!("{path} {to}"));
-    let application_at = format!("127.0.0.1:{port}");
-    assert!(went("/socket.io/", node.public()), "{ways}");
-    assert!(!went("/socket.io/", &application_at), "{ways}");
-    assert!(went("/socket.io/socket.io.js", &application_at), "{ways}");
+    wait_for_port(public).await;
+    run_browser_chat(public).await;
+    let access_log = fs::read_to_string(home.path().join("access")).expect("nginx writes it");
+    let was_proxied = |path: &str, to: &str| {
+        access_log
+            .lines()
+            .any(|line| line == format!("{path} {to}"))
+    };
+    let application_address = format!("127.0.0.1:{port}");
+    assert!(was_proxied("/socket.io/", node.public()), "{access_log}");
+    assert!(
+        !was_proxied("/socket.io/", &application_address),
+        "{access_log}"
+    );
+    assert!(
+        was_proxied("/socket.io/socket.io.js", &application_address),
+        "{access_log}"
+    );
     application.kill9();
 }

@@ -4,12 +4,12 @@
 //! A block of commands has `run=NAME` after its language, and stands where the page's script here says
 //! `@NAME`. If no test can run it, it has `needs=WHAT` instead.
 
-use super::docs::{Block, block, blocks};
-use super::readme::Home;
+use super::docs::{CodeBlock, block, blocks};
+use super::readme::Sandbox;
 
 /// The user and the folders that the package makes. What asks for a password gets one, and what a
 /// command shows only once is kept as `SHOWN`.
-const MACHINE: &str = r#"
+const MACHINE_SETUP: &str = r#"
 cp -a /etc etc
 mount --bind etc /etc
 for folder in /var/lib /var/backups; do mount -t tmpfs none $folder; done
@@ -44,7 +44,7 @@ fn every_command_is_run() {
     let shell = blocks()
         .into_iter()
         .filter(|block| block.language() == "sh");
-    for Block { page, info, text } in shell.filter(|block| block.page != "README.md") {
+    for CodeBlock { page, info, text } in shell.filter(|block| block.page != "README.md") {
         let has_script = scripts.contains(&format!("\"{page}\",\n"));
         let run = has_script && info.contains(" run=");
         assert!(
@@ -59,18 +59,18 @@ macro_rules! pages {
     ($($name:ident: $page:literal, $script:literal;)+) => {$(
         #[test]
         fn $name() {
-            follow($page, $script);
+            run_page_script($page, $script);
         }
     )+};
 }
 
 pages! {
-    admin: "docs/admin.md",
+    admin_page_commands: "docs/admin.md",
         r#"
         serves
         @admin
         "#;
-    a_page_with_login: "docs/WEBSOCKET_API.md",
+    websocket_api_page_commands: "docs/WEBSOCKET_API.md",
         r#"
         { @serve
         } &
@@ -82,7 +82,7 @@ pages! {
         } &
         answers 8080/health
         "#;
-    cluster: "docs/cluster.md",
+    cluster_page_commands: "docs/cluster.md",
         r#"
         @key
         cat >tidings.toml <<END
@@ -93,13 +93,13 @@ END
         @one-machine
         [[ $(tidings cluster status --data-dir ./data-1 | grep -c ready) == 3 ]]
         "#;
-    configuration: "docs/configuration.md",
+    configuration_page_commands: "docs/configuration.md",
         r#"
         { @settings
         } &
         answers 8080/health
         "#;
-    emitters: "docs/emitters.md",
+    emitters_page_commands: "docs/emitters.md",
         r#"
         cat >tidings.toml <<END
 @settings
@@ -111,7 +111,7 @@ END
         ln -s "$PACKAGES" node_modules
         node -e 'new (require("ioredis"))(process.env.REDIS_URL).ping().then(() => process.exit())'
         "#;
-    exchange: "docs/exchange.md",
+    exchange_page_commands: "docs/exchange.md",
         r#"
         tidings-trader exchange &
         listens 8090
@@ -123,14 +123,14 @@ END
         @schwab
         @faults
         "#;
-    http_api: "docs/http-api.md",
+    http_api_page_commands: "docs/http-api.md",
         r#"
         serves
         @key
         @emit
         @stream
         "#;
-    installing: "docs/installing.md",
+    installing_page_commands: "docs/installing.md",
         r#"
         package
         @credstore
@@ -144,7 +144,7 @@ END
         @certbot
         runuser -u tidings -- cat /etc/tidings/tls/cert.pem /etc/tidings/tls/key.pem
         "#;
-    mongodb: "docs/mongodb.md",
+    mongodb_page_commands: "docs/mongodb.md",
         r#"
         mkdir db
         "$MONGOD" --dbpath db --bind_ip 127.0.0.1 >log &
@@ -152,12 +152,12 @@ END
         within "grep -q 'Waiting for connections' log"
         @migrate
         "#;
-    moving: "docs/moving.md",
+    moving_page_commands: "docs/moving.md",
         r#"
         @chat
         node -e 'require("@tidings/socket.io"); require("express")'
         "#;
-    operations: "docs/operations.md",
+    operations_page_commands: "docs/operations.md",
         r#"
         package
         cd /
@@ -177,7 +177,7 @@ END
         @backup
         @restore
         "#;
-    trading: "docs/trading.md",
+    trading_page_commands: "docs/trading.md",
         r#"
         serves
         tidings key create trader --scope emit
@@ -192,7 +192,7 @@ END
         cp trader.toml /etc/tidings-trader.toml
         @flatten
         "#;
-    trouble: "docs/trouble.md",
+    trouble_page_commands: "docs/trouble.md",
         r#"
         package
         cd /
@@ -201,9 +201,9 @@ END
 }
 
 #[test]
-fn hooks() {
+fn hooks_page_commands() {
     let server = block("test", "hook-express").text;
-    follow(
+    run_page_script(
         "docs/hooks.md",
         &format!(
             r#"
@@ -219,26 +219,26 @@ END
 }
 
 /// Runs a page's script.
-fn follow(page: &str, script: &str) {
-    let mut ahead = script.to_owned();
-    let mut whole = MACHINE.to_owned();
+fn run_page_script(page: &str, script: &str) {
+    let mut remaining = script.to_owned();
+    let mut expanded = MACHINE_SETUP.to_owned();
     for block in blocks().iter().filter(|block| block.page == page) {
-        let Some(name) = block.named("run") else {
+        let Some(name) = block.attribute("run") else {
             continue;
         };
-        let Some((before, after)) = ahead.split_once(&format!("@{name}\n")) else {
+        let Some((before, after)) = remaining.split_once(&format!("@{name}\n")) else {
             panic!("{page}: {name} is not run where the page has it");
         };
-        whole += before;
-        whole += &shown(&block.text);
-        ahead = after.to_owned();
+        expanded += before;
+        expanded += &substitute_placeholders(&block.text);
+        remaining = after.to_owned();
     }
-    let said = Home::new().run(&(whole + &ahead));
-    assert!(!said.contains("\"error\""), "{said}");
+    let output = Sandbox::new().run(&(expanded + &remaining));
+    assert!(!output.contains("\"error\""), "{output}");
 }
 
 /// Has `$SHOWN` in place of what is cut short, such as `tk_…`.
-fn shown(text: &str) -> String {
+fn substitute_placeholders(text: &str) -> String {
     let mut parts: Vec<_> = text.split('…').collect();
     let last = parts.pop().unwrap_or_default();
     let is_part = |c: char| c.is_alphanumeric() || c == '_';

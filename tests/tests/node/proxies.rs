@@ -4,7 +4,7 @@
 use serde_json::json;
 use tidings_tests::{EngineWs, Node, RawHttp, RunningNode, raw_http::Response};
 
-const POLL: &str = "/socket.io/?EIO=4&transport=polling";
+const POLLING_PATH: &str = "/socket.io/?EIO=4&transport=polling";
 
 /// A node that trusts the test, and lets an address connect so often a minute.
 fn node(connections: u32) -> Node {
@@ -13,36 +13,36 @@ fn node(connections: u32) -> Node {
         .config("limits.connections_per_minute_per_ip", connections)
 }
 
-async fn open(node: &RunningNode, headers: &[(&str, &str)]) -> u16 {
-    let answer = RawHttp::once(node.public(), "GET", POLL, headers, b"").await;
-    answer.status
+async fn handshake_status(node: &RunningNode, headers: &[(&str, &str)]) -> u16 {
+    let response = RawHttp::once(node.public(), "GET", POLLING_PATH, headers, b"").await;
+    response.status
 }
 
 /// A proxy that writes one of the headers lets the client's own copy of the others through.
 #[tokio::test]
-async fn a_client_cannot_choose_its_address_by_a_header_that_the_proxy_does_not_write() {
+async fn client_cannot_spoof_address_with_conflicting_header() {
     let node = node(3).start().await;
     let own = ("X-Real-IP", "203.0.113.9");
-    let mut let_in = 0;
+    let mut accepted = 0;
     for n in 0..20 {
         let forged = format!("198.51.100.{n}");
         let standard = format!("for={forged}");
         for forged in [("X-Forwarded-For", &forged), ("Forwarded", &standard)] {
             let forged = (forged.0, forged.1.as_str());
-            let_in += u32::from(open(&node, &[own, forged]).await == 200);
+            accepted += u32::from(handshake_status(&node, &[own, forged]).await == 200);
         }
     }
     // They count as the proxy.
-    assert_eq!(let_in, 3);
+    assert_eq!(accepted, 3);
     let log = node.log();
     assert_eq!(log.matches("http.client_ip_header").count(), 1, "{log}");
     // What nginx writes most often: the address, and the way appended to what the client said.
-    let way = ("X-Forwarded-For", "198.51.100.1, 203.0.113.9");
-    assert_eq!(open(&node, &[own, way]).await, 200);
+    let forwarded_for = ("X-Forwarded-For", "198.51.100.1, 203.0.113.9");
+    assert_eq!(handshake_status(&node, &[own, forwarded_for]).await, 200);
 }
 
 #[tokio::test]
-async fn the_settings_may_name_the_proxys_own_header() {
+async fn client_ip_header_is_configurable() {
     let named = node(1).config("http.client_ip_header", "CF-Connecting-IP");
     let node = named.start().await;
     let from = async |client: &str| {
@@ -51,7 +51,7 @@ async fn the_settings_may_name_the_proxys_own_header() {
             ("Forwarded", "for=198.51.100.2"),
             ("CF-Connecting-IP", client),
         ];
-        open(&node, &headers).await
+        handshake_status(&node, &headers).await
     };
     assert_eq!(from("203.0.113.1").await, 200);
     assert_eq!(from("203.0.113.2").await, 200);
@@ -59,11 +59,11 @@ async fn the_settings_may_name_the_proxys_own_header() {
 }
 
 /// A header of version 2.
-fn v2(command: u8, family: u8, addresses: &[u8], additions: &[u8]) -> Vec<u8> {
-    let length = (addresses.len() + additions.len()) as u16;
+fn proxy_v2_header(command: u8, family: u8, addresses: &[u8], tlvs: &[u8]) -> Vec<u8> {
+    let length = (addresses.len() + tlvs.len()) as u16;
     let [high, low] = length.to_be_bytes();
     let fixed = [0x20 | command, family, high, low];
-    [b"\r\n\r\n\0\r\nQUIT\n", &fixed[..], addresses, additions].concat()
+    [b"\r\n\r\n\0\r\nQUIT\n", &fixed[..], addresses, tlvs].concat()
 }
 
 fn addresses(client: u8) -> [u8; 12] {
@@ -71,36 +71,40 @@ fn addresses(client: u8) -> [u8; 12] {
 }
 
 /// What is asked behind a header, which arrives in pieces.
-async fn behind(node: &RunningNode, header: &[u8], headers: &[(&str, &str)]) -> Response {
+async fn request_after_proxy_header(
+    node: &RunningNode,
+    header: &[u8],
+    headers: &[(&str, &str)],
+) -> Response {
     let mut http = RawHttp::connect(node.public()).await;
-    for piece in header.chunks(1 + header.len() / 3) {
-        http.send_bytes(piece).await.expect("it is read");
+    for chunk in header.chunks(1 + header.len() / 3) {
+        http.send_bytes(chunk).await.expect("it is read");
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     }
-    http.request("GET", POLL, headers, b"").await
+    http.request("GET", POLLING_PATH, headers, b"").await
 }
 
 #[tokio::test]
-async fn the_proxy_protocol_is_read_whole_and_no_byte_more() {
+async fn proxy_protocol_header_is_consumed_exactly() {
     let node = node(1).config("http.proxy_protocol", true).start().await;
     let long = [&[0x04, 0xff, 0][..], &[0; 0xff00]].concat();
     for (header, status) in [
-        (v2(1, 0x11, &addresses(1), &[]), 200),
-        (v2(1, 0x11, &addresses(2), &long), 200),
-        (v2(1, 0x11, &addresses(1), &long), 429),
+        (proxy_v2_header(1, 0x11, &addresses(1), &[]), 200),
+        (proxy_v2_header(1, 0x11, &addresses(2), &long), 200),
+        (proxy_v2_header(1, 0x11, &addresses(1), &long), 429),
         (b"PROXY TCP4 192.0.2.3 10.0.0.1 49152 443\r\n".to_vec(), 200),
         (b"PROXY TCP4 192.0.2.2 10.0.0.1 49152 443\r\n".to_vec(), 429),
         // The proxy itself, and those whom it cannot name: all of them are one address.
-        (v2(0, 0x00, &[], &[]), 200),
-        (v2(0, 0x11, &[], &[]), 429),
-        (v2(1, 0x31, &[0; 216], &[]), 429),
-        (v2(1, 0x00, &[1; 30], &[]), 429),
+        (proxy_v2_header(0, 0x00, &[], &[]), 200),
+        (proxy_v2_header(0, 0x11, &[], &[]), 429),
+        (proxy_v2_header(1, 0x31, &[0; 216], &[]), 429),
+        (proxy_v2_header(1, 0x00, &[1; 30], &[]), 429),
         (b"PROXY UNKNOWN\r\n".to_vec(), 429),
     ] {
         let forged = [("X-Forwarded-For", "198.51.100.1")];
-        let answer = behind(&node, &header, &forged).await;
+        let response = request_after_proxy_header(&node, &header, &forged).await;
         assert_eq!(
-            answer.status,
+            response.status,
             status,
             "{:?}",
             &header[..header.len().min(40)]
@@ -111,7 +115,7 @@ async fn the_proxy_protocol_is_read_whole_and_no_byte_more() {
     let mut unnamed = RawHttp::connect(node.public()).await;
     let request = b"GET /health HTTP/1.1\r\nHost: a\r\n\r\n";
     unnamed.send_bytes(request).await.expect("it is read");
-    assert!(unnamed.closed().await);
+    assert!(unnamed.wait_for_close().await);
     let log = node.log();
     let line = log
         .lines()
@@ -122,7 +126,7 @@ async fn the_proxy_protocol_is_read_whole_and_no_byte_more() {
 
 /// `send-proxy-v2-ssl`: a page that HAProxy serves by https.
 #[tokio::test]
-async fn the_proxy_protocol_tells_whether_the_client_spoke_tls() {
+async fn proxy_protocol_tls_flag_sets_origin_scheme() {
     let node = node(0).config("http.proxy_protocol", true).start().await;
     let tls = |client: u8| {
         [0x20, 0, 15, client, 0, 0, 0, 0, 0x21, 0, 7]
@@ -136,23 +140,27 @@ async fn the_proxy_protocol_tells_whether_the_client_spoke_tls() {
         (0, "http", 200),
         (0, "https", 403),
     ] {
-        let header = v2(1, 0x11, &addresses(7), &tls(client).collect::<Vec<u8>>());
+        let header = proxy_v2_header(1, 0x11, &addresses(7), &tls(client).collect::<Vec<u8>>());
         let page = page(scheme);
-        let answer = behind(&node, &header, &[("Origin", &page)]).await;
-        assert_eq!(answer.status, status, "{client} {scheme}");
+        let response = request_after_proxy_header(&node, &header, &[("Origin", &page)]).await;
+        assert_eq!(response.status, status, "{client} {scheme}");
     }
 }
 
 #[tokio::test]
-async fn a_proxy_header_that_nobody_asked_for_is_told_to_the_log() {
+async fn unexpected_proxy_protocol_header_is_logged() {
     let node = Node::new().start().await;
     let request = b"GET /health HTTP/1.1\r\nHost: a\r\n\r\n";
-    let bytes = [v2(1, 0x11, &addresses(7), &[]), request.to_vec()].concat();
+    let bytes = [
+        proxy_v2_header(1, 0x11, &addresses(7), &[]),
+        request.to_vec(),
+    ]
+    .concat();
     let mut http = RawHttp::connect(node.public()).await;
     http.send_bytes(&bytes).await.expect("it is read");
     // The answer may be lost, as the connection is closed with bytes unread.
-    if let Ok(answer) = http.response().await {
-        assert_eq!(answer.status, 400);
+    if let Ok(response) = http.response().await {
+        assert_eq!(response.status, 400);
     }
     let log = node.log();
     assert!(

@@ -4,15 +4,15 @@
 
 use serde_json::{Value, json};
 use tidings_tests::node::{API_KEY, password_hash};
-use tidings_tests::{EngineWs, Node, PATIENCE, RunningNode};
+use tidings_tests::{DEFAULT_TIMEOUT, EngineWs, Node, RunningNode};
 use tokio::time::timeout;
 
 /// Arguments that no tree of values could hold.
-fn odd() -> [String; 5] {
+fn unusual_args() -> [String; 5] {
     let deep = |levels| "[".repeat(levels) + &"]".repeat(levels);
-    let cut = r#"{"text":"half an emoji \ud83d" , "n":0.10}"#;
+    let lone_surrogate = r#"{"text":"half an emoji \ud83d" , "n":0.10}"#;
     [
-        cut,
+        lone_surrogate,
         "1e999",
         &deep(2000),
         "0.123456789012345678",
@@ -22,62 +22,68 @@ fn odd() -> [String; 5] {
 }
 
 /// Those that a client may send, too.
-fn odd_of_clients() -> [String; 5] {
-    odd().map(|arg| match arg.starts_with("[[") {
+fn unusual_client_args() -> [String; 5] {
+    unusual_args().map(|arg| match arg.starts_with("[[") {
         true => "[".repeat(900) + &"]".repeat(900),
         false => arg,
     })
 }
 
 async fn emit(node: &RunningNode, body: &str) -> String {
-    let answer = node.with_key(API_KEY, "POST", "/api/v1/emit", body).await;
-    assert!(matches!(answer.status, 200 | 202), "{}", answer.text());
-    answer.text().to_owned()
+    let response = node
+        .request_with_key(API_KEY, "POST", "/api/v1/emit", body)
+        .await;
+    assert!(matches!(response.status, 200 | 202), "{}", response.text());
+    response.text().to_owned()
 }
 
 async fn history(node: &RunningNode, query: &str) -> String {
     let path = format!("/api/v1/rooms/trades%3Aalice/history{query}");
-    let answer = node.api_response("GET", &path, &Value::Null).await;
-    assert_eq!(answer.status, 200, "{}", answer.text());
-    answer.text().to_owned()
+    let response = node.api_response("GET", &path, &Value::Null).await;
+    assert_eq!(response.status, 200, "{}", response.text());
+    response.text().to_owned()
 }
 
 /// A client of the node in a namespace, with its CONNECT payload.
 async fn client(node: &RunningNode, connect: &str) -> EngineWs {
-    let mut ws = node.client().engine().await.expect("it opens");
+    let mut ws = node.client().open_engine().await.expect("it opens");
     ws.send(connect).await;
-    let answer = ws.text_past_pings().await;
-    assert!(answer.starts_with("40"), "{answer}");
+    let response = ws.text_skipping_pings().await;
+    assert!(response.starts_with("40"), "{response}");
     ws
 }
 
 /// Waits for a packet that has this in it. Others come all the time.
 async fn await_packet(client: &mut EngineWs, part: &str) {
-    let coming = async { while !client.text_past_pings().await.contains(part) {} };
-    let come = timeout(PATIENCE, coming).await;
-    come.unwrap_or_else(|_| panic!("nothing came with {part}"));
+    let receive = async { while !client.text_skipping_pings().await.contains(part) {} };
+    let result = timeout(DEFAULT_TIMEOUT, receive).await;
+    result.unwrap_or_else(|_| panic!("nothing came with {part}"));
 }
 
-mod in_a_history {
+mod room_history {
     use super::*;
 
     #[tokio::test]
-    async fn stand_as_they_were_sent() {
+    async fn history_returns_arguments_verbatim() {
         let node = Node::new().start().await;
-        for arg in odd() {
+        for arg in unusual_args() {
             let body = format!(r#"{{"room":"trades:alice","event":"e","args":[{arg},1]}}"#);
             emit(&node, &body).await;
         }
-        let shown = history(&node, "").await;
-        for arg in odd() {
-            assert!(shown.contains(&format!(r#""args":[{arg},1]"#)), "{shown}");
+        let body = history(&node, "").await;
+        for arg in unusual_args() {
+            assert!(body.contains(&format!(r#""args":[{arg},1]"#)), "{body}");
         }
-        assert_eq!(shown.matches(r#""offset""#).count(), odd().len(), "{shown}");
+        assert_eq!(
+            body.matches(r#""offset""#).count(),
+            unusual_args().len(),
+            "{body}"
+        );
     }
 
     /// Its pages end by number or by bytes, and never at an event.
     #[tokio::test]
-    async fn are_all_there_for_whoever_follows_next() {
+    async fn history_pagination_returns_every_event() {
         const EVENTS: usize = 30;
         let node = Node::new().start().await;
         for n in 0..EVENTS {
@@ -110,27 +116,27 @@ mod in_a_history {
 }
 
 #[tokio::test]
-async fn of_an_acknowledgement_reach_whoever_asked() {
+async fn ack_arguments_reach_api_caller_verbatim() {
     let node = Node::new().config("auth.mode", "none").start().await;
     let mut alice = client(&node, r#"40{"userId":"alice"}"#).await;
-    for arg in odd_of_clients() {
-        let answering = async {
-            let asked = alice.text_past_pings().await;
-            let id = asked
+    for arg in unusual_client_args() {
+        let send_ack = async {
+            let packet = alice.text_skipping_pings().await;
+            let id = packet
                 .strip_prefix("42")
                 .and_then(|rest| rest.split_once('['));
-            let (id, _) = id.unwrap_or_else(|| panic!("an event was due, came {asked}"));
+            let (id, _) = id.unwrap_or_else(|| panic!("an event was due, came {packet}"));
             alice.send(format!("43{id}[{arg},2]")).await;
         };
         let ask = r#"{"user":"alice","event":"ask","ack":{"timeoutMs":5000}}"#;
-        let (answer, ()) = tokio::join!(emit(&node, ask), answering);
+        let (response, ()) = tokio::join!(emit(&node, ask), send_ack);
         let expected = format!(r#"{{"responses":[{arg}],"missing":[]}}"#);
-        assert_eq!(answer, expected);
+        assert_eq!(response, expected);
     }
 }
 
 #[tokio::test]
-async fn are_shown_by_the_admin_ui() {
+async fn admin_ui_shows_arguments_verbatim() {
     let password = "of the operator";
     let node = Node::new()
         .config("auth.mode", "none")
@@ -144,11 +150,11 @@ async fn are_shown_by_the_admin_ui() {
     let mut alice = client(&node, r#"40{"userId":"alice"}"#).await;
     // The deepest that a client may send.
     let deepest = "[".repeat(999) + &"]".repeat(999);
-    for arg in odd_of_clients().into_iter().chain([deepest]) {
+    for arg in unusual_client_args().into_iter().chain([deepest]) {
         alice.send(format!(r#"42["e",{arg}]"#)).await;
         await_packet(&mut admin, &format!(r#"["e",{arg}],"#)).await;
     }
-    for arg in odd() {
+    for arg in unusual_args() {
         let body = format!(r#"{{"user":"alice","event":"f","data":{arg}}}"#);
         emit(&node, &body).await;
         await_packet(&mut admin, &format!(r#"["f",{arg}],"#)).await;
@@ -156,19 +162,20 @@ async fn are_shown_by_the_admin_ui() {
 }
 
 #[tokio::test]
-async fn of_a_subscription_are_rejected_one_by_one_as_they_were_written() {
+async fn rejected_subscription_values_are_echoed_verbatim() {
     let node = Node::new().config("auth.mode", "none").start().await;
     let mut alice = client(&node, r#"40{"userId":"alice"}"#).await;
-    let cut = r#""A\ud83d""#;
-    for (verb, taken) in [("subscribe", "joined"), ("unsubscribe", "left")] {
-        let argument = format!(r#"{{"symbols":["AAPL",{cut},0.123456789012345678]}}"#);
+    let lone_surrogate = r#""A\ud83d""#;
+    for (verb, result_field) in [("subscribe", "joined"), ("unsubscribe", "left")] {
+        let argument = format!(r#"{{"symbols":["AAPL",{lone_surrogate},0.123456789012345678]}}"#);
         alice
             .send(format!(r#"420["{verb}:watchlist",{argument}]"#))
             .await;
-        let rejected = [cut, "0.123456789012345678"]
+        let rejected = [lone_surrogate, "0.123456789012345678"]
             .map(|value| format!(r#"{{"value":{value},"code":"invalid_params"}}"#))
             .join(",");
-        let answer = format!(r#"430[{{"ok":true,"{taken}":["AAPL"],"rejected":[{rejected}]}}]"#);
-        assert_eq!(alice.text_past_pings().await, answer);
+        let response =
+            format!(r#"430[{{"ok":true,"{result_field}":["AAPL"],"rejected":[{rejected}]}}]"#);
+        assert_eq!(alice.text_skipping_pings().await, response);
     }
 }

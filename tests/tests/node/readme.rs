@@ -16,15 +16,15 @@ use tidings_tests::{mongod, node, trader};
 use super::docs::{block, blocks, root};
 
 /// The blocks of commands that a test here runs, but for `gate`: that runs the test.
-const RUN: [&str; 7] = [
+const TESTED_BLOCKS: [&str; 7] = [
     "client", "demo", "emit", "gate", "node", "session", "settings",
 ];
 
 /// What stands in for the session's id on the page.
-const SHOWN_ID: &str = "m4VbAKZW…";
+const SESSION_ID_PLACEHOLDER: &str = "m4VbAKZW…";
 
 /// Gives what cargo would; the programs are built already.
-const CARGO: &str = r#"
+const CARGO_STUB: &str = r#"
 case "$*" in
     "install --locked --path daemon") ;;
     "build --release -p tidings-trader") mkdir -p target/release && ln -s "$TRADER" target/release ;;
@@ -34,7 +34,7 @@ esac
 "#;
 
 /// Gives what npm would. That the package can be made is seen by `tests/package`.
-const NPM: &str = r#"
+const NPM_STUB: &str = r#"
 case "$*" in
     "init --yes") echo '{}' >package.json ;;
     "install socket.io-client" | "install express") ln -s "$PACKAGES" node_modules ;;
@@ -61,20 +61,20 @@ fn every_command_is_run() {
     let shell = blocks()
         .into_iter()
         .filter(|block| block.page == "README.md" && block.language() == "sh");
-    let named: Vec<_> = shell.map(|block| block.named("run")).collect();
-    let run = RUN.iter().map(|name| Some((*name).to_owned()));
+    let named: Vec<_> = shell.map(|block| block.attribute("run")).collect();
+    let run = TESTED_BLOCKS.iter().map(|name| Some((*name).to_owned()));
     let named: BTreeSet<_> = named.into_iter().collect();
     assert_eq!(named, run.collect::<BTreeSet<_>>());
     let gate = commands("gate");
     let program = gate.split_whitespace().next().expect("a command");
-    let about = fs::metadata(root().join(program)).expect("it is there");
-    assert!(about.permissions().mode() & 0o111 != 0);
+    let metadata = fs::metadata(root().join(program)).expect("it is there");
+    assert!(metadata.permissions().mode() & 0o111 != 0);
 }
 
 #[test]
-fn the_demo_shows_its_page_and_its_users() {
+fn demo_prints_url_and_users() {
     let demo = commands("demo");
-    let said = Home::new().run(&format!(
+    let output = Sandbox::new().run(&format!(
         r#"
         {{ {demo}
         }} >said 2>&1 &
@@ -84,16 +84,16 @@ fn the_demo_shows_its_page_and_its_users() {
         cat said
         "#
     ));
-    assert!(said.contains("http://127.0.0.1:8080/"), "{said}");
-    assert!(said.contains("alice   alice-demo"), "{said}");
+    assert!(output.contains("http://127.0.0.1:8080/"), "{output}");
+    assert!(output.contains("alice   alice-demo"), "{output}");
 }
 
 #[test]
-fn the_quick_start_prints_what_it_says() {
-    let home = Home::new();
-    home.write("client.mjs", &block("test", "quick-start").text);
-    let (node, serve) = last_line(&commands("node"));
-    let said = home.run(&format!(
+fn quick_start_prints_documented_output() {
+    let sandbox = Sandbox::new();
+    sandbox.write("client.mjs", &block("test", "quick-start").text);
+    let (node, serve) = split_last_line(&commands("node"));
+    let output = sandbox.run(&format!(
         r#"
         export TIDINGS_NODE__DATA_DIR=./data
         {node}
@@ -116,18 +116,18 @@ fn the_quick_start_prints_what_it_says() {
         cat printed
         "#,
         session = commands("session"),
-        client = commands("client").replace(SHOWN_ID, "$SHOWN"),
+        client = commands("client").replace(SESSION_ID_PLACEHOLDER, "$SHOWN"),
         emit = commands("emit"),
     ));
     let expected = block("prints", "quick-start").text;
-    assert!(said.ends_with(&expected), "{said}\nnot\n{expected}");
+    assert!(output.ends_with(&expected), "{output}\nnot\n{expected}");
 }
 
 #[test]
-fn the_settings_commands_work() {
-    let (commands, serve) = last_line(&commands("settings"));
-    let home = Home::new();
-    home.run(&format!(
+fn settings_commands_work() {
+    let (commands, serve) = split_last_line(&commands("settings"));
+    let sandbox = Sandbox::new();
+    sandbox.run(&format!(
         r#"
         export TIDINGS_NODE__DATA_DIR=./data
         {commands}
@@ -137,17 +137,18 @@ fn the_settings_commands_work() {
         ends $!
         "#
     ));
-    let settings = home.read("tidings.toml");
+    let settings = sandbox.read("tidings.toml");
     assert!(settings.contains("[limits]"), "{settings}");
 }
 
 #[test]
-fn the_clusters_settings_are_a_configuration() {
-    let home = Home::new();
+fn cluster_settings_are_valid_config() {
+    let sandbox = Sandbox::new();
     let settings = block("test", "quick-start-cluster").text;
-    home.write("tidings.toml", &settings.replace("/etc/tidings/", "./"));
-    let said = home.run("tidings cluster key cluster.key\ntidings check --config tidings.toml");
-    assert!(said.contains("gw-1"), "{said}");
+    sandbox.write("tidings.toml", &settings.replace("/etc/tidings/", "./"));
+    let output =
+        sandbox.run("tidings cluster key cluster.key\ntidings check --config tidings.toml");
+    assert!(output.contains("gw-1"), "{output}");
 }
 
 /// The commands of a block.
@@ -156,26 +157,26 @@ fn commands(name: &str) -> String {
 }
 
 /// Commands that end, and the last one, which goes on.
-fn last_line(commands: &str) -> (String, String) {
+fn split_last_line(commands: &str) -> (String, String) {
     let (before, last) = commands.trim_end().rsplit_once('\n').expect("several");
     (before.to_owned(), last.to_owned())
 }
 
 /// A folder in which somebody tries a page's commands.
-pub(super) struct Home(TempDir);
+pub(super) struct Sandbox(TempDir);
 
-impl Home {
-    pub(super) fn new() -> Home {
-        let home = Home(tempfile::tempdir().expect("a temporary folder can be made"));
-        fs::create_dir(home.path().join("bin")).expect("the test's folder can be written");
-        home.program("cargo", CARGO);
-        home.program("npm", NPM);
+impl Sandbox {
+    pub(super) fn new() -> Sandbox {
+        let sandbox = Sandbox(tempfile::tempdir().expect("a temporary folder can be made"));
+        fs::create_dir(sandbox.path().join("bin")).expect("the test's folder can be written");
+        sandbox.install_stub("cargo", CARGO_STUB);
+        sandbox.install_stub("npm", NPM_STUB);
         for program in [node::binary(), trader::binary()] {
             let name = program.file_name().expect("it has a name");
-            symlink(&program, home.path().join("bin").join(name))
+            symlink(&program, sandbox.path().join("bin").join(name))
                 .expect("the test's folder can be written");
         }
-        home
+        sandbox
     }
 
     fn path(&self) -> &Path {
@@ -190,7 +191,7 @@ impl Home {
         fs::read_to_string(self.path().join(name)).unwrap_or_else(|e| panic!("{name}: {e}"))
     }
 
-    fn program(&self, name: &str, script: &str) {
+    fn install_stub(&self, name: &str, script: &str) {
         let name = format!("bin/{name}");
         self.write(&name, &format!("#!/bin/bash\nset -e\n{script}"));
         let executable = fs::Permissions::from_mode(0o755);
@@ -200,7 +201,7 @@ impl Home {
     /// Runs a script, which ends well, and gives what it printed. All that it started ends with it.
     pub(super) fn run(&self, script: &str) -> String {
         let path = std::env::var("PATH").expect("there is a PATH");
-        let done = Command::new("unshare")
+        let output = Command::new("unshare")
             .args(["--net", "--pid", "--fork", "--kill-child", "--mount-proc"])
             .args(["bash", "-c", &format!("{PRELUDE}{script}")])
             .current_dir(self.path())
@@ -215,13 +216,13 @@ impl Home {
             .stdin(Stdio::null())
             .output()
             .expect("unshare can be run");
-        let printed = String::from_utf8_lossy(&done.stdout).into_owned();
+        let printed = String::from_utf8_lossy(&output.stdout).into_owned();
         let log = fs::read_to_string(self.path().join("log")).unwrap_or_default();
-        let errors = String::from_utf8_lossy(&done.stderr);
+        let errors = String::from_utf8_lossy(&output.stderr);
         assert!(
-            done.status.success(),
+            output.status.success(),
             "{}\n{printed}\n{errors}\n--- log ---\n{log}",
-            done.status
+            output.status
         );
         printed
     }

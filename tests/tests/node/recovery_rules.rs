@@ -6,15 +6,15 @@ use std::fs;
 
 use super::docs::root;
 
-const PAGE: &str = "docs/recovery.md";
+const RECOVERY_DOC: &str = "docs/recovery.md";
 
 /// Where the page's paths begin, unless they begin at the root.
-const SLOTS: &str = "cluster/history/src/slots";
+const SLOTS_DIR: &str = "cluster/history/src/slots";
 
 #[test]
-fn each_function_is_where_the_page_says() {
+fn documented_functions_exist() {
     let mut missing = Vec::new();
-    for (rule, named) in rules(&read(PAGE)) {
+    for (rule, named) in rules(&read(RECOVERY_DOC)) {
         let mut source = None;
         for name in named {
             if name.ends_with(".rs") {
@@ -31,8 +31,8 @@ fn each_function_is_where_the_page_says() {
 }
 
 #[test]
-fn the_page_has_all_that_the_simulation_leaves_out() {
-    let page = read(PAGE);
+fn doc_lists_every_rule_the_simulation_can_disable() {
+    let page = read(RECOVERY_DOC);
     let named = rules(&page).into_iter().flat_map(|(_, named)| named);
     let named: BTreeSet<&str> = named
         .filter(|name| name.starts_with(char::is_uppercase))
@@ -48,15 +48,15 @@ fn the_page_has_all_that_the_simulation_leaves_out() {
 }
 
 #[test]
-fn comments_cite_rules_that_there_are() {
-    let page = read(PAGE);
+fn comments_cite_only_documented_rules() {
+    let page = read(RECOVERY_DOC);
     let known: BTreeSet<&str> = rules(&page).into_iter().map(|(rule, _)| rule).collect();
-    let (mut folders, mut cited) = (vec![root().join(SLOTS)], BTreeSet::new());
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).expect("the sources are there") {
+    let (mut dirs, mut cited) = (vec![root().join(SLOTS_DIR)], BTreeSet::new());
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(&dir).expect("the sources are there") {
             let path = entry.expect("a folder can be read").path();
             if path.is_dir() {
-                folders.push(path);
+                dirs.push(path);
                 continue;
             }
             let text = fs::read_to_string(&path).expect("sources are text");
@@ -67,7 +67,7 @@ fn comments_cite_rules_that_there_are() {
     }
     assert!(!cited.is_empty());
     cited.retain(|rule| !known.contains(&**rule));
-    assert!(cited.is_empty(), "{PAGE} has no {cited:?}");
+    assert!(cited.is_empty(), "{RECOVERY_DOC} has no {cited:?}");
 }
 
 /// The rules' names, and what stands as code in the columns behind them.
@@ -83,9 +83,9 @@ fn rules(page: &str) -> Vec<(&str, Vec<&str>)> {
 
 /// A file that the page names.
 fn read(name: &str) -> String {
-    let near = root().join(SLOTS).join(name);
-    let path = if near.exists() {
-        near
+    let in_slots_dir = root().join(SLOTS_DIR).join(name);
+    let path = if in_slots_dir.exists() {
+        in_slots_dir
     } else {
         root().join(name)
     };

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use serde_json::{Value, json};
 use tidings_tests::{
-    Node, PATIENCE, RunningNode, Script, SioClient, assert_within, node::API_KEY, port,
+    DEFAULT_TIMEOUT, Node, RunningNode, Script, SioClient, assert_within, node::API_KEY, port,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -13,7 +13,7 @@ use tokio::{
     time::timeout,
 };
 
-const NEWS: &str = "[[namespaces]]\nname = '/'\n[[namespaces]]\nname = '/more'
+const NEWS_CONFIG: &str = "[[namespaces]]\nname = '/'\n[[namespaces]]\nname = '/more'
                     [channels.news]\nrooms = ['news']\n";
 
 /// A node, the address of its port for emitters, and a client in the room `news`.
@@ -21,49 +21,49 @@ async fn node() -> (RunningNode, String, SioClient) {
     let address = port::address();
     let node = Node::new()
         .config("listen.redis", address.as_str())
-        .tables(NEWS);
+        .tables(NEWS_CONFIG);
     let node = node.start().await;
-    let mut ann = node.client_of("ann").await;
+    let mut ann = node.connect_new_session("ann").await;
     ann.subscribe("news", json!({})).await;
     (node, address, ann)
 }
 
 /// Runs a program that emits.
-async fn run(script: Script, address: &str) {
+async fn run_emitter(script: Script, address: &str) {
     let url = format!("redis://:{API_KEY}@{address}");
     script.env("REDIS_URL", &url).run().await;
 }
 
 /// A connection on which words are said as they are.
-struct Raw(TcpStream);
+struct RawRedis(TcpStream);
 
-impl Raw {
-    async fn to(address: &str) -> Raw {
-        Raw(TcpStream::connect(address).await.expect("the port is open"))
+impl RawRedis {
+    async fn connect(address: &str) -> RawRedis {
+        RawRedis(TcpStream::connect(address).await.expect("the port is open"))
     }
 
-    async fn says(&mut self, line: &str) -> String {
+    async fn round_trip(&mut self, line: &str) -> String {
         self.0.write_all(line.as_bytes()).await.expect("it is read");
-        let mut answer = vec![0; 1000];
-        let len = timeout(PATIENCE, self.0.read(&mut answer)).await;
+        let mut reply = vec![0; 1000];
+        let len = timeout(DEFAULT_TIMEOUT, self.0.read(&mut reply)).await;
         let len = len.expect("there is an answer").expect("it can be read");
-        String::from_utf8_lossy(&answer[..len]).into_owned()
+        String::from_utf8_lossy(&reply[..len]).into_owned()
     }
 }
 
 #[tokio::test]
-async fn emitters_for_node_go_on_with_each_of_its_clients() {
+async fn javascript_emitters_work_with_each_redis_client() {
     let (node, address, mut ann) = node().await;
     // Some events are for everybody but him.
-    let mut bob = node.client_of("bob").await;
+    let mut bob = node.connect_new_session("bob").await;
     bob.subscribe("news", json!({})).await;
-    let bobs = json!({"users": ["bob"]});
-    node.post("rooms/quiet/join", bobs).await;
+    let selector = json!({"users": ["bob"]});
+    node.post("rooms/quiet/join", selector).await;
     for name in ["ioredis-5", "ioredis", "redis-4", "redis-5", "redis"] {
-        run(Script::node("redis/emitters.mjs").arg(name), &address).await;
+        run_emitter(Script::node("redis/emitters.mjs").arg(name), &address).await;
         let event = ann.expect("all").await;
-        let about = json!({"n": 1.5, "at": "1970-01-01T00:00:00.000Z"});
-        assert_eq!(event.args[..2], [json!(name), about], "{name}");
+        let expected = json!({"n": 1.5, "at": "1970-01-01T00:00:00.000Z"});
+        assert_eq!(event.args[..2], [json!(name), expected], "{name}");
         assert_eq!(event.attachments, [&[1, 2][..]]);
         ann.expect("room").await;
         assert_eq!(
@@ -79,13 +79,13 @@ async fn emitters_for_node_go_on_with_each_of_its_clients() {
             bob.expect("old").await;
         }
     }
-    ann.silent_for(Duration::from_millis(300)).await;
+    ann.assert_silent_for(Duration::from_millis(300)).await;
 }
 
 #[tokio::test]
-async fn emitters_for_python_go_on() {
+async fn python_emitters_work() {
     let (_node, address, mut ann) = node().await;
-    run(Script::python("redis/emitters.py"), &address).await;
+    run_emitter(Script::python("redis/emitters.py"), &address).await;
     assert_eq!(ann.expect("all").await.args[0], json!({"n": 1.5}));
     let event = ann.expect("room").await;
     assert_eq!(
@@ -94,34 +94,45 @@ async fn emitters_for_python_go_on() {
     );
     assert_eq!(ann.expect("old").await.args[0], "python");
     ann.expect("old to all").await;
-    ann.silent_for(Duration::from_millis(300)).await;
+    ann.assert_silent_for(Duration::from_millis(300)).await;
 }
 
 #[tokio::test]
-async fn whoever_wants_redis_is_told_what_this_is() {
+async fn bad_auth_and_unsupported_commands_get_clear_errors() {
     let (node, address, _ann) = node().await;
-    let mut raw = Raw::to(&address).await;
-    assert!(raw.says("PING\r\n").await.starts_with("-NOAUTH"));
+    let mut raw = RawRedis::connect(&address).await;
+    assert!(raw.round_trip("PING\r\n").await.starts_with("-NOAUTH"));
     let wrong = format!("AUTH tk_0123456789_{}\r\n", "x".repeat(32));
-    assert!(raw.says(&wrong).await.starts_with("-WRONGPASS"));
+    assert!(raw.round_trip(&wrong).await.starts_with("-WRONGPASS"));
     let (_, key, _) = node.command(&["key", "create", "reader", "--scope", "read"], "");
-    let key = key.split_whitespace().find(|word| word.starts_with("tk_"));
+    let key = key.split_whitespace().find(|arg| arg.starts_with("tk_"));
     let key = key.expect("the key is shown");
-    let told = raw.says(&format!("AUTH {key}\r\n")).await;
-    assert!(told.starts_with("-NOPERM"), "{told}");
-    assert_eq!(raw.says(&format!("AUTH {API_KEY}\r\n")).await, "+OK\r\n");
-    assert_eq!(raw.says("PING\r\n").await, "+PONG\r\n");
-    let told = raw.says("SUBSCRIBE socket.io\r\n").await;
-    assert!(told.contains("no server needs to subscribe"), "{told}");
-    assert!(raw.says("SET a b\r\n").await.contains("this is Tidings"));
-    let told = raw.says("PUBLISH socketio \u{80}pickle\r\n").await;
-    assert!(told.starts_with("-ERR"), "{told}");
-    assert!(raw.says("*x\r\n").await.starts_with("-ERR Protocol error"));
-    assert_eq!(raw.says("").await, "", "it is closed");
+    let reply = raw.round_trip(&format!("AUTH {key}\r\n")).await;
+    assert!(reply.starts_with("-NOPERM"), "{reply}");
+    assert_eq!(
+        raw.round_trip(&format!("AUTH {API_KEY}\r\n")).await,
+        "+OK\r\n"
+    );
+    assert_eq!(raw.round_trip("PING\r\n").await, "+PONG\r\n");
+    let reply = raw.round_trip("SUBSCRIBE socket.io\r\n").await;
+    assert!(reply.contains("no server needs to subscribe"), "{reply}");
+    assert!(
+        raw.round_trip("SET a b\r\n")
+            .await
+            .contains("this is Tidings")
+    );
+    let reply = raw.round_trip("PUBLISH socketio \u{80}pickle\r\n").await;
+    assert!(reply.starts_with("-ERR"), "{reply}");
+    assert!(
+        raw.round_trip("*x\r\n")
+            .await
+            .starts_with("-ERR Protocol error")
+    );
+    assert_eq!(raw.round_trip("").await, "", "it is closed");
 }
 
 #[tokio::test]
-async fn a_flood_and_garbage_slow_nobody() {
+async fn flood_and_garbage_do_not_slow_other_clients() {
     let (node, address, mut ann) = node().await;
     let greeting = format!("AUTH {API_KEY}\r\n");
     let lines = ["PING\r\n", "PUBLISH socket.io#/# x\r\n", "GET a\r\n"].concat();
@@ -134,10 +145,10 @@ async fn a_flood_and_garbage_slow_nobody() {
                 .await
                 .expect("the port is open");
             let (mut read, mut write) = stream.into_split();
-            let answers = tokio::spawn(async move {
-                let mut answers = Vec::new();
-                let _ = read.read_to_end(&mut answers).await;
-                answers
+            let replies = tokio::spawn(async move {
+                let mut replies = Vec::new();
+                let _ = read.read_to_end(&mut replies).await;
+                replies
             });
             let garbage = [255u8, 0, number, b'*', b'9', b'\n'].repeat(20_000);
             match number % 5 {
@@ -145,36 +156,36 @@ async fn a_flood_and_garbage_slow_nobody() {
                 _ => write.write_all(flood.as_bytes()).await.expect("it is read"),
             }
             drop(write);
-            let answers = answers.await.expect("it does not panic");
-            let lines = answers.split(|byte| *byte == b'\n').count() - 1;
+            let replies = replies.await.expect("it does not panic");
+            let lines = replies.split(|byte| *byte == b'\n').count() - 1;
             assert!(number % 5 == 0 || lines == 15_001, "{lines}");
         }));
     }
-    let begun = Instant::now();
+    let start = Instant::now();
     let mut slowest = Duration::ZERO;
     while floods.iter().any(|flood| !flood.is_finished()) {
-        let asked = Instant::now();
+        let sent_at = Instant::now();
         ann.subscribe("news", json!({})).await;
         node.emit(json!({"room": "news", "event": "tick"})).await;
         ann.expect("tick").await;
-        slowest = slowest.max(asked.elapsed());
+        slowest = slowest.max(sent_at.elapsed());
         tokio::time::sleep(Duration::from_millis(600)).await;
     }
     for flood in floods {
         flood.await.expect("each command was answered");
     }
     // On a busy machine both take longer.
-    let all = begun.elapsed();
+    let all = start.elapsed();
     let limit = Duration::from_secs(2).max(all / 5);
     assert!(slowest < limit, "{slowest:?} of {all:?}");
 }
 
 /// A command as clients write it.
-fn command(words: &[&[u8]]) -> Vec<u8> {
-    let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        bytes.extend(format!("${}\r\n", word.len()).bytes());
-        bytes.extend(*word);
+fn command(args: &[&[u8]]) -> Vec<u8> {
+    let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
+    for arg in args {
+        bytes.extend(format!("${}\r\n", arg.len()).bytes());
+        bytes.extend(*arg);
         bytes.extend(b"\r\n");
     }
     bytes
@@ -193,10 +204,13 @@ fn event(name: &str, arg: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn what_cannot_be_sent_is_answered_and_the_connection_goes_on() {
+async fn invalid_publish_gets_reply_and_keeps_connection() {
     let (node, address, mut ann) = node().await;
-    let mut raw = Raw::to(&address).await;
-    assert_eq!(raw.says(&format!("AUTH {API_KEY}\r\n")).await, "+OK\r\n");
+    let mut raw = RawRedis::connect(&address).await;
+    assert_eq!(
+        raw.round_trip(&format!("AUTH {API_KEY}\r\n")).await,
+        "+OK\r\n"
+    );
     let publish = |message: &[u8]| command(&[b"PUBLISH", b"socket.io#/#", message]);
     // A map that is the key of a map, and so on: as text it would have doubled 60 times.
     let deep = [[0x81].repeat(60), b"\xa1a".to_vec(), [1].repeat(60)].concat();
@@ -213,7 +227,7 @@ async fn what_cannot_be_sent_is_answered_and_the_connection_goes_on() {
         .into_iter()
         .chain([&b"key"[..]; 100])
         .collect();
-    for (bytes, answer) in [
+    for (bytes, expected) in [
         (publish(&event("deep", &deep)), ":0\r\n"),
         (publish(&event("long", &long)), ":0\r\n"),
         (cache, "-ERR the command 'SET' with 3 words"),
@@ -221,8 +235,8 @@ async fn what_cannot_be_sent_is_answered_and_the_connection_goes_on() {
         (publish(&event("small", b"\x01")), ":1\r\n"),
     ] {
         raw.0.write_all(&bytes).await.expect("it is read");
-        let said = raw.says("").await;
-        assert!(said.starts_with(answer), "{said} instead of {answer}");
+        let reply = raw.round_trip("").await;
+        assert!(reply.starts_with(expected), "{reply} instead of {expected}");
     }
     assert_eq!(ann.expect("small").await.args[0], 1);
     let log = node.log();
@@ -230,7 +244,7 @@ async fn what_cannot_be_sent_is_answered_and_the_connection_goes_on() {
 }
 
 #[tokio::test]
-async fn who_says_nothing_keeps_nobody_out() {
+async fn silent_connections_do_not_block_new_ones() {
     // For this process and for the node.
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;
@@ -243,9 +257,12 @@ async fn who_says_nothing_keeps_nobody_out() {
         silent.push(tokio::spawn(socket.connect(address)));
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let begun = Instant::now();
-    let mut raw = Raw::to(&address).await;
-    assert_eq!(raw.says(&format!("AUTH {API_KEY}\r\n")).await, "+OK\r\n");
+    let start = Instant::now();
+    let mut raw = RawRedis::connect(&address).await;
+    assert_eq!(
+        raw.round_trip(&format!("AUTH {API_KEY}\r\n")).await,
+        "+OK\r\n"
+    );
     // They would have been heard for 10 s.
-    assert_within(Duration::from_secs(6), begun);
+    assert_within(Duration::from_secs(6), start);
 }

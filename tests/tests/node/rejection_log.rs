@@ -4,11 +4,11 @@
 use serde_json::json;
 use tidings_tests::{EngineWs, Node, RawHttp, RunningNode};
 
-const POLL: &str = "/socket.io/?EIO=4&transport=polling";
+const POLLING_PATH: &str = "/socket.io/?EIO=4&transport=polling";
 
-async fn open(node: &RunningNode, target: &str, headers: &[(&str, &str)]) -> u16 {
-    let answer = RawHttp::once(node.public(), "GET", target, headers, b"").await;
-    answer.status
+async fn request_status(node: &RunningNode, target: &str, headers: &[(&str, &str)]) -> u16 {
+    let response = RawHttp::once(node.public(), "GET", target, headers, b"").await;
+    response.status
 }
 
 /// The one line about a setting.
@@ -21,26 +21,29 @@ fn line(node: &RunningNode, setting: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_page_is_refused_with_its_origin_and_a_flood_in_one_line() {
+async fn rejected_origins_are_logged_once() {
     let node = Node::new().start().await;
     for n in 0..200 {
         let origin = format!("https://evil{n}.example");
         let headers = [("Origin", &*origin), ("Cookie", "connect.sid=s%3Asecret")];
-        let target = format!("{POLL}&token=secret");
-        assert_eq!(open(&node, &target, &headers).await, 403);
+        let target = format!("{POLLING_PATH}&token=secret");
+        assert_eq!(request_status(&node, &target, &headers).await, 403);
     }
-    let said = line(&node, "http.origins");
-    assert!(said.contains("https://evil0.example"), "{said}");
-    assert!(said.contains("127.0.0.1"), "{said}");
+    let logged = line(&node, "http.origins");
+    assert!(logged.contains("https://evil0.example"), "{logged}");
+    assert!(logged.contains("127.0.0.1"), "{logged}");
     // The scheme alone differs: no list would help.
     let own = format!("https://{}", node.public());
-    assert_eq!(open(&node, POLL, &[("Origin", &own)]).await, 403);
+    assert_eq!(
+        request_status(&node, POLLING_PATH, &[("Origin", &own)]).await,
+        403
+    );
     assert!(line(&node, "http.trusted_proxies").contains(&own));
     assert!(!node.log().contains("secret"), "{}", node.log());
 }
 
 #[tokio::test]
-async fn limits_and_mistakes_are_named() {
+async fn rate_limit_and_handshake_rejections_name_their_setting() {
     let node = Node::new()
         .config("limits.connections_per_minute_per_ip", 2)
         .config("http.trusted_proxies", json!(["127.0.0.1"]))
@@ -49,7 +52,7 @@ async fn limits_and_mistakes_are_named() {
         .await;
     let from = |ip| [("X-Forwarded-For", ip)];
     for _ in 0..5 {
-        open(&node, POLL, &from("203.0.113.7")).await;
+        request_status(&node, POLLING_PATH, &from("203.0.113.7")).await;
     }
     let limit = "limits.connections_per_minute_per_ip";
     assert!(line(&node, limit).contains("203.0.113.7"));
@@ -74,18 +77,22 @@ async fn limits_and_mistakes_are_named() {
             "203",
         ),
     ] {
-        assert_eq!(open(&node, target, &client).await, status, "{target}");
-        let said = line(&node, setting);
+        assert_eq!(
+            request_status(&node, target, &client).await,
+            status,
+            "{target}"
+        );
+        let logged = line(&node, setting);
         assert!(
-            said.contains(example) && said.contains("203.0.113.8"),
-            "{said}"
+            logged.contains(example) && logged.contains("203.0.113.8"),
+            "{logged}"
         );
     }
     assert!(!node.log().contains("secret"), "{}", node.log());
 }
 
 #[tokio::test]
-async fn namespaces_and_messages_are_named() {
+async fn namespace_and_payload_rejections_name_their_setting() {
     let node = Node::new()
         .config("auth.mode", "none")
         .config("limits.payload", 1000)
@@ -93,27 +100,27 @@ async fn namespaces_and_messages_are_named() {
         .await;
     let (mut client, _) = EngineWs::open(node.public(), "/socket.io/").await;
     client.send("40/chat,").await;
-    assert!(client.text_past_pings().await.starts_with("44/chat,"));
+    assert!(client.text_skipping_pings().await.starts_with("44/chat,"));
     assert!(line(&node, "[[namespaces]]").contains("/chat from 127.0.0.1"));
     client.send("x".repeat(2000)).await;
-    client.closed().await;
+    client.wait_for_close().await;
     assert!(line(&node, "limits.payload").contains("127.0.0.1"));
 }
 
 #[tokio::test]
-async fn a_client_without_a_session_is_named_with_its_code() {
+async fn invalid_session_is_logged_with_error_code() {
     let node = Node::new().start().await;
     let unknown = json!({"sessionID": "secretsecretsecret", "userId": "alice"});
     let (mut ws, _) = EngineWs::open(node.public(), "/socket.io/").await;
     ws.send(format!("40{unknown}")).await;
     assert!(ws.text().await.starts_with("44"));
-    let said = line(&node, "auth.mode");
+    let logged = line(&node, "auth.mode");
     assert!(
-        said.contains("invalid_session: there is no such session"),
-        "{said}"
+        logged.contains("invalid_session: there is no such session"),
+        "{logged}"
     );
     assert!(
-        said.contains("from 127.0.0.1") && !node.log().contains("secretsecret"),
-        "{said}"
+        logged.contains("from 127.0.0.1") && !node.log().contains("secretsecret"),
+        "{logged}"
     );
 }

@@ -5,25 +5,25 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::{Value, json};
-use tidings_tests::Recovery;
+use tidings_tests::RecoveryToken;
 use tidings_tests::raw_http::Response;
 use tidings_tests::trader::Trader;
 use tidings_tests::{Node, RawHttp, RunningNode, port};
 
 /// The data was written with a window as long, or its history would have ended.
-const WINDOW: &str = "87600h";
+const RECOVERY_WINDOW: &str = "87600h";
 
 /// The folders, by the format of their stores.
 const FORMATS: [&str; 3] = ["0.1.0", "0.1.0-format2", "0.1.0-d454573"];
 
-fn released(format: &str, file: &str) -> PathBuf {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/released");
-    PathBuf::from(folder).join(format).join(file)
+fn fixture_path(format: &str, file: &str) -> PathBuf {
+    let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/released");
+    PathBuf::from(dir).join(format).join(file)
 }
 
 /// What its data holds.
-fn holds(format: &str) -> Value {
-    let text = std::fs::read_to_string(released(format, "holds.json")).expect("it is there");
+fn expected_contents(format: &str) -> Value {
+    let text = std::fs::read_to_string(fixture_path(format, "holds.json")).expect("it is there");
     serde_json::from_str(&text).expect("it is JSON")
 }
 
@@ -34,9 +34,9 @@ async fn post(address: &str, path: &str, headers: &[(&str, &str)], body: &Value)
 }
 
 /// Whoever could come in comes in, and every key opens what it opened.
-async fn lets_everybody_in(node: &RunningNode, held: &Value) {
+async fn assert_credentials_work(node: &RunningNode, expected: &Value) {
     let login = |who: &Value| json!({"username": who["name"], "password": who["password"]});
-    let user = post(node.public(), "/auth/login", &[], &login(&held["user"])).await;
+    let user = post(node.public(), "/auth/login", &[], &login(&expected["user"])).await;
     assert_eq!(user.status, 200);
     let origin = node.private_url();
     let from = [("Origin", origin.as_str())];
@@ -44,16 +44,19 @@ async fn lets_everybody_in(node: &RunningNode, held: &Value) {
         node.private(),
         "/admin/login",
         &from,
-        &login(&held["admin"]),
+        &login(&expected["admin"]),
     )
     .await;
     assert_eq!(admin.status, 200);
-    let key = format!("Bearer {}", held["key"]["secret"].as_str().expect("a key"));
+    let key = format!(
+        "Bearer {}",
+        expected["key"]["secret"].as_str().expect("a key")
+    );
     let key = [("Authorization", key.as_str())];
     let event = json!({"room": "nobody", "event": "e"});
     let emit = post(node.private(), "/api/v1/emit", &key, &event).await;
     assert_eq!(emit.status, 202);
-    for session in held["sessions"].as_array().expect("a list") {
+    for session in expected["sessions"].as_array().expect("a list") {
         let client = node.client().auth(session.clone()).connect().await;
         client.expect("the session counts").disconnect().await;
         let id = session["sessionID"].as_str().expect("a text");
@@ -63,59 +66,59 @@ async fn lets_everybody_in(node: &RunningNode, held: &Value) {
 }
 
 #[tokio::test]
-async fn a_data_folder_opens_whole_and_stays_so() {
+async fn released_data_dirs_open_intact() {
     for format in FORMATS {
-        opens_whole(format).await;
+        assert_data_dir_opens(format).await;
     }
 }
 
-async fn opens_whole(format: &str) {
-    let held = holds(format);
-    let node = Node::new().config("recovery.window", WINDOW);
+async fn assert_data_dir_opens(format: &str) {
+    let expected = expected_contents(format);
+    let node = Node::new().config("recovery.window", RECOVERY_WINDOW);
     std::fs::create_dir_all(node.data_dir()).expect("the folder can be made");
     let mut tar = Command::new("tar");
     tar.arg("-xzf")
-        .arg(released(format, "store.tar.gz"))
+        .arg(fixture_path(format, "store.tar.gz"))
         .arg("-C")
         .arg(node.data_dir());
     assert!(tar.status().expect("tar runs").success());
     let mut node = node.start().await;
     // The second time it is of today's format.
     for _ in 0..2 {
-        lets_everybody_in(&node, &held).await;
-        let known = &held["recovery"];
-        let text = |name: &str| known[name].as_str().expect("a text").to_owned();
-        let recovery = Recovery {
+        assert_credentials_work(&node, &expected).await;
+        let expected_recovery = &expected["recovery"];
+        let text = |name: &str| expected_recovery[name].as_str().expect("a text").to_owned();
+        let recovery = RecoveryToken {
             pid: text("pid"),
             offset: Some(text("offset")),
         };
-        let alice = held["sessions"][0].clone();
+        let alice = expected["sessions"][0].clone();
         let client = node.client().auth(alice).recover(&recovery);
         let mut client = client.connect().await.expect("the session counts");
         assert!(client.recovered());
-        for number in known["sees"].as_array().expect("a list") {
+        for number in expected_recovery["sees"].as_array().expect("a list") {
             let event = client.next_event().await;
             assert_eq!(event.args[0]["i"], *number, "{event:?}");
         }
-        client.cut();
+        client.drop_connection();
         node.restart().await;
     }
 }
 
 #[tokio::test]
-async fn a_backup_is_restored() {
+async fn released_backups_can_be_restored() {
     for format in FORMATS {
-        let backup = released(format, "node.backup");
+        let backup = fixture_path(format, "node.backup");
         let node = Node::new();
         let restore = ["restore", backup.to_str().expect("a text")];
-        node.does(&restore, "");
-        lets_everybody_in(&node.start().await, &holds(format)).await;
+        node.run_ok(&restore, "");
+        assert_credentials_work(&node.start().await, &expected_contents(format)).await;
     }
 }
 
 /// The broker is out of reach, so all that is shown comes from the folder.
 #[tokio::test]
-async fn a_folder_of_the_trader_opens_whole_and_stays_so() {
+async fn released_trader_data_dirs_open_intact() {
     let node = Node::new().start().await;
     for format in &FORMATS[1..] {
         let url = format!("http://{}", port::address());
@@ -123,7 +126,7 @@ async fn a_folder_of_the_trader_opens_whole_and_stays_so() {
         let mut trader = Trader::with_account(port::address(), &node, &account).await;
         trader.kill();
         let mut tar = Command::new("tar");
-        tar.arg("-xzf").arg(released(format, "trader.tar.gz"));
+        tar.arg("-xzf").arg(fixture_path(format, "trader.tar.gz"));
         assert!(
             tar.arg("-C")
                 .arg(trader.data_dir())
@@ -131,18 +134,18 @@ async fn a_folder_of_the_trader_opens_whole_and_stays_so() {
                 .expect("tar runs")
                 .success()
         );
-        let text = std::fs::read_to_string(released(format, "trader-orders.json"));
-        let held: Vec<Value> = serde_json::from_str(&text.expect("it is there")).expect("JSON");
-        let filled: f64 = held.iter().filter_map(|it| it["filled"].as_f64()).sum();
+        let text = std::fs::read_to_string(fixture_path(format, "trader-orders.json"));
+        let expected: Vec<Value> = serde_json::from_str(&text.expect("it is there")).expect("JSON");
+        let filled: f64 = expected.iter().filter_map(|it| it["filled"].as_f64()).sum();
         for _ in 0..2 {
-            trader.start_through(&[]).await;
+            trader.start_with_wrapper(&[]).await;
             let orders = trader.get("accounts/ann/orders").await;
-            assert_eq!(orders.as_array().map(Vec::len), Some(held.len()));
-            for order in &held {
+            assert_eq!(orders.as_array().map(Vec::len), Some(expected.len()));
+            for order in &expected {
                 let id = order["id"].as_str().expect("an id");
-                let shown = trader.get(&format!("orders/{id}")).await;
+                let actual = trader.get(&format!("orders/{id}")).await;
                 for (field, value) in order.as_object().expect("an order") {
-                    assert_eq!(&shown[field], value, "{field} of {id} in {format}");
+                    assert_eq!(&actual[field], value, "{field} of {id} in {format}");
                 }
             }
             let statement = trader.get("accounts/ann/trades").await;

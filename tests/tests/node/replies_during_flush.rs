@@ -6,101 +6,109 @@ use futures_util::{StreamExt, stream};
 use serde_json::json;
 use tidings_tests::{EngineWs, Node, RunningNode};
 
-const LIVE: &str = "[channels.news]\nrooms = [\"news\"]\n";
+const LIVE_CHANNELS: &str = "[channels.news]\nrooms = [\"news\"]\n";
 
 /// So many that writing to all of them takes much longer than an answer.
 const CLIENTS: usize = 3000;
 
 /// So many of them come at a time: all at once would be another test.
-const AT_ONCE: usize = 200;
+const CONNECT_CONCURRENCY: usize = 200;
 
 /// One in so many is looked at while the shard writes.
-const WATCHED: usize = 100;
+const SAMPLE_INTERVAL: usize = 100;
 
 /// A flush may be over before its beginning was noticed, as tests share the machine. An answer that
 /// waits for its end comes too late each time.
-const TRIES: usize = 20;
+const MAX_ATTEMPTS: usize = 20;
 
 /// Clients that a broadcast takes long to reach.
-struct Crowd {
+struct BroadcastFixture {
     node: RunningNode,
     clients: Vec<EngineWs>,
     /// Second handles to the streams of some, which show what has arrived unread.
-    watched: Vec<TcpStream>,
+    sampled_streams: Vec<TcpStream>,
 }
 
 #[derive(Clone, Copy)]
-enum Question {
+enum Probe {
     /// An event that asks for an acknowledgement.
     Event,
     /// A WebSocket ping.
     Ping,
 }
 
-impl Question {
+impl Probe {
     /// Asks, and waits for the answer; what comes before it is dropped.
-    async fn ask(self, client: &mut EngineWs) {
+    async fn round_trip(self, client: &mut EngineWs) {
         match self {
-            Question::Event => {
+            Probe::Event => {
                 client.send("420[\"subscribe:news\"]").await;
                 while !client.text().await.starts_with("430[{\"ok\":true") {}
             }
-            Question::Ping => client.ping().await,
+            Probe::Ping => client.ping().await,
         }
     }
 }
 
-impl Crowd {
-    async fn gather() -> Crowd {
+impl BroadcastFixture {
+    async fn start() -> BroadcastFixture {
         let node = Node::new()
-            .tables(LIVE)
+            .tables(LIVE_CHANNELS)
             .config("auth.mode", "none")
             .config("node.shards", 1)
             .config("engine.ping_interval", "5m")
             .config("limits.events_per_minute_per_user", 0)
             .start()
             .await;
-        let coming = stream::iter(0..CLIENTS).map(|_| connected(&node));
-        let coming: Vec<_> = coming.buffered(AT_ONCE).collect().await;
-        let (mut clients, mut watched) = (Vec::new(), Vec::new());
-        for (nth, (client, _, stream)) in coming.into_iter().enumerate() {
+        let connections = stream::iter(0..CLIENTS).map(|_| connect_client(&node));
+        let connections: Vec<_> = connections.buffered(CONNECT_CONCURRENCY).collect().await;
+        let (mut clients, mut sampled_streams) = (Vec::new(), Vec::new());
+        for (nth, (client, _, stream)) in connections.into_iter().enumerate() {
             clients.push(client);
-            if nth % WATCHED == 0 {
-                watched.push(stream);
+            if nth % SAMPLE_INTERVAL == 0 {
+                sampled_streams.push(stream);
             }
         }
-        Crowd {
+        BroadcastFixture {
             node,
             clients,
-            watched,
+            sampled_streams,
         }
     }
 
     /// Asks during a broadcast; tells whether the answer came before all had the event.
-    async fn answers_amid_a_broadcast(
+    async fn replies_during_broadcast(
         &mut self,
-        question: Question,
-        asker: &mut EngineWs,
+        probe: Probe,
+        requester: &mut EngineWs,
         except: &[&str],
     ) -> bool {
         let emit = json!({"broadcast": true, "except": except, "event": "e"});
-        let asking = async {
-            while !self.watched.iter().any(has_something) {
+        let probing = async {
+            while !self.sampled_streams.iter().any(has_unread_bytes) {
                 tokio::task::yield_now().await;
             }
-            question.ask(asker).await;
-            !self.watched.iter().all(has_something)
+            probe.round_trip(requester).await;
+            !self.sampled_streams.iter().all(has_unread_bytes)
         };
-        let (_, amid) = tokio::join!(self.node.emit(emit), asking);
+        let (_, replied_early) = tokio::join!(self.node.emit(emit), probing);
         for client in &mut self.clients {
             assert_eq!(client.text().await, "42[\"e\"]");
         }
-        amid
+        replied_early
     }
 
-    async fn answers(&mut self, question: Question, asker: &mut EngineWs, except: &[&str]) -> bool {
-        for _ in 0..TRIES {
-            if self.answers_amid_a_broadcast(question, asker, except).await {
+    async fn replies_during_any_broadcast(
+        &mut self,
+        probe: Probe,
+        requester: &mut EngineWs,
+        except: &[&str],
+    ) -> bool {
+        for _ in 0..MAX_ATTEMPTS {
+            if self
+                .replies_during_broadcast(probe, requester, except)
+                .await
+            {
                 return true;
             }
         }
@@ -109,45 +117,54 @@ impl Crowd {
 }
 
 /// A client that has joined, its socket's id, and another handle to its stream.
-async fn connected(node: &RunningNode) -> (EngineWs, String, TcpStream) {
+async fn connect_client(node: &RunningNode) -> (EngineWs, String, TcpStream) {
     let stream = tokio::net::TcpStream::connect(node.public()).await;
     let stream = stream.and_then(tokio::net::TcpStream::into_std);
     let stream = stream.expect("it listens");
     let handle = stream.try_clone().expect("there are files to spare");
     let stream = tokio::net::TcpStream::from_std(stream).expect("it does not block");
     let query = "EIO=4&transport=websocket";
-    let client = EngineWs::over(Box::new(stream), node.public(), "/socket.io/", query, &[]).await;
+    let client =
+        EngineWs::from_stream(Box::new(stream), node.public(), "/socket.io/", query, &[]).await;
     let mut client = client.expect("a node without limits lets it in");
     client.handshake().await;
     client.send("40").await;
-    let answer = client.text().await;
-    let id = answer
+    let reply = client.text().await;
+    let id = reply
         .strip_prefix("40{\"sid\":\"")
         .and_then(|rest| rest.strip_suffix("\"}"))
-        .unwrap_or_else(|| panic!("an answer without more than an id was due, came {answer}"));
+        .unwrap_or_else(|| panic!("an answer without more than an id was due, came {reply}"));
     (client, id.to_owned(), handle)
 }
 
 /// Whether bytes have arrived that nobody has read.
-fn has_something(stream: &TcpStream) -> bool {
+fn has_unread_bytes(stream: &TcpStream) -> bool {
     matches!(stream.peek(&mut [0]), Ok(1..))
 }
 
 #[tokio::test]
-async fn come_amid_a_flush_to_others() {
-    let mut crowd = Crowd::gather().await;
-    let (mut asker, id, _) = connected(&crowd.node).await;
-    for question in [Question::Event, Question::Ping] {
-        assert!(crowd.answers(question, &mut asker, &[&id]).await);
+async fn reply_is_sent_during_broadcast_to_other_clients() {
+    let mut fixture = BroadcastFixture::start().await;
+    let (mut requester, id, _) = connect_client(&fixture.node).await;
+    for probe in [Probe::Event, Probe::Ping] {
+        assert!(
+            fixture
+                .replies_during_any_broadcast(probe, &mut requester, &[&id])
+                .await
+        );
     }
 }
 
 /// It does not wait for its turn, which is the last one.
 #[tokio::test]
-async fn come_amid_a_flush_to_all() {
-    let mut crowd = Crowd::gather().await;
-    let (mut asker, ..) = connected(&crowd.node).await;
-    for question in [Question::Event, Question::Ping] {
-        assert!(crowd.answers(question, &mut asker, &[]).await);
+async fn reply_is_sent_during_broadcast_to_all_clients() {
+    let mut fixture = BroadcastFixture::start().await;
+    let (mut requester, ..) = connect_client(&fixture.node).await;
+    for probe in [Probe::Event, Probe::Ping] {
+        assert!(
+            fixture
+                .replies_during_any_broadcast(probe, &mut requester, &[])
+                .await
+        );
     }
 }

@@ -3,35 +3,37 @@
 use serde_json::{Value, json};
 use tidings_tests::{Node, RunningNode, Script};
 
-async fn eventually_there(node: &RunningNode, user: &str) {
+async fn wait_until_connected(node: &RunningNode, user: &str) {
     tidings_tests::eventually("the client is there", async || {
-        let shown = node.get(&format!("/api/v1/users/{user}")).await;
-        shown["count"] == 1
+        let details = node.get(&format!("/api/v1/users/{user}")).await;
+        details["count"] == 1
     })
     .await;
 }
 
 #[tokio::test]
-async fn leaves_users_sessions_and_keys_as_they_were() {
+async fn sessions_and_keys_survive_restart() {
     let mut node = Node::new().start().await;
     let session = node.session("alice").await;
     let create = ["key", "create", "shop", "--scope", "emit", "--json"];
-    let out = node.does(&create, "");
+    let out = node.run_ok(&create, "");
     let created: Value = serde_json::from_str(&out).expect("JSON was asked for");
     let key = created["key"]
         .as_str()
         .expect("the key is printed")
         .to_owned();
     node.restart().await;
-    let mut alice = node.connected(&session).await;
+    let mut alice = node.connect(&session).await;
     let body = json!({"user": "alice", "event": "e", "args": [1]}).to_string();
-    let answer = node.with_key(&key, "POST", "/api/v1/emit", &body).await;
-    assert_eq!(answer.status, 202, "{}", answer.text());
+    let response = node
+        .request_with_key(&key, "POST", "/api/v1/emit", &body)
+        .await;
+    assert_eq!(response.status, 202, "{}", response.text());
     alice.expect("e").await;
 }
 
 #[tokio::test]
-async fn brings_javascript_clients_back() {
+async fn javascript_clients_reconnect_after_restart() {
     let mut node = Node::new().start().await;
     for transports in ["websocket", "polling", "polling,websocket"] {
         // The one before may not be counted out yet.
@@ -39,12 +41,12 @@ async fn brings_javascript_clients_back() {
         let session = node.session(&user).await;
         let script = Script::node("return.mjs").arg(node.public_url());
         let script = script
-            .knows(&node, &session)
+            .with_session(&node, &session)
             .args(["--transports", transports]);
         let script = tokio::spawn(script.run());
-        eventually_there(&node, &user).await;
+        wait_until_connected(&node, &user).await;
         node.restart().await;
-        eventually_there(&node, &user).await;
+        wait_until_connected(&node, &user).await;
         node.emit(json!({"user": user, "event": "welcome-back", "data": 1}))
             .await;
         script.await.expect("the client came back");
@@ -52,19 +54,19 @@ async fn brings_javascript_clients_back() {
 }
 
 #[tokio::test]
-async fn brings_python_clients_back() {
+async fn python_clients_reconnect_after_restart() {
     let mut node = Node::new().start().await;
     for client in ["asyncio", "threads"] {
         let user = format!("user-of-{client}");
         let session = node.session(&user).await;
         let script = Script::python("session.py").arg(node.public_url());
         let script = script
-            .knows(&node, &session)
+            .with_session(&node, &session)
             .args(["--client", client, "--restart"]);
         let script = tokio::spawn(script.run());
-        eventually_there(&node, &user).await;
+        wait_until_connected(&node, &user).await;
         node.restart().await;
-        eventually_there(&node, &user).await;
+        wait_until_connected(&node, &user).await;
         node.emit(json!({"user": user, "event": "welcome-back", "data": 1}))
             .await;
         script.await.expect("the client came back");

@@ -11,12 +11,9 @@ fn check(node: &Node) -> (bool, String) {
     (status.success(), out + &err)
 }
 
-fn openssl(folder: &Path, arguments: &str) {
+fn openssl(dir: &Path, arguments: &str) {
     let mut command = Command::new("openssl");
-    let output = command
-        .args(arguments.split(' '))
-        .current_dir(folder)
-        .output();
+    let output = command.args(arguments.split(' ')).current_dir(dir).output();
     assert!(
         output.expect("openssl runs").status.success(),
         "{arguments}"
@@ -24,8 +21,8 @@ fn openssl(folder: &Path, arguments: &str) {
 }
 
 #[test]
-fn certificates_and_keys_are_used_or_their_fault_is_named() {
-    let folder = tempfile::tempdir().expect("a folder");
+fn certificates_and_keys_load_or_fail_with_cause() {
+    let dir = tempfile::tempdir().expect("a folder");
     for arguments in [
         "req -x509 -nodes -subj /CN=localhost -newkey rsa:2048 -keyout key -out cert",
         "req -x509 -nodes -subj /CN=localhost -newkey rsa:1024 -keyout small-key -out small-cert",
@@ -35,9 +32,9 @@ fn certificates_and_keys_are_used_or_their_fault_is_named() {
         "rsa -in key -traditional -out pkcs1",
         "x509 -in cert -outform der -out der",
     ] {
-        openssl(folder.path(), arguments);
+        openssl(dir.path(), arguments);
     }
-    let path = |name: &str| folder.path().join(name).display().to_string();
+    let path = |name: &str| dir.path().join(name).display().to_string();
     let [cert, key] = ["cert", "key"].map(|name| fs::read_to_string(path(name)).expect("PEM"));
     for (name, text) in [
         ("marked-cert", format!("\u{feff}{cert}")),
@@ -64,12 +61,12 @@ fn certificates_and_keys_are_used_or_their_fault_is_named() {
         ("cert", "damaged", Some("damaged")),
     ] {
         let node = Node::new().config("tls.cert", path(cert_file));
-        let (is_good, said) = check(&node.config("tls.key", path(key_file)));
-        assert_eq!(is_good, cause.is_none(), "{key_file}: {said}");
-        assert!(said.contains(cause.unwrap_or_default()), "{said}");
+        let (succeeded, output) = check(&node.config("tls.key", path(key_file)));
+        assert_eq!(succeeded, cause.is_none(), "{key_file}: {output}");
+        assert!(output.contains(cause.unwrap_or_default()), "{output}");
         assert!(
-            !said.contains("MII") && !said.contains("77, 73, 73"),
-            "{said}"
+            !output.contains("MII") && !output.contains("77, 73, 73"),
+            "{output}"
         );
     }
     for (option, file, cause) in [
@@ -77,24 +74,27 @@ fn certificates_and_keys_are_used_or_their_fault_is_named() {
         ("tlsCertificateKeyFile", "cert", "no usable private key"),
     ] {
         let uri = format!("mongodb://127.0.0.1:1/app?{option}={}", path(file));
-        let said = check(&Node::new().config("mongodb.uri", uri)).1;
-        assert!(said.contains(option) && said.contains(cause), "{said}");
+        let output = check(&Node::new().config("mongodb.uri", uri)).1;
+        assert!(
+            output.contains(option) && output.contains(cause),
+            "{output}"
+        );
     }
 }
 
 #[test]
 fn no_malformed_secret_is_printed() {
-    const PART: &str = "Zq7Zq7";
-    let long = PART.repeat(8);
+    const SECRET_FRAGMENT: &str = "Zq7Zq7";
+    let long = SECRET_FRAGMENT.repeat(8);
     let values = [
-        PART.to_owned(),
+        SECRET_FRAGMENT.to_owned(),
         format!("'{long}'"),
         format!("{long}\n{long}"),
         format!("-----BEGIN PRIVATE KEY-----{long}"),
-        format!("mongodb://user:{long}?{PART}=1@db/app"),
+        format!("mongodb://user:{long}?{SECRET_FRAGMENT}=1@db/app"),
         format!("mongodb://db/app?tlsCertificateKeyFilePassword={long}"),
     ];
-    let bytes = format!("{:?}", PART.as_bytes());
+    let bytes = format!("{:?}", SECRET_FRAGMENT.as_bytes());
     for key in [
         "acme.eab_hmac_key",
         "admin_ui.password_hash",
@@ -114,10 +114,11 @@ fn no_malformed_secret_is_printed() {
             let in_file = is_file.then(|| Node::new().config(key, file));
             let in_settings = Node::new().config(key, value.as_str());
             for node in in_file.iter().chain([&in_settings]) {
-                let said = check(node).1;
+                let output = check(node).1;
                 assert!(
-                    !said.contains(PART) && !said.contains(bytes.trim_matches(['[', ']'])),
-                    "{key}: {said}"
+                    !output.contains(SECRET_FRAGMENT)
+                        && !output.contains(bytes.trim_matches(['[', ']'])),
+                    "{key}: {output}"
                 );
             }
         }

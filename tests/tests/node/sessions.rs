@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tidings_tests::sio::End;
+use tidings_tests::sio::SocketEnd;
 use tidings_tests::{Node, RawHttp, RunningNode, SioClient, eventually};
 
 const PASSWORD: &str = "correct horse battery";
 
-fn code(error: &Value) -> &str {
+fn error_code(error: &Value) -> &str {
     error["data"]["code"]
         .as_str()
         .unwrap_or_else(|| panic!("no data.code in {error}"))
@@ -22,43 +22,43 @@ async fn cookie(node: &RunningNode, user: &str) -> String {
 }
 
 /// A client that has the cookie alone.
-async fn with_cookie(node: &RunningNode, cookie: &str) -> SioClient {
+async fn connect_with_cookie(node: &RunningNode, cookie: &str) -> SioClient {
     let connector = node.client().header("Cookie", cookie);
     connector.connect().await.expect("the cookie is enough")
 }
 
 fn add_user(node: &RunningNode, user: &str) {
-    node.does(&["user", "add", user, "--password-stdin"], PASSWORD);
+    node.run_ok(&["user", "add", user, "--password-stdin"], PASSWORD);
 }
 
 #[tokio::test]
-async fn a_valid_session_connects_and_is_reached_as_its_user() {
+async fn valid_session_connects_and_receives_user_events() {
     let node = Node::new().start().await;
     let alice = node.session("alice").await;
-    let mut client = node.connected(&alice).await;
+    let mut client = node.connect(&alice).await;
     node.emit(json!({"user": "alice", "event": "hello", "data": {"n": 1}}))
         .await;
     assert_eq!(client.expect("hello").await.args[0], json!({"n": 1}));
 }
 
 #[tokio::test]
-async fn no_credentials_are_refused_for_good() {
+async fn missing_credentials_are_rejected() {
     let node = Node::new().start().await;
     for auth in [json!(null), json!({}), json!({"userId": "alice"})] {
         let error = node.client().auth(auth.clone()).connect_error().await;
-        assert_eq!(code(&error), "missing_credentials", "{auth}");
+        assert_eq!(error_code(&error), "missing_credentials", "{auth}");
         assert!(error["message"].is_string());
     }
 }
 
 #[tokio::test]
-async fn a_session_that_nobody_made_is_refused_for_good() {
+async fn unknown_session_is_rejected() {
     let node = Node::new().start().await;
     for id in ["nobodys", "", "../../etc/passwd", "é\u{0}"] {
         let auth = json!({"sessionID": id, "userId": "alice"});
         let error = node.client().auth(auth).connect_error().await;
         let expected = ["invalid_session", "missing_credentials"];
-        assert!(expected.contains(&code(&error)), "{id:?}: {error}");
+        assert!(expected.contains(&error_code(&error)), "{id:?}: {error}");
     }
     for auth in [
         json!({"sessionID": 1, "userId": "a"}),
@@ -66,48 +66,48 @@ async fn a_session_that_nobody_made_is_refused_for_good() {
     ] {
         let error = node.client().auth(auth).connect_error().await;
         let expected = ["invalid_session", "missing_credentials"];
-        assert!(expected.contains(&code(&error)), "{error}");
+        assert!(expected.contains(&error_code(&error)), "{error}");
     }
 }
 
 #[tokio::test]
-async fn a_session_of_another_user_is_refused_for_good() {
+async fn session_of_another_user_is_rejected() {
     let node = Node::new().start().await;
     let alice = node.session("alice").await;
     let auth = json!({"sessionID": alice.session_id, "userId": "mallory"});
     assert_eq!(
-        code(&node.client().auth(auth).connect_error().await),
+        error_code(&node.client().auth(auth).connect_error().await),
         "user_mismatch"
     );
 }
 
 #[tokio::test]
-async fn a_session_that_ends_closes_its_sockets_and_is_refused_as_expired() {
+async fn expired_session_closes_sockets_and_is_rejected() {
     let node = Node::new().start().await;
     let alice = node
         .session_with(json!({"userId": "alice", "ttl": 2}))
         .await;
-    let mut client = node.connected(&alice).await;
-    assert_eq!(client.end().await, End::Disconnected);
+    let mut client = node.connect(&alice).await;
+    assert_eq!(client.wait_for_end().await, SocketEnd::Disconnected);
     let error = node.client().auth(alice.auth()).connect_error().await;
-    assert_eq!(code(&error), "expired_session");
+    assert_eq!(error_code(&error), "expired_session");
 }
 
 #[tokio::test]
-async fn a_session_outlives_a_restart_and_a_kill() {
+async fn session_survives_restart_and_crash() {
     let mut node = Node::new().start().await;
     let alice = node.session("alice").await;
     node.restart().await;
-    node.connected(&alice).await;
+    node.connect(&alice).await;
     let bob = node.session("bob").await;
     node.kill9();
     node.start_again().await;
-    node.connected(&alice).await;
-    node.connected(&bob).await;
+    node.connect(&alice).await;
+    node.connect(&bob).await;
 }
 
 #[tokio::test]
-async fn anybody_connects_where_nobody_is_asked() {
+async fn anyone_can_connect_with_auth_disabled() {
     let node = Node::new().config("auth.mode", "none").start().await;
     let mut client = node.client().connect().await.expect("no session is needed");
     node.emit(json!({"broadcast": true, "event": "hello", "args": [1]}))
@@ -119,29 +119,29 @@ mod api {
     use super::*;
 
     #[tokio::test]
-    async fn makes_shows_and_deletes_sessions() {
+    async fn api_creates_reads_and_deletes_sessions() {
         let node = Node::new().start().await;
-        let (status, made) = node
+        let (status, created) = node
             .api(
                 "POST",
                 "/api/v1/sessions",
                 json!({"userId": "alice", "ttl": 60}),
             )
             .await;
-        assert_eq!(status, 201, "{made}");
-        assert_eq!(made["userId"], "alice");
+        assert_eq!(status, 201, "{created}");
+        assert_eq!(created["userId"], "alice");
         assert!(
-            made["expires"].as_str().expect("a time").ends_with('Z'),
-            "{made}"
+            created["expires"].as_str().expect("a time").ends_with('Z'),
+            "{created}"
         );
-        let id = made["sessionID"].as_str().expect("an id");
+        let id = created["sessionID"].as_str().expect("an id");
         assert!(id.len() >= 20, "120 bits need 20 characters: {id}");
         let path = format!("/api/v1/sessions/{id}");
-        let (status, shown) = node.api("GET", &path, Value::Null).await;
+        let (status, fetched) = node.api("GET", &path, Value::Null).await;
         assert_eq!(
-            (status, &shown["userId"]),
+            (status, &fetched["userId"]),
             (200, &json!("alice")),
-            "{shown}"
+            "{fetched}"
         );
         assert_eq!(
             node.api("DELETE", &path, Value::Null).await,
@@ -154,16 +154,16 @@ mod api {
     }
 
     #[tokio::test]
-    async fn takes_an_id_that_the_backend_chose() {
+    async fn api_accepts_caller_chosen_session_id() {
         let node = Node::new().start().await;
         let body = json!({"userId": "alice", "sessionID": "backend's own: 1/2?3"});
         let creds = node.session_with(body).await;
         assert_eq!(creds.session_id, "backend's own: 1/2?3");
-        node.connected(&creds).await;
+        node.connect(&creds).await;
     }
 
     #[tokio::test]
-    async fn refuses_what_is_no_session() {
+    async fn api_rejects_invalid_session_bodies() {
         let node = Node::new().start().await;
         for body in [
             json!({}),
@@ -179,10 +179,13 @@ mod api {
             json!({"userId": "alice", "sessionID": "tab\tin it"}),
             json!({"userId": "alice", "unknown": 1}),
         ] {
-            let (status, answer) = node.api("POST", "/api/v1/sessions", body.clone()).await;
-            assert!(matches!(status, 400 | 422), "{body}: {status} {answer}");
-            assert!(answer["error"]["code"].is_string(), "{body}: {answer}");
-            assert!(answer["error"]["message"].is_string(), "{body}: {answer}");
+            let (status, response) = node.api("POST", "/api/v1/sessions", body.clone()).await;
+            assert!(matches!(status, 400 | 422), "{body}: {status} {response}");
+            assert!(response["error"]["code"].is_string(), "{body}: {response}");
+            assert!(
+                response["error"]["message"].is_string(),
+                "{body}: {response}"
+            );
         }
     }
 }
@@ -197,17 +200,17 @@ mod cookies {
     }
 
     #[tokio::test]
-    async fn of_a_login_connect_alone() {
+    async fn login_cookie_is_enough_to_connect() {
         let node = node_with_alice(json!(["a secret that is long enough"])).await;
         let cookie = cookie(&node, "alice").await;
-        let mut client = with_cookie(&node, &cookie).await;
+        let mut client = connect_with_cookie(&node, &cookie).await;
         node.emit(json!({"user": "alice", "event": "hello", "args": [1]}))
             .await;
         assert_eq!(client.expect("hello").await.args[0], 1);
     }
 
     #[tokio::test]
-    async fn that_were_changed_are_refused() {
+    async fn tampered_cookie_is_rejected() {
         let node = node_with_alice(json!(["a secret that is long enough"])).await;
         let cookie = cookie(&node, "alice").await;
         let mut changed = cookie.clone();
@@ -224,18 +227,18 @@ mod cookies {
         ] {
             let error = node.client().header("Cookie", bad).connect_error().await;
             let expected = ["invalid_session", "missing_credentials"];
-            assert!(expected.contains(&code(&error)), "{bad}: {error}");
+            assert!(expected.contains(&error_code(&error)), "{bad}: {error}");
         }
     }
 
     #[tokio::test]
-    async fn of_an_older_secret_are_taken_until_it_is_removed() {
+    async fn old_cookie_secret_works_until_removed() {
         let (old, new) = ("the secret of last year", "the secret of this year");
         let mut node = node_with_alice(json!([old])).await;
         let cookie = cookie(&node, "alice").await;
         node.reconfigure("auth.secrets", json!([new, old]));
         node.restart().await;
-        with_cookie(&node, &cookie).await;
+        connect_with_cookie(&node, &cookie).await;
         node.reconfigure("auth.secrets", json!([new]));
         node.restart().await;
         let error = node
@@ -243,11 +246,11 @@ mod cookies {
             .header("Cookie", &cookie)
             .connect_error()
             .await;
-        assert_eq!(code(&error), "invalid_session");
+        assert_eq!(error_code(&error), "invalid_session");
     }
 
     #[tokio::test]
-    async fn are_safe_from_scripts_and_other_sites() {
+    async fn cookie_is_http_only_and_same_site() {
         let node = node_with_alice(json!(["a secret that is long enough"])).await;
         let response = node.log_in("alice", PASSWORD).await;
         let header = response
@@ -265,7 +268,7 @@ mod cookies {
     }
 
     #[tokio::test]
-    async fn are_not_given_for_a_wrong_password() {
+    async fn wrong_password_gets_no_cookie() {
         let node = node_with_alice(json!(["a secret that is long enough"])).await;
         let wrong = node.log_in("alice", "guess").await;
         let unknown = node.log_in("nobody", "guess").await;
@@ -284,9 +287,9 @@ async fn secrets_stay_out_of_the_log() {
     let node = node.start().await;
     add_user(&node, "alice");
     let creds = node.session("alice").await;
-    let mut client = node.connected(&creds).await;
+    let mut client = node.connect(&creds).await;
     let cookie = cookie(&node, "alice").await;
-    with_cookie(&node, &cookie).await;
+    connect_with_cookie(&node, &cookie).await;
     node.emit(json!({"user": "alice", "event": "e", "args": ["a-payload-nobody-reads"]}))
         .await;
     client.expect("e").await;
@@ -309,16 +312,16 @@ async fn secrets_stay_out_of_the_log() {
 }
 
 #[tokio::test]
-async fn a_logout_over_http_ends_the_session() {
+async fn http_logout_ends_session() {
     let node = Node::new();
     let node = node.start().await;
     add_user(&node, "alice");
     let cookie = cookie(&node, "alice").await;
-    let mut client = with_cookie(&node, &cookie).await;
+    let mut client = connect_with_cookie(&node, &cookie).await;
     let headers = [("Cookie", cookie.as_str())];
     let response = RawHttp::once(node.public(), "POST", "/auth/logout", &headers, b"").await;
     assert!(matches!(response.status, 200 | 204), "{}", response.status);
-    assert_eq!(client.end().await, End::Disconnected);
+    assert_eq!(client.wait_for_end().await, SocketEnd::Disconnected);
     eventually("the cookie is worth nothing", async || {
         node.client()
             .header("Cookie", &cookie)

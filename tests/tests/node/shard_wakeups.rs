@@ -8,13 +8,13 @@ use tidings_tests::{Incoming, Node, RawHttp, RunningNode, SioClient, node::API_K
 const EVENTS: u64 = 100;
 
 /// Longer than a shard rests after an event; what comes in its rest wakes it at the end.
-const PAUSE: Duration = Duration::from_millis(10);
+const EMIT_GAP: Duration = Duration::from_millis(10);
 
 /// More clients than are written to while their shard sleeps.
-const SEVERAL: [&str; 5] = ["ann", "ben", "cat", "dan", "eve"];
+const USERS: [&str; 5] = ["ann", "ben", "cat", "dan", "eve"];
 
 /// A figure that the kernel has of the node's only shard.
-fn of_the_shard(node: &RunningNode, file: &str, figure: &str) -> u64 {
+fn shard_proc_counter(node: &RunningNode, file: &str, counter: &str) -> u64 {
     let tasks = std::fs::read_dir(format!("/proc/{}/task", node.id())).expect("it runs");
     let paths = tasks.map(|task| task.expect("it can be listed").path());
     let is_named = |path: &std::path::PathBuf| {
@@ -22,78 +22,82 @@ fn of_the_shard(node: &RunningNode, file: &str, figure: &str) -> u64 {
     };
     let path = paths.into_iter().find(is_named).expect("it has the thread");
     let all = std::fs::read_to_string(path.join(file)).expect("the kernel counts");
-    let count = all.lines().find_map(|line| line.strip_prefix(figure));
+    let count = all.lines().find_map(|line| line.strip_prefix(counter));
     count
         .and_then(|count| count.trim().parse().ok())
         .expect("a number")
 }
 
 /// Calls of `write`: these wake threads, as sockets are written to by others.
-fn writes(node: &RunningNode) -> u64 {
-    of_the_shard(node, "io", "syscw:")
+fn write_syscalls(node: &RunningNode) -> u64 {
+    shard_proc_counter(node, "io", "syscw:")
 }
 
 /// How often it has gone to sleep.
-fn sleeps(node: &RunningNode) -> u64 {
-    of_the_shard(node, "status", "voluntary_ctxt_switches:")
+fn voluntary_switches(node: &RunningNode) -> u64 {
+    shard_proc_counter(node, "status", "voluntary_ctxt_switches:")
 }
 
-async fn with_clients(node: Node, users: &[&str]) -> (RunningNode, Vec<SioClient>) {
+async fn start_with_clients(node: Node, users: &[&str]) -> (RunningNode, Vec<SioClient>) {
     let node = node.config("node.shards", 1).start().await;
     let mut clients = Vec::new();
     for user in users {
-        clients.push(node.client_of(user).await);
+        clients.push(node.connect_new_session(user).await);
     }
     (node, clients)
 }
 
 /// For how many events to all of these users a figure grows. After the start a shard is asked about each slot that
 /// opens, hundreds of times in a row: so it is events that are counted, not the figure.
-async fn events_with_more(figure: fn(&RunningNode) -> u64, users: &[&str], bytes: usize) -> u64 {
+async fn count_events_that_increase(
+    counter: fn(&RunningNode) -> u64,
+    users: &[&str],
+    bytes: usize,
+) -> u64 {
     let filler = "x".repeat(bytes);
-    let (node, mut clients) = with_clients(Node::new(), users).await;
-    let mut with_more = 0;
+    let (node, mut clients) = start_with_clients(Node::new(), users).await;
+    let mut increases = 0;
     for number in 0..EVENTS {
-        let before = figure(&node);
+        let before = counter(&node);
         node.emit(json!({"broadcast": true, "event": "e", "args": [number, filler]}))
             .await;
         for client in &mut clients {
             assert_eq!(client.expect("e").await.args[0], number);
         }
-        tokio::time::sleep(PAUSE).await;
-        with_more += u64::from(figure(&node) > before);
+        tokio::time::sleep(EMIT_GAP).await;
+        increases += u64::from(counter(&node) > before);
     }
-    with_more
+    increases
 }
 
 #[tokio::test]
-async fn a_shard_does_not_wake_itself() {
-    let events = events_with_more(writes, &SEVERAL, 0).await;
+async fn shard_does_not_wake_itself() {
+    let events = count_events_that_increase(write_syscalls, &USERS, 0).await;
     assert!(events < EVENTS / 2, "for {events} of {EVENTS} events");
 }
 
 #[tokio::test]
-async fn a_shard_sleeps_on_while_a_few_clients_get_an_event_and_wakes_for_more() {
-    let events = events_with_more(sleeps, &SEVERAL[1..], 0).await;
+async fn shard_wakes_only_above_inline_delivery_limit() {
+    let events = count_events_that_increase(voluntary_switches, &USERS[1..], 0).await;
     assert!(events < EVENTS / 2, "for {events} of {EVENTS} events");
-    let events = events_with_more(sleeps, &SEVERAL, 0).await;
+    let events = count_events_that_increase(voluntary_switches, &USERS, 0).await;
     assert!(events > EVENTS / 2, "for {events} of {EVENTS} events");
 }
 
 #[tokio::test]
-async fn a_shard_wakes_for_a_long_event_to_one_client() {
-    let events = events_with_more(sleeps, &SEVERAL[..1], 16 << 10).await;
+async fn shard_wakes_for_large_event() {
+    let events = count_events_that_increase(voluntary_switches, &USERS[..1], 16 << 10).await;
     assert!(events > EVENTS / 2, "for {events} of {EVENTS} events");
 }
 
 #[tokio::test]
-async fn a_shard_without_clients_does_not_wake_each_second() {
-    let (node, _) = with_clients(Node::new(), &[]).await;
+async fn idle_shard_does_not_wake_every_second() {
+    let (node, _) = start_with_clients(Node::new(), &[]).await;
     // It is asked every five seconds whether it answers.
     for _ in 0..10 {
-        let before = sleeps(&node);
+        let before = voluntary_switches(&node);
         tokio::time::sleep(Duration::from_millis(1500)).await;
-        if sleeps(&node) == before {
+        if voluntary_switches(&node) == before {
             return;
         }
     }
@@ -102,8 +106,8 @@ async fn a_shard_without_clients_does_not_wake_each_second() {
 
 /// The second event to all waits for the end of the shard's rest, and the shard sleeps meanwhile.
 #[tokio::test]
-async fn an_event_to_one_does_not_overtake_what_waits_for_the_shard() {
-    let (node, mut clients) = with_clients(Node::new(), &SEVERAL).await;
+async fn inline_delivery_does_not_overtake_queued_emits() {
+    let (node, mut clients) = start_with_clients(Node::new(), &USERS).await;
     let mut http = RawHttp::connect(node.private()).await;
     let key = format!("Bearer {API_KEY}");
     for round in 0..200 {
@@ -114,10 +118,10 @@ async fn an_event_to_one_does_not_overtake_what_waits_for_the_shard() {
             (&all, 200 + round % 4 * 200),
             (&one, 1050 + round * 3),
         ];
-        for (nth, ((whom, name), pause)) in emits.into_iter().enumerate() {
-            let until = Instant::now() + Duration::from_micros(pause);
-            while Instant::now() < until {}
-            let emit = json!({*whom: name, "event": "e", "args": [round, nth]}).to_string();
+        for (nth, ((target, name), delay)) in emits.into_iter().enumerate() {
+            let deadline = Instant::now() + Duration::from_micros(delay);
+            while Instant::now() < deadline {}
+            let emit = json!({*target: name, "event": "e", "args": [round, nth]}).to_string();
             let headers = [("authorization", &*key)];
             let sent = http.send_request("POST", "/api/v1/emit", &headers, emit.as_bytes());
             sent.await.expect("it is taken");
@@ -133,13 +137,13 @@ async fn an_event_to_one_does_not_overtake_what_waits_for_the_shard() {
 
 /// The kernel's buffers fill, then the outbox, and the connection is closed: all while its shard sleeps.
 #[tokio::test]
-async fn a_slow_reader_of_single_events_has_all_up_to_its_end() {
+async fn slow_reader_gets_inline_events_in_order_until_closed() {
     let node = Node::new()
         .config("limits.payload", "64KiB")
         .config("limits.outbox", "64KiB");
-    let (node, _) = with_clients(node, &[]).await;
+    let (node, _) = start_with_clients(node, &[]).await;
     let session = node.session("slow").await;
-    let mut slow = node.client().engine().await.expect("it opens");
+    let mut slow = node.client().open_engine().await.expect("it opens");
     slow.send(format!("40{}", session.auth())).await;
     slow.text().await;
     let filler = "x".repeat(15 << 10);

@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use tidings_tests::{Incoming, Node, PATIENCE, RunningNode, eventually};
+use tidings_tests::{DEFAULT_TIMEOUT, Incoming, Node, RunningNode, eventually};
 
 /// Resident memory of a process, in bytes.
-fn resident(id: u32) -> usize {
+fn resident_bytes(id: u32) -> usize {
     let path = format!("/proc/{id}/status");
     let status = std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{path}: {e}"));
     let line = status
@@ -22,40 +22,43 @@ fn resident(id: u32) -> usize {
     kib * 1024
 }
 
-async fn connections_of(node: &RunningNode, user: &str) -> usize {
-    let shown = node.get(&format!("/api/v1/users/{user}")).await;
-    shown["sockets"].as_array().map_or(0, Vec::len)
+async fn connection_count(node: &RunningNode, user: &str) -> usize {
+    let details = node.get(&format!("/api/v1/users/{user}")).await;
+    details["sockets"].as_array().map_or(0, Vec::len)
 }
 
 #[tokio::test]
-async fn is_closed_while_others_go_on() {
+async fn slow_reader_is_closed_without_affecting_others() {
     let node = Node::new()
         .config("limits.payload", "128KiB")
         .config("limits.outbox", "256KiB")
         .start()
         .await;
     let slow = node.session("slow").await;
-    let mut stuck = node.client().engine().await.expect("it opens");
+    let mut stuck = node.client().open_engine().await.expect("it opens");
     stuck.send(format!("40{}", slow.auth())).await;
     stuck.text().await;
-    let mut quick = node.client_of("quick").await;
-    let before = resident(node.id());
+    let mut quick = node.connect_new_session("quick").await;
+    let before = resident_bytes(node.id());
     let filler = "x".repeat(64 * 1024);
     let mut worst = Duration::ZERO;
     // Socket buffers take some megabytes before the outbox fills.
     for n in 0..400 {
-        let begun = Instant::now();
+        let start = Instant::now();
         node.emit(json!({"broadcast": true, "event": "e", "args": [n, filler]}))
             .await;
         assert_eq!(quick.expect("e").await.args[0], n);
-        worst = worst.max(begun.elapsed());
+        worst = worst.max(start.elapsed());
     }
     eventually("the slow reader is gone", async || {
-        connections_of(&node, "slow").await == 0
+        connection_count(&node, "slow").await == 0
     })
     .await;
-    assert!(worst < PATIENCE / 5, "another client waited for {worst:?}");
-    let grown = resident(node.id()).saturating_sub(before);
+    assert!(
+        worst < DEFAULT_TIMEOUT / 5,
+        "another client waited for {worst:?}"
+    );
+    let grown = resident_bytes(node.id()).saturating_sub(before);
     assert!(grown < 64 << 20, "{} KiB more than before", grown / 1024);
     // What was on its way comes, then the end with its reason, if the buffers had room for it.
     let end = loop {
@@ -71,7 +74,7 @@ async fn is_closed_while_others_go_on() {
 }
 
 #[tokio::test]
-async fn over_polling_is_closed_too() {
+async fn slow_polling_reader_is_closed() {
     let node = Node::new()
         .config("limits.payload", "64KiB")
         .config("limits.outbox", "64KiB")
@@ -87,21 +90,21 @@ async fn over_polling_is_closed_too() {
             .await;
     }
     eventually("the slow reader is gone", async || {
-        connections_of(&node, "slow").await == 0
+        connection_count(&node, "slow").await == 0
     })
     .await;
     assert_eq!(polling.get().await.status, 400);
 }
 
 #[tokio::test]
-async fn of_quotes_gets_fewer_and_never_older_ones() {
+async fn slow_reader_gets_conflated_quotes_in_order() {
     let node = Node::new()
         .config("limits.payload", "128KiB")
         .config("limits.outbox", "256KiB")
         .start()
         .await;
     let slow = node.session("slow").await;
-    let mut stuck = node.client().engine().await.expect("it opens");
+    let mut stuck = node.client().open_engine().await.expect("it opens");
     stuck.send(format!("40{}", slow.auth())).await;
     stuck.text().await;
     stuck
@@ -109,26 +112,30 @@ async fn of_quotes_gets_fewer_and_never_older_ones() {
         .await;
     assert!(stuck.text().await.starts_with("430"));
     let filler = "x".repeat(100 * 1024);
-    let begun = Instant::now();
+    let start = Instant::now();
     let mut last = 0;
-    while begun.elapsed() < Duration::from_secs(3) {
+    while start.elapsed() < Duration::from_secs(3) {
         last += 1;
         let quote = json!({"price": last, "filler": filler});
         node.post("quotes/A", quote).await;
     }
-    let mut seen = Vec::new();
-    while seen.last() != Some(&last) {
-        let packet = stuck.text_past_pings().await;
+    let mut prices = Vec::new();
+    while prices.last() != Some(&last) {
+        let packet = stuck.text_skipping_pings().await;
         let at = packet.find("\"price\":").expect("a quote") + "\"price\":".len();
         let digits: String = packet[at..]
             .chars()
             .take_while(char::is_ascii_digit)
             .collect();
-        seen.push(digits.parse::<u64>().expect("a number"));
+        prices.push(digits.parse::<u64>().expect("a number"));
     }
     assert!(
-        seen.is_sorted(),
-        "an older quote came after a newer: {seen:?}"
+        prices.is_sorted(),
+        "an older quote came after a newer: {prices:?}"
     );
-    assert!(seen.len() < 30, "{} quotes in three seconds", seen.len());
+    assert!(
+        prices.len() < 30,
+        "{} quotes in three seconds",
+        prices.len()
+    );
 }

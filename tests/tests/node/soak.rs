@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use tidings_tests::{Node, RunningNode, SessionCreds, SioClient};
 
-const LASTS: Duration = Duration::from_secs(90);
+const SOAK_DURATION: Duration = Duration::from_secs(90);
 const USERS: usize = 20;
 
 /// What an hour in small may add to a node that is warm.
-const GROWTH: usize = 48 << 20;
+const MAX_MEMORY_GROWTH_BYTES: usize = 48 << 20;
 
-fn resident(id: u32) -> usize {
+fn resident_bytes(id: u32) -> usize {
     let status = std::fs::read_to_string(format!("/proc/{id}/statm")).expect("a running process");
     let pages: usize = status
         .split(' ')
@@ -24,49 +24,57 @@ fn resident(id: u32) -> usize {
 }
 
 /// A user whose client lives through everything and must see each trade once, in order.
-struct Trader {
+struct SoakUser {
     session: SessionCreds,
     client: Option<SioClient>,
     sent: u64,
-    seen: u64,
+    received: u64,
 }
 
-impl Trader {
-    async fn new(node: &RunningNode, name: &str) -> Trader {
+impl SoakUser {
+    async fn new(node: &RunningNode, name: &str) -> SoakUser {
         let session = node.session(name).await;
-        let mut client = node.connected(&session).await;
+        let mut client = node.connect(&session).await;
         client.subscribe("trades", Value::Null).await;
-        Trader {
+        SoakUser {
             session,
             client: Some(client),
             sent: 0,
-            seen: 0,
+            received: 0,
         }
     }
 
     async fn trade(&mut self, node: &RunningNode) {
         let trade = json!({"n": self.sent});
-        node.trade(&self.session.user_id, trade).await;
+        node.post_trade(&self.session.user_id, trade).await;
         self.sent += 1;
     }
 
     /// Takes all that is due.
     async fn catch_up(&mut self) {
         let client = self.client.as_mut().expect("it is connected");
-        while self.seen < self.sent {
+        while self.received < self.sent {
             let event = client.expect("trade:executed").await;
-            assert_eq!(event.args[0]["n"], self.seen, "of {}", self.session.user_id);
-            self.seen += 1;
+            assert_eq!(
+                event.args[0]["n"], self.received,
+                "of {}",
+                self.session.user_id
+            );
+            self.received += 1;
         }
     }
 
     /// Drops the connection, misses some trades, comes back.
     async fn drop_and_recover(&mut self, node: &RunningNode) {
-        let recovery = self.client.take().expect("it is connected").cut();
+        let recovery = self
+            .client
+            .take()
+            .expect("it is connected")
+            .drop_connection();
         for _ in 0..3 {
             self.trade(node).await;
         }
-        let client = node.reconnected(&self.session, &recovery).await;
+        let client = node.reconnect(&self.session, &recovery).await;
         assert!(client.recovered(), "{}", self.session.user_id);
         self.client = Some(client);
         self.catch_up().await;
@@ -75,58 +83,64 @@ impl Trader {
 
 #[tokio::test]
 #[ignore = "takes a minute and a half; tests/run --long runs it"]
-async fn nothing_is_lost_and_nothing_grows() {
+async fn soak_loses_no_events_and_leaks_no_memory() {
     let mut node = Node::new()
         .config("limits.events_per_minute_per_user", 0)
         .start()
         .await;
-    let mut traders = Vec::new();
+    let mut users = Vec::new();
     for n in 0..USERS {
-        traders.push(Trader::new(&node, &format!("trader-{n}")).await);
+        users.push(SoakUser::new(&node, &format!("trader-{n}")).await);
     }
-    let begun = Instant::now();
-    let mut warm = None;
+    let start = Instant::now();
+    let mut warm_rss = None;
     let mut round = 0;
-    while begun.elapsed() < LASTS {
-        for (n, trader) in traders.iter_mut().enumerate() {
-            trader.trade(&node).await;
+    while start.elapsed() < SOAK_DURATION {
+        for (n, user) in users.iter_mut().enumerate() {
+            user.trade(&node).await;
             if (n + round) % 4 == 0 {
-                trader.drop_and_recover(&node).await;
+                user.drop_and_recover(&node).await;
             }
         }
         for _ in 0..10 {
-            let mut client = node.client_of("passer-by").await;
+            let mut client = node.connect_new_session("passer-by").await;
             client
-                .ask("subscribe:watchlist", json!({"symbols": ["A", "B", "C"]}))
+                .call("subscribe:watchlist", json!({"symbols": ["A", "B", "C"]}))
                 .await;
             node.api("DELETE", "/api/v1/users/passer-by/sessions", Value::Null)
                 .await;
-            client.end().await;
+            client.wait_for_end().await;
         }
-        for trader in &mut traders {
-            trader.catch_up().await;
+        for user in &mut users {
+            user.catch_up().await;
         }
         round += 1;
-        if begun.elapsed() > LASTS / 3 {
-            warm.get_or_insert_with(|| resident(node.id()));
+        if start.elapsed() > SOAK_DURATION / 3 {
+            warm_rss.get_or_insert_with(|| resident_bytes(node.id()));
         }
     }
-    let grown = resident(node.id()).saturating_sub(warm.expect("there were rounds enough"));
+    let grown =
+        resident_bytes(node.id()).saturating_sub(warm_rss.expect("there were rounds enough"));
     assert!(
-        grown < GROWTH,
+        grown < MAX_MEMORY_GROWTH_BYTES,
         "{} KiB more after {round} rounds",
         grown / 1024
     );
-    let cut: Vec<_> = traders
+    let recoveries: Vec<_> = users
         .iter_mut()
-        .map(|trader| trader.client.take().expect("it is connected").cut())
+        .map(|user| {
+            user.client
+                .take()
+                .expect("it is connected")
+                .drop_connection()
+        })
         .collect();
     node.restart().await;
-    for (trader, recovery) in traders.iter_mut().zip(cut) {
-        let client = node.reconnected(&trader.session, &recovery).await;
+    for (user, recovery) in users.iter_mut().zip(recoveries) {
+        let client = node.reconnect(&user.session, &recovery).await;
         assert!(client.recovered(), "after the restart");
-        trader.client = Some(client);
-        trader.trade(&node).await;
-        trader.catch_up().await;
+        user.client = Some(client);
+        user.trade(&node).await;
+        user.catch_up().await;
     }
 }

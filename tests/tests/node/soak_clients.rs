@@ -5,22 +5,27 @@ use std::time::{Duration, Instant};
 use tidings_tests::node::API_KEY;
 use tidings_tests::{Node, Script};
 
-const LASTS: Duration = Duration::from_secs(60);
+const SOAK_DURATION: Duration = Duration::from_secs(60);
 
 #[tokio::test]
 #[ignore = "long: tests/run --long runs it"]
-async fn nobody_misses_a_trade() {
+async fn real_clients_miss_no_trades_across_restarts() {
     let mut node = Node::new().config("drain.spread", "500ms").start().await;
     let script = Script::node("soak.mjs")
         .arg(node.public_url())
-        .args(["--clients", "40", "--seconds", &LASTS.as_secs().to_string()])
+        .args([
+            "--clients",
+            "40",
+            "--seconds",
+            &SOAK_DURATION.as_secs().to_string(),
+        ])
         .env("TIDINGS_API", &node.private_url())
         .env("TIDINGS_API_KEY", API_KEY)
-        .deadline(2 * LASTS + Duration::from_secs(60));
+        .deadline(2 * SOAK_DURATION + Duration::from_secs(60));
     let script = tokio::spawn(script.run());
     // All have subscribed by then; a restart before would be a new connection, not a recovery.
     tokio::time::sleep(Duration::from_secs(10)).await;
-    let end = Instant::now() + LASTS.saturating_sub(Duration::from_secs(15));
+    let end = Instant::now() + SOAK_DURATION.saturating_sub(Duration::from_secs(15));
     let mut round = 0;
     while Instant::now() < end {
         if round % 2 == 0 {

@@ -10,31 +10,33 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 use tidings_tests::conformance::is_reference;
-use tidings_tests::{Conformance, EnginePolling, EngineWs, Incoming, PATIENCE, Profile, cases};
+use tidings_tests::{
+    ConformanceServer, DEFAULT_TIMEOUT, EnginePolling, EngineWs, Incoming, Profile, cases,
+};
 
 const PATH: &str = "/socket.io/";
 
 /// With the suite's timers, a busy machine would lose connections, and each that ought to be closed would be so anyway.
-async fn server() -> Conformance {
-    Conformance::start(Profile::Lenient).await
+async fn server() -> ConformanceServer {
+    ConformanceServer::start(Profile::Lenient).await
 }
 
 /// A connection that joined no namespace yet.
-async fn opened(server: &Conformance) -> EngineWs {
+async fn open_engine(server: &ConformanceServer) -> EngineWs {
     EngineWs::open(server.address(), PATH).await.0
 }
 
 /// A connection in `/`.
-async fn joined(server: &Conformance) -> EngineWs {
-    let mut ws = opened(server).await;
+async fn connect_main_namespace(server: &ConformanceServer) -> EngineWs {
+    let mut ws = open_engine(server).await;
     join(&mut ws, "", "").await;
     ws
 }
 
 /// A server, and a connection in `/`.
-async fn started() -> (Conformance, EngineWs) {
+async fn server_with_client() -> (ConformanceServer, EngineWs) {
     let server = server().await;
-    let ws = joined(&server).await;
+    let ws = connect_main_namespace(&server).await;
     (server, ws)
 }
 
@@ -43,30 +45,30 @@ async fn started() -> (Conformance, EngineWs) {
 async fn join(ws: &mut EngineWs, namespace: &str, payload: &str) -> String {
     let connect = format!("40{namespace}");
     ws.send(format!("{connect}{payload}")).await;
-    let answer = ws.text_past_pings().await;
-    let body = answer
+    let reply = ws.text_skipping_pings().await;
+    let body = reply
         .strip_prefix(&connect)
-        .unwrap_or_else(|| panic!("{connect}: {answer}"));
-    let body: Value = serde_json::from_str(body).unwrap_or_else(|e| panic!("{answer}: {e}"));
+        .unwrap_or_else(|| panic!("{connect}: {reply}"));
+    let body: Value = serde_json::from_str(body).unwrap_or_else(|e| panic!("{reply}: {e}"));
     let keys: Vec<_> = body.as_object().expect("an object").keys().collect();
-    assert_eq!(keys, ["sid"], "{connect}: {answer}");
+    assert_eq!(keys, ["sid"], "{connect}: {reply}");
     let payload = if payload.is_empty() { "{}" } else { payload };
     let auth = format!(r#"42{namespace}["auth",{payload}]"#);
-    assert_eq!(ws.text_past_pings().await, auth);
+    assert_eq!(ws.text_skipping_pings().await, auth);
     body["sid"].as_str().expect("a sid").to_owned()
 }
 
 /// Checks that a fresh connection is still served.
-async fn assert_serving(server: &Conformance) {
-    let mut ws = joined(server).await;
-    ws.exchange(r#"42["message",1]"#, r#"42["message-back",1]"#)
+async fn assert_serving(server: &ConformanceServer) {
+    let mut ws = connect_main_namespace(server).await;
+    ws.assert_reply(r#"42["message",1]"#, r#"42["message-back",1]"#)
         .await;
 }
 
 /// Sends `packet` in a connection that is in `/`; the transport must close.
-async fn assert_closes(server: &Conformance, packet: &str) {
-    let mut ws = joined(server).await;
-    let begun = Instant::now();
+async fn assert_closes(server: &ConformanceServer, packet: &str) {
+    let mut ws = connect_main_namespace(server).await;
+    let start = Instant::now();
     ws.send(packet).await;
     let mut pings = 0;
     loop {
@@ -79,7 +81,7 @@ async fn assert_closes(server: &Conformance, packet: &str) {
                 assert!(
                     pings < 10,
                     "{packet:?} left it open for {:?}",
-                    begun.elapsed()
+                    start.elapsed()
                 );
             }
             other => panic!("{packet:?} was answered with {other:?}"),
@@ -91,41 +93,41 @@ mod connect {
     use super::*;
 
     #[tokio::test]
-    async fn to_the_main_namespace_answers_with_an_id_only() {
+    async fn connect_reply_contains_only_sid() {
         let server = server().await;
-        joined(&server).await;
+        connect_main_namespace(&server).await;
     }
 
     #[tokio::test]
-    async fn hands_its_payload_to_the_application() {
+    async fn connect_payload_reaches_application() {
         let server = server().await;
-        let mut ws = opened(&server).await;
+        let mut ws = open_engine(&server).await;
         join(&mut ws, "", r#"{"token":"123"}"#).await;
     }
 
     #[tokio::test]
-    async fn to_another_namespace_needs_no_main_one() {
+    async fn custom_namespace_does_not_require_main_namespace() {
         let server = server().await;
-        let mut ws = opened(&server).await;
+        let mut ws = open_engine(&server).await;
         join(&mut ws, "/custom,", "").await;
-        let mut ws = opened(&server).await;
+        let mut ws = open_engine(&server).await;
         join(&mut ws, "/custom,", r#"{"token":"abc"}"#).await;
     }
 
     #[tokio::test]
-    async fn to_an_unknown_namespace_is_an_error_and_no_more() {
+    async fn unknown_namespace_returns_error_without_closing() {
         let server = server().await;
-        let mut ws = opened(&server).await;
+        let mut ws = open_engine(&server).await;
         for connect in ["40/random", "40/random,", r#"40/random,{"token":1}"#] {
             ws.send(connect).await;
-            let answer = ws.text_past_pings().await;
-            assert_eq!(answer, r#"44/random,{"message":"Invalid namespace"}"#);
+            let reply = ws.text_skipping_pings().await;
+            assert_eq!(reply, r#"44/random,{"message":"Invalid namespace"}"#);
         }
         join(&mut ws, "", "").await;
     }
 
     #[tokio::test]
-    async fn gives_ids_that_tell_nothing_of_each_other_or_the_engine() {
+    async fn socket_ids_differ_from_each_other_and_engine_sid() {
         let server = server().await;
         let (mut ws, handshake) = EngineWs::open(server.address(), PATH).await;
         let main = join(&mut ws, "", "").await;
@@ -136,37 +138,37 @@ mod connect {
     }
 
     #[tokio::test]
-    async fn with_a_payload_that_is_no_object_closes() {
+    async fn non_object_payload_closes_connection() {
         let server = server().await;
         for packet in ["40[]", "40\"text\"", "40true", "40{", "40{\"a\":}"] {
-            let mut ws = opened(&server).await;
+            let mut ws = open_engine(&server).await;
             ws.send(packet).await;
-            ws.closed().await;
+            ws.wait_for_close().await;
         }
     }
 
     #[tokio::test]
-    async fn twice_to_one_namespace_closes() {
+    async fn duplicate_connect_closes_connection() {
         let server = server().await;
         assert_closes(&server, "40").await;
     }
 
     #[tokio::test]
-    async fn that_never_comes_closes_in_time() {
-        let server = Conformance::start(Profile::Suite).await;
+    async fn missing_connect_times_out() {
+        let server = ConformanceServer::start(Profile::Suite).await;
         // On a busy machine a pong may be late, which closes it sooner.
         for _ in 0..3 {
-            let begun = Instant::now();
-            let mut ws = opened(&server).await;
+            let start = Instant::now();
+            let mut ws = open_engine(&server).await;
             loop {
                 match ws.recv().await {
                     Incoming::Text(text) if text == "2" => ws.send("3").await,
                     Incoming::Closed(_) => break,
                     other => panic!("the end was due, came {other:?}"),
                 }
-                assert!(begun.elapsed() < PATIENCE / 2, "it is still open");
+                assert!(start.elapsed() < DEFAULT_TIMEOUT / 2, "it is still open");
             }
-            if begun.elapsed() >= Duration::from_millis(950) {
+            if start.elapsed() >= Duration::from_millis(950) {
                 return;
             }
         }
@@ -174,7 +176,7 @@ mod connect {
     }
 
     #[tokio::test]
-    async fn must_come_before_anything_else() {
+    async fn packet_before_connect_closes_connection() {
         let server = server().await;
         for packet in [
             "4abc",
@@ -182,9 +184,9 @@ mod connect {
             r#"43["x"]"#,
             r#"43/custom,1["x"]"#,
         ] {
-            let mut ws = opened(&server).await;
+            let mut ws = open_engine(&server).await;
             ws.send(packet).await;
-            ws.closed().await;
+            ws.wait_for_close().await;
         }
     }
 }
@@ -193,8 +195,8 @@ mod disconnect {
     use super::*;
 
     #[tokio::test]
-    async fn of_the_last_namespace_leaves_the_engine_open() {
-        let (_server, mut ws) = started().await;
+    async fn leaving_last_namespace_keeps_transport_open() {
+        let (_server, mut ws) = server_with_client().await;
         ws.send("41").await;
         assert_eq!(ws.text().await, "2");
         ws.send("3").await;
@@ -202,80 +204,80 @@ mod disconnect {
     }
 
     #[tokio::test]
-    async fn of_one_namespace_leaves_the_others() {
-        let (_server, mut ws) = started().await;
+    async fn leaving_one_namespace_keeps_the_others() {
+        let (_server, mut ws) = server_with_client().await;
         join(&mut ws, "/custom,", "").await;
         ws.send("41/custom,").await;
         ws.send(r#"42["message","message to main namespace"]"#)
             .await;
-        let answer = ws.text_past_pings().await;
-        assert_eq!(answer, r#"42["message-back","message to main namespace"]"#);
+        let reply = ws.text_skipping_pings().await;
+        assert_eq!(reply, r#"42["message-back","message to main namespace"]"#);
     }
 
     /// It may have crossed the server's own. The reference closes the connection.
     #[tokio::test]
-    async fn of_a_namespace_that_was_not_joined_is_passed_over() {
-        let (_server, mut ws) = started().await;
+    async fn disconnect_from_unjoined_namespace_is_ignored() {
+        let (_server, mut ws) = server_with_client().await;
         ws.send("41/custom,").await;
         if is_reference() {
-            ws.closed().await;
+            ws.wait_for_close().await;
         } else {
-            ws.exchange(r#"42["message",1]"#, r#"42["message-back",1]"#)
+            ws.assert_reply(r#"42["message",1]"#, r#"42["message-back",1]"#)
                 .await;
         }
     }
 
     #[tokio::test]
-    async fn may_be_followed_by_another_connect() {
-        let (_server, mut ws) = started().await;
+    async fn namespace_can_be_rejoined() {
+        let (_server, mut ws) = server_with_client().await;
         join(&mut ws, "/custom,", "").await;
         ws.send("41").await;
         // The reference takes a CONNECT on the heels of a DISCONNECT for a second one.
         ws.send(r#"42/custom,["message",1]"#).await;
         assert_eq!(
-            ws.text_past_pings().await,
+            ws.text_skipping_pings().await,
             r#"42/custom,["message-back",1]"#
         );
         join(&mut ws, "", "").await;
     }
 
     #[tokio::test]
-    async fn makes_events_there_a_fault() {
-        let (_server, mut ws) = started().await;
+    async fn event_after_disconnect_closes_connection() {
+        let (_server, mut ws) = server_with_client().await;
         join(&mut ws, "/custom,", "").await;
         ws.send("41/custom,").await;
         // The reference passes over an event on the heels of the DISCONNECT.
-        ws.exchange(r#"42["message",1]"#, r#"42["message-back",1]"#)
+        ws.assert_reply(r#"42["message",1]"#, r#"42["message-back",1]"#)
             .await;
         ws.send(r#"42/custom,["message",1]"#).await;
-        ws.closed().await;
+        ws.wait_for_close().await;
     }
 }
 
 mod events {
     use super::*;
 
-    async fn assert_echo(packet: &str, answer: &str) {
-        let (_server, mut ws) = started().await;
+    async fn assert_echo(packet: &str, expected: &str) {
+        let (_server, mut ws) = server_with_client().await;
         ws.send(packet).await;
-        assert_eq!(ws.text_past_pings().await, answer);
+        assert_eq!(ws.text_skipping_pings().await, expected);
     }
 
     cases! {
-        come_back_byte_for_byte: assert_echo(
+        event_is_echoed_byte_for_byte: assert_echo(
             r#"42["message",1,"2",{"3":[true]}]"#,
             r#"42["message-back",1,"2",{"3":[true]}]"#,
         ),
-        keep_the_order_of_keys: assert_echo(
+        event_keeps_key_order: assert_echo(
             r#"42["message",{"z":1,"a":{"y":null,"b":-1.5e-7}}]"#,
             r#"42["message-back",{"z":1,"a":{"y":null,"b":-1.5e-7}}]"#,
         ),
-        may_have_no_arguments: assert_echo(r#"42["message"]"#, r#"42["message-back"]"#),
+        event_may_have_no_arguments: assert_echo(r#"42["message"]"#, r#"42["message-back"]"#),
     }
 
     #[tokio::test]
-    async fn may_hold_any_text() {
-        let (_server, mut ws) = started().await;
+    async fn event_may_contain_any_text() {
+        let (_server, mut ws) = server_with_client().await;
         let texts = [
             "é€😀",
             "\u{2028}\u{0}\"\\",
@@ -283,61 +285,61 @@ mod events {
         ];
         for text in texts {
             ws.send(format!("42{}", json!(["message", text]))).await;
-            let answer = ws.text_past_pings().await;
-            let body: Value = serde_json::from_str(&answer[2..]).expect("JSON");
+            let reply = ws.text_skipping_pings().await;
+            let body: Value = serde_json::from_str(&reply[2..]).expect("JSON");
             assert_eq!(body, json!(["message-back", text]));
         }
     }
 
     #[tokio::test]
-    async fn may_be_written_loosely() {
-        let (_server, mut ws) = started().await;
+    async fn event_may_contain_whitespace_and_escapes() {
+        let (_server, mut ws) = server_with_client().await;
         ws.send("42[ \"mess\\u0061ge\" ,\t{ \"a\" : [ 1 ,\n2 ] } ]")
             .await;
-        let answer = ws.text_past_pings().await;
-        let body: Value = serde_json::from_str(&answer[2..]).expect("JSON");
+        let reply = ws.text_skipping_pings().await;
+        let body: Value = serde_json::from_str(&reply[2..]).expect("JSON");
         assert_eq!(body, json!(["message-back", {"a": [1, 2]}]));
     }
 
     #[tokio::test]
-    async fn go_to_their_namespace() {
-        let (_server, mut ws) = started().await;
+    async fn event_is_routed_to_its_namespace() {
+        let (_server, mut ws) = server_with_client().await;
         join(&mut ws, "/custom,", "").await;
         ws.send(r#"42/custom,["message",1]"#).await;
         ws.send(r#"42["message",2]"#).await;
         // `/custom` has no such handler that answers in `/`.
         assert_eq!(
-            ws.text_past_pings().await,
+            ws.text_skipping_pings().await,
             r#"42/custom,["message-back",1]"#
         );
-        assert_eq!(ws.text_past_pings().await, r#"42["message-back",2]"#);
+        assert_eq!(ws.text_skipping_pings().await, r#"42["message-back",2]"#);
     }
 
     #[tokio::test]
-    async fn keep_their_order() {
-        let (_server, mut ws) = started().await;
+    async fn events_keep_their_order() {
+        let (_server, mut ws) = server_with_client().await;
         for n in 0..200 {
             ws.send(format!(r#"42["message",{n}]"#)).await;
         }
         for n in 0..200 {
             assert_eq!(
-                ws.text_past_pings().await,
+                ws.text_skipping_pings().await,
                 format!(r#"42["message-back",{n}]"#)
             );
         }
     }
 
     #[tokio::test]
-    async fn that_nobody_handles_are_ignored() {
-        let (_server, mut ws) = started().await;
+    async fn unhandled_event_is_ignored() {
+        let (_server, mut ws) = server_with_client().await;
         ws.send(r#"42["nobody",1]"#).await;
         ws.send(r#"42[12,"a name may be a number"]"#).await;
-        ws.exchange(r#"42["message",1]"#, r#"42["message-back",1]"#)
+        ws.assert_reply(r#"42["message",1]"#, r#"42["message-back",1]"#)
             .await;
     }
 
     #[tokio::test]
-    async fn with_reserved_names_close() {
+    async fn reserved_event_name_closes_connection() {
         let server = server().await;
         for name in [
             "connect",
@@ -353,14 +355,14 @@ mod events {
     }
 
     #[tokio::test]
-    async fn in_a_namespace_that_was_not_joined_close() {
+    async fn event_in_unjoined_namespace_closes_connection() {
         let server = server().await;
         assert_closes(&server, r#"42/custom,["message",1]"#).await;
         assert_closes(&server, r#"42/random,["message",1]"#).await;
     }
 
     #[tokio::test]
-    async fn that_are_malformed_close() {
+    async fn malformed_event_closes_connection() {
         let server = server().await;
         for packet in [
             "4abc",
@@ -388,12 +390,12 @@ mod events {
     }
 
     #[tokio::test]
-    async fn nested_beyond_reason_harm_nobody_else() {
+    async fn deeply_nested_event_does_not_crash_server() {
         if is_reference() {
             // Its recursive search for attachments overflows: ours must not.
             return;
         }
-        let (mut server, mut ws) = started().await;
+        let (mut server, mut ws) = server_with_client().await;
         let depth = 200_000;
         ws.send(format!(
             "42[\"message\",{}{}]",
@@ -412,31 +414,34 @@ mod acknowledgements {
     use super::*;
 
     #[tokio::test]
-    async fn carry_the_id_that_was_asked_with() {
-        let (_server, mut ws) = started().await;
+    async fn ack_carries_request_id() {
+        let (_server, mut ws) = server_with_client().await;
         ws.send(r#"42456["message-with-ack",1,"2",{"3":[false]}]"#)
             .await;
-        assert_eq!(ws.text_past_pings().await, r#"43456[1,"2",{"3":[false]}]"#);
-        ws.exchange(r#"420["message-with-ack"]"#, "430[]").await;
+        assert_eq!(
+            ws.text_skipping_pings().await,
+            r#"43456[1,"2",{"3":[false]}]"#
+        );
+        ws.assert_reply(r#"420["message-with-ack"]"#, "430[]").await;
         ws.send(r#"429007199254740991["message-with-ack",0]"#).await;
-        assert_eq!(ws.text_past_pings().await, "439007199254740991[0]");
+        assert_eq!(ws.text_skipping_pings().await, "439007199254740991[0]");
     }
 
     #[tokio::test]
-    async fn come_in_the_namespace_of_the_event() {
+    async fn ack_uses_namespace_of_event() {
         let server = server().await;
-        let mut ws = opened(&server).await;
+        let mut ws = open_engine(&server).await;
         join(&mut ws, "/custom,", "").await;
-        ws.exchange(r#"42/custom,7["message-with-ack",1]"#, "43/custom,7[1]")
+        ws.assert_reply(r#"42/custom,7["message-with-ack",1]"#, "43/custom,7[1]")
             .await;
     }
 
     #[tokio::test]
-    async fn that_nobody_asked_for_are_ignored() {
-        let (_server, mut ws) = started().await;
+    async fn unsolicited_ack_is_ignored() {
+        let (_server, mut ws) = server_with_client().await;
         ws.send("43999[1]").await;
         ws.send("43999[1]").await;
-        ws.exchange(r#"42["message",1]"#, r#"42["message-back",1]"#)
+        ws.assert_reply(r#"42["message",1]"#, r#"42["message-back",1]"#)
             .await;
     }
 }
@@ -445,14 +450,14 @@ mod attachments {
     use super::*;
 
     #[tokio::test]
-    async fn come_back_in_order() {
-        let (_server, mut ws) = started().await;
+    async fn attachments_are_echoed_in_order() {
+        let (_server, mut ws) = server_with_client().await;
         let args = r#"{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}"#;
         ws.send(format!(r#"452-["message",{args}]"#)).await;
         ws.send_binary(vec![1, 2, 3]).await;
         ws.send_binary(vec![4, 5, 6]).await;
         assert_eq!(
-            ws.text_past_pings().await,
+            ws.text_skipping_pings().await,
             format!(r#"452-["message-back",{args}]"#)
         );
         assert_eq!(ws.binary().await[..], [1, 2, 3]);
@@ -460,33 +465,33 @@ mod attachments {
     }
 
     #[tokio::test]
-    async fn come_back_in_an_acknowledgement() {
-        let (_server, mut ws) = started().await;
+    async fn attachments_are_echoed_in_ack() {
+        let (_server, mut ws) = server_with_client().await;
         let args = r#"{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}"#;
         ws.send(format!(r#"452-789["message-with-ack",{args}]"#))
             .await;
         ws.send_binary(vec![1, 2, 3]).await;
         ws.send_binary(Vec::new()).await;
-        assert_eq!(ws.text_past_pings().await, format!("462-789[{args}]"));
+        assert_eq!(ws.text_skipping_pings().await, format!("462-789[{args}]"));
         assert_eq!(ws.binary().await[..], [1, 2, 3]);
         assert_eq!(ws.binary().await[..], [0_u8; 0]);
     }
 
     #[tokio::test]
-    async fn go_to_their_namespace() {
+    async fn attachments_are_routed_to_their_namespace() {
         let server = server().await;
-        let mut ws = opened(&server).await;
+        let mut ws = open_engine(&server).await;
         join(&mut ws, "/custom,", "").await;
         let event = r#"451-/custom,3["message-with-ack",{"a":{"_placeholder":true,"num":0}}]"#;
         ws.send(event).await;
         ws.send_binary(vec![9]).await;
-        let answer = r#"461-/custom,3[{"a":{"_placeholder":true,"num":0}}]"#;
-        assert_eq!(ws.text_past_pings().await, answer);
+        let reply = r#"461-/custom,3[{"a":{"_placeholder":true,"num":0}}]"#;
+        assert_eq!(ws.text_skipping_pings().await, reply);
         assert_eq!(ws.binary().await[..], [9]);
     }
 
     #[tokio::test]
-    async fn go_over_polling_as_base64() {
+    async fn attachments_are_base64_encoded_over_polling() {
         let server = server().await;
         let (polling, _) = EnginePolling::open(server.address(), PATH).await;
         polling.send(&["40"]).await;
@@ -507,23 +512,23 @@ mod attachments {
                     .filter(|packet| packet != "2"),
             );
         }
-        let answer = r#"451-["message-back",{"_placeholder":true,"num":0}]"#;
-        assert_eq!(got, [answer, bytes.as_str()]);
+        let reply = r#"451-["message-back",{"_placeholder":true,"num":0}]"#;
+        assert_eq!(got, [reply, bytes.as_str()]);
     }
 
     #[tokio::test]
-    async fn are_at_most_ten() {
+    async fn at_most_ten_attachments_are_accepted() {
         let server = server().await;
         let placeholder = |num| format!(r#"{{"_placeholder":true,"num":{num}}}"#);
         let args: Vec<_> = (0..10).map(placeholder).collect();
-        let mut ws = joined(&server).await;
+        let mut ws = connect_main_namespace(&server).await;
         ws.send(format!(r#"4510-["message",{}]"#, args.join(",")))
             .await;
         for n in 0..10 {
             ws.send_binary(vec![n]).await;
         }
-        let answer = format!(r#"4510-["message-back",{}]"#, args.join(","));
-        assert_eq!(ws.text_past_pings().await, answer);
+        let reply = format!(r#"4510-["message-back",{}]"#, args.join(","));
+        assert_eq!(ws.text_skipping_pings().await, reply);
         for n in 0..10 {
             assert_eq!(ws.binary().await[..], [n]);
         }
@@ -533,51 +538,51 @@ mod attachments {
     }
 
     #[tokio::test]
-    async fn that_are_due_admit_no_text_between() {
-        let (_server, mut ws) = started().await;
+    async fn event_before_pending_attachment_closes_connection() {
+        let (_server, mut ws) = server_with_client().await;
         ws.send(r#"451-["message",{"_placeholder":true,"num":0}]"#)
             .await;
         ws.send(r#"42["message",1]"#).await;
-        ws.closed().await;
+        ws.wait_for_close().await;
     }
 
     #[tokio::test]
-    async fn that_are_due_admit_pongs_between() {
-        let (_server, mut ws) = started().await;
+    async fn pong_before_pending_attachment_is_allowed() {
+        let (_server, mut ws) = server_with_client().await;
         let event = r#"451-["message",{"_placeholder":true,"num":0}]"#;
         ws.send(event).await;
         assert_eq!(ws.text().await, "2");
         ws.send("3").await;
         ws.send_binary(vec![1]).await;
         assert_eq!(
-            ws.text_past_pings().await,
+            ws.text_skipping_pings().await,
             event.replace("message", "message-back")
         );
     }
 
     #[tokio::test]
-    async fn that_nobody_announced_close() {
-        let (server, mut ws) = started().await;
+    async fn unannounced_attachment_closes_connection() {
+        let (server, mut ws) = server_with_client().await;
         ws.send_binary(vec![1, 2, 3]).await;
-        ws.closed().await;
+        ws.wait_for_close().await;
         assert_serving(&server).await;
     }
 
     #[tokio::test]
-    async fn with_an_illegal_placeholder_close() {
+    async fn invalid_placeholder_closes_connection() {
         let server = server().await;
         for num in ["-1", "1", "\"0\"", "null", "1e9"] {
-            let mut ws = joined(&server).await;
+            let mut ws = connect_main_namespace(&server).await;
             let event = format!(r#"451-["message",{{"_placeholder":true,"num":{num}}}]"#);
             ws.send(event).await;
             ws.send_binary(vec![1]).await;
-            ws.closed().await;
+            ws.wait_for_close().await;
         }
         assert_serving(&server).await;
     }
 
     #[tokio::test]
-    async fn with_an_illegal_count_close() {
+    async fn invalid_attachment_count_closes_connection() {
         let server = server().await;
         for packet in [
             r#"45["message"]"#,
@@ -591,8 +596,8 @@ mod attachments {
 }
 
 #[tokio::test]
-async fn nothing_is_sent_unasked() {
-    let (_server, mut ws) = started().await;
+async fn idle_connection_receives_only_pings() {
+    let (_server, mut ws) = server_with_client().await;
     assert_eq!(ws.text().await, "2");
     ws.send("3").await;
     assert_eq!(ws.text().await, "2");

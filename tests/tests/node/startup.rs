@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tidings_tests::{Node, RawHttp, assert_within};
 
 /// Runs a node with those settings; it must refuse them, saying each of `said`.
-async fn refuses(settings: &[(&str, Value)], said: &[&str]) {
+async fn assert_config_rejected(settings: &[(&str, Value)], expected: &[&str]) {
     let mut node = Node::new();
     for (key, value) in settings {
         node = node.config(key, value.clone());
@@ -15,7 +15,7 @@ async fn refuses(settings: &[(&str, Value)], said: &[&str]) {
     let data = node.data_dir();
     let (status, log) = node.run_to_end().await;
     assert_eq!(status.code(), Some(64), "{settings:?}: {log}");
-    for part in said {
+    for part in expected {
         assert!(
             log.contains(part),
             "{settings:?}: {part:?} is not in: {log}"
@@ -25,13 +25,13 @@ async fn refuses(settings: &[(&str, Value)], said: &[&str]) {
 }
 
 #[tokio::test]
-async fn unknown_keys_are_named() {
-    refuses(&[("limits.paylaod", json!("1MB"))], &["limits.paylaod"]).await;
-    refuses(&[("nonsense", json!(1))], &["nonsense"]).await;
+async fn error_names_unknown_keys() {
+    assert_config_rejected(&[("limits.paylaod", json!("1MB"))], &["limits.paylaod"]).await;
+    assert_config_rejected(&[("nonsense", json!(1))], &["nonsense"]).await;
 }
 
 #[tokio::test]
-async fn bad_values_are_named_with_what_is_allowed() {
+async fn error_names_bad_value_and_allowed_values() {
     for (key, value) in [
         ("listen.public", json!("somewhere")),
         ("listen.path", json!("socket.io")),
@@ -46,24 +46,24 @@ async fn bad_values_are_named_with_what_is_allowed() {
         ("recovery.window", json!(5)),
         ("log.format", json!("xml")),
     ] {
-        let shown = value.to_string();
-        refuses(
+        let rendered = value.to_string();
+        assert_config_rejected(
             &[(key, value)],
-            &[key, shown.trim_matches(['[', ']', '"']), "must"],
+            &[key, rendered.trim_matches(['[', ']', '"']), "must"],
         )
         .await;
     }
 }
 
 #[tokio::test]
-async fn every_problem_is_told_at_once() {
+async fn all_config_errors_are_reported_together() {
     let settings = [("auth.mode", json!("maybe")), ("log.format", json!("xml"))];
-    refuses(&settings, &["auth.mode", "log.format"]).await;
+    assert_config_rejected(&settings, &["auth.mode", "log.format"]).await;
 }
 
 #[tokio::test]
-async fn an_open_private_listener_needs_tls_or_a_promise() {
-    refuses(
+async fn exposed_private_listener_requires_tls_or_opt_out() {
+    assert_config_rejected(
         &[("listen.private", json!("0.0.0.0:0"))],
         &["listen.private", "insecure_private"],
     )
@@ -83,7 +83,7 @@ async fn an_open_private_listener_needs_tls_or_a_promise() {
 }
 
 #[tokio::test]
-async fn secrets_are_masked_where_settings_are_shown() {
+async fn check_masks_secrets() {
     let node = Node::new().config("auth.secrets", json!(["a secret nobody may read"]));
     let (status, out, err) = node.command(&["check"], "");
     assert!(status.success(), "{err}");
@@ -94,7 +94,7 @@ async fn secrets_are_masked_where_settings_are_shown() {
 }
 
 #[tokio::test]
-async fn the_environment_comes_before_the_file() {
+async fn environment_overrides_config_file() {
     let node = Node::new()
         .config("auth.mode", "session")
         .env("TIDINGS_AUTH__MODE", "none")
@@ -104,17 +104,17 @@ async fn the_environment_comes_before_the_file() {
 }
 
 #[tokio::test]
-async fn the_annotated_defaults_are_a_configuration() {
-    let out = Node::new().does(&["config"], "");
-    let folder = tempfile::tempdir().expect("a temporary folder can be made");
-    let path = folder.path().join("printed.toml");
+async fn printed_default_config_is_valid() {
+    let out = Node::new().run_ok(&["config"], "");
+    let dir = tempfile::tempdir().expect("a temporary folder can be made");
+    let path = dir.path().join("printed.toml");
     std::fs::write(&path, &out).expect("it can be written");
     let path = path.to_str().expect("a path in UTF-8");
-    Node::new().does(&["check", "--config", path], "");
+    Node::new().run_ok(&["check", "--config", path], "");
 }
 
 #[tokio::test]
-async fn a_port_in_use_is_named() {
+async fn error_names_port_in_use() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let address = taken.local_addr().expect("it is bound").to_string();
     let (status, log) = Node::new()
@@ -129,21 +129,21 @@ mod store {
     use super::*;
 
     #[tokio::test]
-    async fn that_another_node_holds_is_not_touched() {
+    async fn store_locked_by_another_node_is_not_opened() {
         let first = Node::new().start().await;
         let data = first.data_dir();
         let data = data.to_str().expect("a path in UTF-8");
-        let begun = std::time::Instant::now();
+        let start = std::time::Instant::now();
         let (status, log) = Node::new().config("node.data_dir", data).run_to_end().await;
         assert!(!status.success(), "{log}");
         assert!(log.contains(data) || log.contains("lock"), "{log}");
-        assert_within(Duration::from_secs(10), begun);
+        assert_within(Duration::from_secs(10), start);
         let alice = first.session("alice").await;
-        first.connected(&alice).await;
+        first.connect(&alice).await;
     }
 
     /// What a power cut leaves; sled can make it again from its log.
-    fn cut_snapshot(sled: &Path) {
+    fn truncate_snapshot(sled: &Path) {
         let snapshot = std::fs::read_dir(sled)
             .expect("the store is there")
             .map(|entry| entry.expect("it can be listed").path())
@@ -158,13 +158,13 @@ mod store {
     }
 
     #[tokio::test]
-    async fn that_is_damaged_is_copied_aside_and_told_of() {
+    async fn damaged_store_is_copied_rebuilt_and_logged() {
         let mut node = Node::new().start().await;
         let alice = node.session("alice").await;
         // sled writes its first snapshot on the second run.
         node.restart().await;
         assert!(node.term().await.success());
-        cut_snapshot(&node.data_dir().join("store/sled"));
+        truncate_snapshot(&node.data_dir().join("store/sled"));
         node.start_again().await;
         let line = node
             .log()
@@ -177,7 +177,7 @@ mod store {
             .nth(1)
             .expect("the copy's path stands in the log");
         assert!(Path::new(path).is_dir(), "{line}");
-        node.connected(&alice).await;
+        node.connect(&alice).await;
         let health = node.health().await;
         assert!(
             ["ok", "degraded"].contains(&health["status"].as_str().expect("text")),

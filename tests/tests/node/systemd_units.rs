@@ -9,15 +9,15 @@ use tidings::config::Config;
 
 const SERVICES: [&str; 2] = ["tidings.service", "tidings-trader.service"];
 
-fn file(name: &str) -> PathBuf {
+fn unit_path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../systemd")
         .join(name)
 }
 
 /// The last value of each setting of a unit.
-fn unit(name: &str) -> BTreeMap<String, String> {
-    let text = std::fs::read_to_string(file(name)).expect("it is there");
+fn unit_settings(name: &str) -> BTreeMap<String, String> {
+    let text = std::fs::read_to_string(unit_path(name)).expect("it is there");
     let pairs = text.lines().filter_map(|line| line.split_once('='));
     let pairs = pairs.filter(|(name, _)| !name.starts_with('#'));
     pairs
@@ -26,11 +26,11 @@ fn unit(name: &str) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn the_services_expose_little() {
+fn services_pass_systemd_security_analysis() {
     let mut analyze = Command::new("systemd-analyze");
     // In tenths: 1.5.
     analyze.args(["security", "--offline=yes", "--threshold=15", "--no-pager"]);
-    let services = SERVICES.map(file);
+    let services = SERVICES.map(unit_path);
     let output = analyze.args(services).output();
     let output = output.expect("systemd-analyze runs: `tests/run --setup` installs it");
     assert!(
@@ -42,8 +42,8 @@ fn the_services_expose_little() {
 }
 
 #[test]
-fn a_drain_ends_before_systemd_ends_it() {
-    let seconds: u64 = unit("tidings.service")["TimeoutStopSec"]
+fn stop_timeout_exceeds_drain_deadline() {
+    let seconds: u64 = unit_settings("tidings.service")["TimeoutStopSec"]
         .parse()
         .expect("seconds");
     let drain = Config::load(None, []).expect("defaults are legal").drain;
@@ -51,18 +51,18 @@ fn a_drain_ends_before_systemd_ends_it() {
 }
 
 #[test]
-fn the_services_are_tried_again_for_ever_but_not_with_wrong_settings() {
-    for service in SERVICES.map(unit) {
+fn services_always_restart_except_on_config_error() {
+    for service in SERVICES.map(unit_settings) {
         assert_eq!(service["StartLimitIntervalSec"], "0");
         assert_eq!(service["Restart"], "on-failure");
-        let pause: u64 = service["RestartSec"].parse().expect("seconds");
-        assert!((2..=30).contains(&pause), "its clients wait for it");
+        let restart_delay: u64 = service["RestartSec"].parse().expect("seconds");
+        assert!((2..=30).contains(&restart_delay), "its clients wait for it");
         assert_eq!(service["RestartPreventExitStatus"], "64");
     }
 }
 
 #[test]
-fn the_service_sees_which_boot_it_is_in() {
+fn service_can_read_boot_id() {
     // The store reads /proc/sys to tell a crash of the process from one of the machine.
-    assert!(!unit("tidings.service").contains_key("ProcSubset"));
+    assert!(!unit_settings("tidings.service").contains_key("ProcSubset"));
 }

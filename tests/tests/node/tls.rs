@@ -8,10 +8,10 @@ async fn node(certificate: &Certificate) -> RunningNode {
 }
 
 #[tokio::test]
-async fn serves_http_and_websocket() {
+async fn tls_serves_http_and_websocket() {
     let certificate = Certificate::new();
     let node = node(&certificate).await;
-    let mut http = RawHttp::over(certificate.connect(node.public()).await, "localhost");
+    let mut http = RawHttp::from_stream(certificate.connect(node.public()).await, "localhost");
     let health = http.request("GET", "/health", &[], b"").await;
     assert_eq!(
         (health.status, health.json()),
@@ -23,28 +23,28 @@ async fn serves_http_and_websocket() {
     assert_eq!(poll.status, 200);
     let stream = certificate.connect(node.public()).await;
     let query = "EIO=4&transport=websocket";
-    let mut ws = EngineWs::over(stream, "localhost", "/socket.io/", query, &[])
+    let mut ws = EngineWs::from_stream(stream, "localhost", "/socket.io/", query, &[])
         .await
         .expect("the upgrade is taken");
     assert!(ws.handshake().await["sid"].is_string());
 }
 
 #[tokio::test]
-async fn is_spoken_by_real_clients() {
+async fn javascript_client_connects_over_tls() {
     let certificate = Certificate::new();
     let node = node(&certificate).await;
     let session = node.session("alice").await;
-    let authority = tempfile::NamedTempFile::new().expect("a temporary file can be made");
-    std::fs::write(authority.path(), &certificate.authority).expect("it can be written");
+    let ca_file = tempfile::NamedTempFile::new().expect("a temporary file can be made");
+    std::fs::write(ca_file.path(), &certificate.ca_pem).expect("it can be written");
     let port = node.public().rsplit_once(':').expect("a port").1;
     for transports in ["websocket", "polling", "polling,websocket"] {
         Script::node("session.mjs")
             .arg(format!("https://localhost:{port}"))
             .args(["--transports", transports])
-            .knows(&node, &session)
+            .with_session(&node, &session)
             .env(
                 "NODE_EXTRA_CA_CERTS",
-                authority.path().to_str().expect("a path in UTF-8"),
+                ca_file.path().to_str().expect("a path in UTF-8"),
             )
             .run()
             .await;
@@ -52,7 +52,7 @@ async fn is_spoken_by_real_clients() {
 }
 
 #[tokio::test]
-async fn is_not_shaken_by_those_who_speak_none() {
+async fn non_tls_traffic_does_not_affect_listener() {
     let certificate = Certificate::new();
     let node = node(&certificate).await;
     for noise in [
@@ -64,12 +64,12 @@ async fn is_not_shaken_by_those_who_speak_none() {
         let mut http = RawHttp::connect(node.public()).await;
         let _ = http.send_bytes(noise).await;
     }
-    let mut http = RawHttp::over(certificate.connect(node.public()).await, "localhost");
+    let mut http = RawHttp::from_stream(certificate.connect(node.public()).await, "localhost");
     assert_eq!(http.request("GET", "/health", &[], b"").await.status, 200);
 }
 
 #[tokio::test]
-async fn with_a_broken_certificate_stops_the_start() {
+async fn invalid_certificate_prevents_startup() {
     for (chain, key) in [("not PEM", "not PEM"), ("", "")] {
         let node = Node::new();
         let cert = node.file("chain.pem", chain);
@@ -89,7 +89,7 @@ async fn with_a_broken_certificate_stops_the_start() {
 }
 
 /// Of X.509 version 1, as `openssl x509 -req` makes one without extensions.
-const VERSION_1: &str = "-----BEGIN CERTIFICATE-----
+const X509_V1_CERT: &str = "-----BEGIN CERTIFICATE-----
 MIIBJTCBywIUD4VVO2WLTtQU+3EKkNJaq7jFnaIwCgYIKoZIzj0EAwIwFDESMBAG
 A1UEAwwJbG9jYWxob3N0MCAXDTI2MTEyNzExNDMyN1oYDzIxMjYxMTAzMTE0MzI3
 WjAUMRIwEAYDVQQDDAlsb2NhbGhvc3QwWTATBgcqhkjOPQIBBggqhkjOPQMBBwNC
@@ -101,9 +101,9 @@ fxqk424rau/A
 ";
 
 #[tokio::test]
-async fn of_an_old_version_is_refused_with_the_reason() {
+async fn x509_v1_certificate_is_rejected_with_reason() {
     let node = Node::new();
-    let cert = node.file("chain.pem", VERSION_1);
+    let cert = node.file("chain.pem", X509_V1_CERT);
     let key = node.file("key.pem", &Certificate::new().key);
     let node = node.config("tls.cert", cert).config("tls.key", key);
     for args in [["check"], ["serve"]] {
@@ -117,17 +117,17 @@ async fn of_an_old_version_is_refused_with_the_reason() {
 }
 
 #[tokio::test]
-async fn that_is_not_valid_now_makes_the_node_degraded() {
+async fn certificate_outside_validity_period_degrades_health() {
     for (from, until, expected) in [(-10, 80, "ok"), (1, 80, "degraded"), (-80, -1, "degraded")] {
-        let certificate = Certificate::between(from, until);
+        let certificate = Certificate::valid_between(from, until);
         let node = node(&certificate).await;
         let health = node.get("/health").await;
         assert_eq!(health["status"], expected, "from {from} to {until}");
         let warned = node.log().contains("no certificate that is valid now");
         assert_eq!(warned, expected == "degraded", "{}", node.log());
         let detailed = node.health().await;
-        let said = &detailed["certificate"];
-        let times = [&said["starts"], &said["expires"]].map(Value::as_str);
-        assert!(times[0].is_some() && times[0] < times[1], "{said}");
+        let cert_health = &detailed["certificate"];
+        let times = [&cert_health["starts"], &cert_health["expires"]].map(Value::as_str);
+        assert!(times[0].is_some() && times[0] < times[1], "{cert_health}");
     }
 }

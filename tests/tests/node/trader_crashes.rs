@@ -12,20 +12,20 @@ use tidings_tests::{
     trader::{Exchange, Trader},
 };
 
-use crate::trader_orders::market_with;
+use crate::trader_orders::setup_with_cash;
 
-const SHARES: f64 = 3.0;
+const SHARES_PER_ORDER: f64 = 3.0;
 
 cases! {
-    no_order_is_doubled_or_lost_whatever_dies: carry_out(40, 4),
+    crashes_neither_duplicate_nor_lose_orders: run_with_crashes(40, 4),
     #[ignore = "long: tests/run --long runs it"]
-    a_thousand_orders_outlive_a_thousand_deaths: carry_out(1_000, 1),
+    thousand_orders_survive_thousand_crashes: run_with_crashes(1_000, 1),
 }
 
 /// Places orders at an exchange that fails in all its ways, and kills the executor after each `nth`; its user's
 /// browser is offline now and then.
-async fn carry_out(orders: usize, nth: usize) {
-    let (node, exchange, mut trader, _ann) = market_with("1000000").await;
+async fn run_with_crashes(orders: usize, crash_every: usize) {
+    let (node, exchange, mut trader, _ann) = setup_with_cash("1000000").await;
     for fault in [
         json!({"fault": "lose_answer", "method": "POST", "times": orders / 6}),
         json!({"fault": "fail_after", "method": "POST", "times": orders / 6, "status": 502}),
@@ -33,58 +33,65 @@ async fn carry_out(orders: usize, nth: usize) {
         json!({"fault": "fail", "times": orders / 10}),
         json!({"fault": "drop_update", "times": orders}),
     ] {
-        exchange.fault(fault).await;
+        exchange.inject_fault(fault).await;
     }
     let ann = node.session("ann").await;
     let trades = (orders / 4).to_string();
     let args = [&node.public_url(), &ann.session_id, &ann.user_id, &trades];
     let browser = Script::node("browser/trades.mjs").args(args.map(String::as_str));
     let mut browser = browser.deadline(Duration::from_secs(60)).start();
-    browser.says("connected").await;
+    browser.wait_for_line("connected").await;
 
-    let dying = async {
-        place(&mut trader, orders, nth).await;
+    let crash_loop = async {
+        place_orders(&mut trader, orders, crash_every).await;
         loop {
             // Long enough to get something done.
             tokio::time::sleep(Duration::from_secs(1)).await;
-            trader.dies_and_returns().await;
+            trader.kill_and_restart().await;
         }
     };
     tokio::select! {
-        () = all_is_told_once(&mut browser, orders) => {}
-        () = dying => {}
+        () = expect_each_fill_once(&mut browser, orders) => {}
+        () = crash_loop => {}
     }
     browser.close_input();
-    let recovered: usize = browser.says("recovered").await.parse().expect("a number");
+    let recovered: usize = browser
+        .wait_for_line("recovered")
+        .await
+        .parse()
+        .expect("a number");
     assert!(recovered > 0, "it was offline, and missed nothing");
-    assert_eq!(filled(&exchange).await, orders);
+    assert_eq!(count_filled_orders(&exchange).await, orders);
 }
 
-async fn place(trader: &mut Trader, orders: usize, nth: usize) {
+async fn place_orders(trader: &mut Trader, orders: usize, crash_every: usize) {
     for number in 0..orders {
         let order = json!({"id": number.to_string(), "symbol": "AAPL", "side": "buy", "type": "market",
-                           "quantity": SHARES, "validFor": 3600});
+                           "quantity": SHARES_PER_ORDER, "validFor": 3600});
         // Who gets no answer asks again.
         loop {
-            if let Some((status, order)) = trader.ask("POST", "accounts/ann/orders", &order).await {
+            if let Some((status, order)) =
+                trader.request("POST", "accounts/ann/orders", &order).await
+            {
                 assert_eq!(status, 201, "{order}");
                 break;
             }
         }
-        if number % nth == 0 {
+        if number % crash_every == 0 {
             // At another step each time.
-            let moment = Duration::from_micros(number as u64 * 997 % 20_000);
-            tokio::time::sleep(moment).await;
-            trader.dies_and_returns().await;
+            let delay = Duration::from_micros(number as u64 * 997 % 20_000);
+            tokio::time::sleep(delay).await;
+            trader.kill_and_restart().await;
         }
     }
 }
 
 /// Each share is told once, and in order.
-async fn all_is_told_once(browser: &mut RunningScript, orders: usize) {
+async fn expect_each_fill_once(browser: &mut RunningScript, orders: usize) {
     let (mut filled, mut trades) = (BTreeMap::<String, f64>::new(), BTreeSet::new());
-    while filled.values().sum::<f64>() < SHARES * orders as f64 {
-        let trade: Value = serde_json::from_str(&browser.says("trade").await).expect("it is JSON");
+    while filled.values().sum::<f64>() < SHARES_PER_ORDER * orders as f64 {
+        let trade: Value =
+            serde_json::from_str(&browser.wait_for_line("trade").await).expect("it is JSON");
         let id = |name: &str| trade[name].as_str().expect("it has ids").to_owned();
         assert!(trades.insert(id("tradeId")), "told twice: {trade}");
         let sum = filled.entry(id("orderId")).or_default();
@@ -95,7 +102,7 @@ async fn all_is_told_once(browser: &mut RunningScript, orders: usize) {
 }
 
 /// How many orders the exchange has; all must be filled.
-async fn filled(exchange: &Exchange) -> usize {
+async fn count_filled_orders(exchange: &Exchange) -> usize {
     let (mut count, mut until) = (0, String::new());
     loop {
         let path = format!("/v2/orders?status=all&limit=500{until}");

@@ -9,23 +9,23 @@ use tidings_tests::{
 };
 
 /// A node, an exchange, the executor between them, and ann, who listens.
-async fn market() -> (RunningNode, Exchange, Trader, SioClient) {
-    market_with("100000").await
+async fn setup() -> (RunningNode, Exchange, Trader, SioClient) {
+    setup_with_cash("100000").await
 }
 
 /// The same, and so much money.
-pub(crate) async fn market_with(cash: &str) -> (RunningNode, Exchange, Trader, SioClient) {
+pub(crate) async fn setup_with_cash(cash: &str) -> (RunningNode, Exchange, Trader, SioClient) {
     let args = ["--rate", "0", "--cash", cash];
     let (node, exchange) = tokio::join!(Node::new().start(), Exchange::start(&args));
-    exchange.price(100).await;
+    exchange.set_price(100).await;
     let trader = Trader::start(&node, &exchange).await;
-    let mut ann = node.client_of("ann").await;
+    let mut ann = node.connect_new_session("ann").await;
     ann.subscribe("trades", Value::Null).await;
     (node, exchange, trader, ann)
 }
 
 /// What is told of a trade next. That an order waits may be said at any time.
-pub(crate) async fn told(ann: &mut SioClient, event: &str) -> Value {
+pub(crate) async fn expect_trade_event(ann: &mut SioClient, event: &str) -> Value {
     loop {
         let next = ann.next_event().await;
         if next.name != "account:notice" {
@@ -36,7 +36,7 @@ pub(crate) async fn told(ann: &mut SioClient, event: &str) -> Value {
 }
 
 /// The next notice of this kind, whatever else is told before.
-pub(crate) async fn noticed(ann: &mut SioClient, kind: &str) -> Value {
+pub(crate) async fn expect_notice(ann: &mut SioClient, kind: &str) -> Value {
     loop {
         let next = ann.next_event().await;
         if next.name == "account:notice" && next.args[0]["kind"] == kind {
@@ -46,10 +46,10 @@ pub(crate) async fn noticed(ann: &mut SioClient, kind: &str) -> Value {
 }
 
 /// The next shares that were traded, all of an order.
-pub(crate) async fn executed(ann: &mut SioClient, order: &str, quantity: f64) {
+pub(crate) async fn expect_fills(ann: &mut SioClient, order: &str, quantity: f64) {
     let mut sum = 0.0;
     while sum < quantity {
-        let trade = told(ann, "trade:executed").await;
+        let trade = expect_trade_event(ann, "trade:executed").await;
         assert_eq!(trade["orderId"], order, "{trade}");
         sum += trade["quantity"].as_f64().expect("it has a quantity");
         assert_eq!(trade["filled"], sum, "neither a gap nor an overlap");
@@ -57,19 +57,19 @@ pub(crate) async fn executed(ann: &mut SioClient, order: &str, quantity: f64) {
 }
 
 /// Waits until an order is in this state.
-pub(crate) async fn becomes(trader: &Trader, order: &str, state: &str) {
-    let (what, path) = (format!("{order} is {state}"), format!("orders/{order}"));
-    let is_so = |order: &Value| order["state"] == state;
-    trader.comes_to(&what, &path, is_so).await;
+pub(crate) async fn wait_for_state(trader: &Trader, order: &str, state: &str) {
+    let (description, path) = (format!("{order} is {state}"), format!("orders/{order}"));
+    let has_state = |order: &Value| order["state"] == state;
+    trader.wait_until(&description, &path, has_state).await;
 }
 
 #[tokio::test]
-async fn an_order_is_carried_out_and_its_user_told() {
-    let (_node, _exchange, trader, mut ann) = market().await;
+async fn order_is_filled_and_user_is_notified() {
+    let (_node, _exchange, trader, mut ann) = setup().await;
     ann.subscribe("portfolio", Value::Null).await;
-    let said = trader.order("one", "buy 2 AAPL");
-    assert!(said.starts_with("one  buy 2 AAPL market: "), "{said}");
-    executed(&mut ann, "one", 2.0).await;
+    let output = trader.order("one", "buy 2 AAPL");
+    assert!(output.starts_with("one  buy 2 AAPL market: "), "{output}");
+    expect_fills(&mut ann, "one", 2.0).await;
     loop {
         let portfolio = ann.expect("portfolio:updated").await.args[0].clone();
         if portfolio["positions"][0]["quantity"] == 2.0 {
@@ -80,112 +80,115 @@ async fn an_order_is_carried_out_and_its_user_told() {
     trader.order("one", "buy 2 AAPL");
     let order =
         json!({"id": "one", "symbol": "AAPL", "side": "sell", "type": "market", "quantity": 2});
-    let (status, answer) = trader
-        .ask("POST", "accounts/ann/orders", &order)
+    let (status, response) = trader
+        .request("POST", "accounts/ann/orders", &order)
         .await
         .unwrap();
     assert_eq!(
-        (status, &answer["error"]["code"]),
+        (status, &response["error"]["code"]),
         (409, &json!("id_taken"))
     );
 
-    let story = trader.does("why one");
-    assert!(story.contains("filled, 2 filled"), "{story}");
+    let history = trader.run_ok("why one");
+    assert!(history.contains("filled, 2 filled"), "{history}");
     for event in ["wanted", "sending", "seen", "told"] {
-        assert!(story.contains(&format!("  {event} ")), "{event}: {story}");
+        assert!(
+            history.contains(&format!("  {event} ")),
+            "{event}: {history}"
+        );
     }
-    trader.does("check");
+    trader.run_ok("check");
 }
 
 #[tokio::test]
-async fn orders_wait_end_and_fail_as_they_should() {
-    let (_node, exchange, mut trader, mut ann) = market().await;
+async fn orders_can_be_canceled_rejected_and_halted() {
+    let (_node, exchange, mut trader, mut ann) = setup().await;
     trader.order("limit", "buy 1 AAPL --limit 90");
-    becomes(&trader, "limit", "working").await;
-    trader.does("order cancel limit");
-    becomes(&trader, "limit", "canceled").await;
+    wait_for_state(&trader, "limit", "working").await;
+    trader.run_ok("order cancel limit");
+    wait_for_state(&trader, "limit", "canceled").await;
 
     trader.order("dear", "buy 1 AAPL --limit 200000");
-    let failed = told(&mut ann, "trade:failed").await;
+    let failed = expect_trade_event(&mut ann, "trade:failed").await;
     assert_eq!(failed["orderId"], "dear");
     assert_eq!(failed["reason"], "insufficient buying power");
 
     trader.order("now-or-never", "buy 1 AAPL --limit 90 --time ioc");
-    let failed = told(&mut ann, "trade:failed").await;
+    let failed = expect_trade_event(&mut ann, "trade:failed").await;
     assert_eq!(failed["reason"], "the broker says: canceled");
 
     // A halt outlasts a restart. What has an order is still canceled.
     trader.order("open", "buy 1 AAPL --limit 90");
-    becomes(&trader, "open", "working").await;
-    trader.does("halt");
-    trader.dies_and_returns().await;
+    wait_for_state(&trader, "open", "working").await;
+    trader.run_ok("halt");
+    trader.kill_and_restart().await;
     trader.order("halted", "buy 1 AAPL");
-    trader.does("order cancel open");
-    becomes(&trader, "open", "canceled").await;
-    becomes(&trader, "halted", "queued").await;
-    let why = trader.does("why halted");
-    assert!(why.contains("queued, 0 filled (halted)"), "{why}");
+    trader.run_ok("order cancel open");
+    wait_for_state(&trader, "open", "canceled").await;
+    wait_for_state(&trader, "halted", "queued").await;
+    let history = trader.run_ok("why halted");
+    assert!(history.contains("queued, 0 filled (halted)"), "{history}");
     let sent = exchange.get("/v2/orders?status=all").await;
     assert_eq!(sent.as_array().map(Vec::len), Some(3));
-    trader.does("resume");
-    executed(&mut ann, "halted", 1.0).await;
+    trader.run_ok("resume");
+    expect_fills(&mut ann, "halted", 1.0).await;
 }
 
 #[tokio::test]
-async fn a_position_is_closed_at_its_profit_or_its_loss() {
-    let (_node, exchange, mut trader, mut ann) = market().await;
+async fn bracket_closes_position_at_take_profit_or_stop_loss() {
+    let (_node, exchange, mut trader, mut ann) = setup().await;
     for (id, end, price, other) in [
         ("up", "up.profit", 121, "up.loss"),
         ("down", "down.loss", 79, "down.profit"),
     ] {
-        exchange.price(100).await;
+        exchange.set_price(100).await;
         trader.order(id, "buy 2 AAPL --take-profit 120 --stop-loss 80");
-        executed(&mut ann, id, 2.0).await;
-        trader.dies_and_returns().await;
-        exchange.price(price).await;
-        executed(&mut ann, end, 2.0).await;
-        becomes(&trader, other, "canceled").await;
+        expect_fills(&mut ann, id, 2.0).await;
+        trader.kill_and_restart().await;
+        exchange.set_price(price).await;
+        expect_fills(&mut ann, end, 2.0).await;
+        wait_for_state(&trader, other, "canceled").await;
     }
-    ann.silent_for(Duration::from_millis(300)).await;
+    ann.assert_silent_for(Duration::from_millis(300)).await;
 }
 
 #[tokio::test]
-async fn another_order_takes_the_place_of_one() {
-    let (_node, exchange, trader, mut ann) = market().await;
+async fn order_can_be_replaced() {
+    let (_node, exchange, trader, mut ann) = setup().await;
     trader.order("one", "buy 3 AAPL --limit 90");
-    becomes(&trader, "one", "working").await;
-    let (is_taken, said) = trader.command("order replace one --stop 80");
+    wait_for_state(&trader, "one", "working").await;
+    let (accepted, output) = trader.command("order replace one --stop 80");
     assert!(
-        !is_taken && said.contains("a limit order has no stopPrice"),
-        "{said}"
+        !accepted && output.contains("a limit order has no stopPrice"),
+        "{output}"
     );
     let change = "order replace one --quantity 5 --limit 101";
-    trader.does(change);
-    executed(&mut ann, "one", 5.0).await;
-    let (is_taken, said) = trader.command(change);
-    assert!(!is_taken && said.contains("it has ended"), "{said}");
+    trader.run_ok(change);
+    expect_fills(&mut ann, "one", 5.0).await;
+    let (accepted, output) = trader.command(change);
+    assert!(!accepted && output.contains("it has ended"), "{output}");
     // What was asked for at first is still the same order.
     trader.order("one", "buy 3 AAPL --limit 90");
     let sent = exchange.get("/v2/orders?status=all&direction=asc").await;
     let sent = sent.as_array().expect("a list").iter();
     let sent = sent.map(|order| (order["status"].as_str(), order["qty"].as_str()));
     assert!(sent.eq([(Some("canceled"), Some("3")), (Some("filled"), Some("5"))]));
-    assert!(trader.does("why one").contains("  replace "));
+    assert!(trader.run_ok("why one").contains("  replace "));
 }
 
 /// An order at the exchange, by ann's name for it.
-async fn at_the_broker(exchange: &Exchange, name: &str) -> Value {
+async fn broker_order(exchange: &Exchange, name: &str) -> Value {
     let path = format!("/v2/orders:by_client_order_id?client_order_id={name}");
     exchange.get(&path).await
 }
 
 #[tokio::test]
-async fn what_the_user_does_in_the_brokers_own_app_is_seen() {
-    let (_node, exchange, trader, mut ann) = market().await;
+async fn changes_made_in_broker_app_are_reconciled() {
+    let (_node, exchange, trader, mut ann) = setup().await;
     // Orders that were made there are shown, and left alone.
     let order = json!({"symbol": "MSFT", "side": "buy", "type": "limit", "qty": "1", "limit_price": "1",
                        "time_in_force": "day"});
-    let other = exchange.ask("POST", "/v2/orders", order).await;
+    let other = exchange.request("POST", "/v2/orders", order).await;
     eventually("it is listed", async || {
         let (_, orders) = trader.command("order list --account ann");
         orders.contains("MSFT limit, at 1: working, made elsewhere")
@@ -196,28 +199,29 @@ async fn what_the_user_does_in_the_brokers_own_app_is_seen() {
 
     // An order of which a part is filled is replaced there: each share is told once.
     exchange
-        .fault(json!({"fault": "part_fill", "ms": 600_000}))
+        .inject_fault(json!({"fault": "part_fill", "ms": 600_000}))
         .await;
     trader.order("part", "buy 900 AAPL --limit 101");
-    let is_split = async || at_the_broker(&exchange, "part").await["status"] == "partially_filled";
-    becomes(&trader, "part", "working").await;
-    eventually("it is filled in part", is_split).await;
-    let found = at_the_broker(&exchange, "part").await;
+    let is_partially_filled =
+        async || broker_order(&exchange, "part").await["status"] == "partially_filled";
+    wait_for_state(&trader, "part", "working").await;
+    eventually("it is filled in part", is_partially_filled).await;
+    let found = broker_order(&exchange, "part").await;
     let path = format!("/v2/orders/{}", found["id"].as_str().expect("it has an id"));
     let change = json!({"limit_price": "102"});
-    exchange.ask("PATCH", &path, change).await;
-    executed(&mut ann, "part", 900.0).await;
-    becomes(&trader, "part", "filled").await;
+    exchange.request("PATCH", &path, change).await;
+    expect_fills(&mut ann, "part", 900.0).await;
+    wait_for_state(&trader, "part", "filled").await;
 
     // Without its stop, a position needs somebody's eyes.
     trader.order("bare", "buy 2 AAPL --take-profit 150 --stop-loss 50");
-    executed(&mut ann, "bare", 2.0).await;
-    becomes(&trader, "bare.loss", "working").await;
+    expect_fills(&mut ann, "bare", 2.0).await;
+    wait_for_state(&trader, "bare.loss", "working").await;
     let stop = trader.get("orders/bare.loss").await;
     let id = stop["brokerId"].as_str().expect("it has an id");
     let path = format!("/v2/orders/{id}");
-    exchange.ask("DELETE", &path, Value::Null).await;
-    let failed = told(&mut ann, "trade:failed").await;
+    exchange.request("DELETE", &path, Value::Null).await;
+    let failed = expect_trade_event(&mut ann, "trade:failed").await;
     assert_eq!(
         (&failed["orderId"], &failed["unprotected"]),
         (&json!("bare.loss"), &json!(true))
@@ -226,82 +230,85 @@ async fn what_the_user_does_in_the_brokers_own_app_is_seen() {
 }
 
 #[tokio::test]
-async fn users_place_orders_from_their_own_clients() {
+async fn users_manage_orders_over_socket_io() {
     let (address, exchange) = (port::address(), Exchange::start(&["--rate", "0"]).await);
     let hook = format!(
         "[[hooks]]\nurl = 'http://{address}/hook'\nevents = ['order:*']\nsecret = '{HOOK_SECRET}'"
     );
     let node = Node::new().tables(&hook).start().await;
     let trader = Trader::start_at(address, &node, &exchange, "").await;
-    let mut ann = node.client_of("ann").await;
-    let mut bob = node.client_of("bob").await;
+    let mut ann = node.connect_new_session("ann").await;
+    let mut bob = node.connect_new_session("bob").await;
     let order = json!({"id": "mine", "symbol": "AAPL", "side": "buy", "type": "limit", "quantity": 1, "limitPrice": 1});
-    let placed = ann.ask("order:place", order.clone()).await;
+    let placed = ann.call("order:place", order.clone()).await;
     assert_eq!(
         (&placed["ok"], &placed["order"]["symbol"]),
         (&json!(true), &json!("AAPL"))
     );
-    let listed = ann.ask("order:list", Value::Null).await;
+    let listed = ann.call("order:list", Value::Null).await;
     assert_eq!(listed["orders"][0]["id"], placed["order"]["id"]);
 
     let change = json!({"id": placed["order"]["id"], "limitPrice": 2});
     assert_eq!(
-        bob.ask("order:replace", change.clone()).await["error"]["code"],
+        bob.call("order:replace", change.clone()).await["error"]["code"],
         "not_found"
     );
-    let replaced = ann.ask("order:replace", change).await;
+    let replaced = ann.call("order:replace", change).await;
     assert_eq!(replaced["ok"], true, "{replaced}");
-    while ann.ask("order:list", Value::Null).await["orders"][0]["limitPrice"] != 2.0 {
+    while ann.call("order:list", Value::Null).await["orders"][0]["limitPrice"] != 2.0 {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 
     let id = json!({"id": placed["order"]["id"]});
     assert_eq!(
-        bob.ask("order:cancel", id.clone()).await["error"]["code"],
+        bob.call("order:cancel", id.clone()).await["error"]["code"],
         "not_found"
     );
     assert_eq!(
-        bob.ask("order:place", order).await["error"]["code"],
+        bob.call("order:place", order).await["error"]["code"],
         "not_found"
     );
     assert_eq!(
-        ann.ask("order:place", json!({})).await["error"]["code"],
+        ann.call("order:place", json!({})).await["error"]["code"],
         "bad_request"
     );
     assert_eq!(
-        ann.ask("order:cancel", id).await["order"]["cancelWanted"],
+        ann.call("order:cancel", id).await["order"]["cancelWanted"],
         true
     );
 
     // All of it at once.
     let bought =
         json!({"id": "held", "symbol": "AAPL", "side": "buy", "type": "market", "quantity": 3});
-    assert_eq!(ann.ask("order:place", bought).await["ok"], true);
-    let waits = json!({"id": "waits", "symbol": "AAPL", "side": "buy", "type": "limit", "quantity": 1, "limitPrice": 1});
-    assert_eq!(ann.ask("order:place", waits).await["ok"], true);
-    becomes(&trader, "held", "filled").await;
-    becomes(&trader, "waits", "working").await;
-    let refused = bob.ask("order:flatten", Value::Null).await;
+    assert_eq!(ann.call("order:place", bought).await["ok"], true);
+    let resting = json!({"id": "waits", "symbol": "AAPL", "side": "buy", "type": "limit", "quantity": 1, "limitPrice": 1});
+    assert_eq!(ann.call("order:place", resting).await["ok"], true);
+    wait_for_state(&trader, "held", "filled").await;
+    wait_for_state(&trader, "waits", "working").await;
+    let refused = bob.call("order:flatten", Value::Null).await;
     assert_eq!(refused["error"]["code"], "not_found");
-    let wanted = json!({"account": "ann"});
-    let left = ann.ask("order:flatten", wanted).await;
+    let params = json!({"account": "ann"});
+    let flattened = ann.call("order:flatten", params).await;
     assert_eq!(
-        (&left["ok"], left["accounts"].as_array().map(Vec::len)),
+        (
+            &flattened["ok"],
+            flattened["accounts"].as_array().map(Vec::len)
+        ),
         (&json!(true), Some(1)),
-        "{left}"
+        "{flattened}"
     );
-    becomes(&trader, "waits", "canceled").await;
-    exchange.holds_nothing().await;
+    wait_for_state(&trader, "waits", "canceled").await;
+    exchange.wait_until_flat().await;
 }
 
 #[tokio::test]
-async fn nothing_is_sent_for_an_account_that_is_not_the_one_that_was_meant() {
-    let (node, exchange, ..) = market().await;
+async fn environment_mismatch_blocks_orders() {
+    let (node, exchange, ..) = setup().await;
     let trader = Trader::start_at(port::address(), &node, &exchange, "environment = 'live'").await;
     assert!(!trader.command("check").0);
     eventually("orders are refused", async || {
-        let (is_taken, said) = trader.command("order buy 1 AAPL --account ann");
-        !is_taken && said.contains("is on paper, and its environment is \"live\"")
+        let (accepted, output) = trader.command("order buy 1 AAPL --account ann");
+        !accepted && output.contains("is on paper, and its environment is \"live\"")
     })
     .await;
     let sent = exchange.get("/v2/orders?status=all").await;
@@ -309,8 +316,8 @@ async fn nothing_is_sent_for_an_account_that_is_not_the_one_that_was_meant() {
 }
 
 #[tokio::test]
-async fn an_accounts_own_limits_hold_for_whoever_places_orders() {
-    let (node, exchange, ..) = market().await;
+async fn account_limits_reject_orders() {
+    let (node, exchange, ..) = setup().await;
     let limits = "limits = { order_shares = 5, order_value = 450, price_percent = 10 }";
     let trader = Trader::start_at(port::address(), &node, &exchange, limits).await;
     let buy = |rest: &str| trader.command(&format!("order buy {rest} --account ann"));
@@ -328,8 +335,8 @@ async fn an_accounts_own_limits_hold_for_whoever_places_orders() {
             "limits.price_percent is 10, and 80 is 20 %",
         ),
     ] {
-        let (is_taken, said) = buy(order);
-        assert!(!is_taken && said.contains(reason), "{said}");
+        let (accepted, output) = buy(order);
+        assert!(!accepted && output.contains(reason), "{output}");
     }
     assert!(buy("4 AAPL --limit 95").0);
     eventually("the one that is allowed is sent", async || {
@@ -340,61 +347,63 @@ async fn an_accounts_own_limits_hold_for_whoever_places_orders() {
 }
 
 #[tokio::test]
-async fn everything_is_canceled_and_closed_once_whatever_dies() {
-    let (_node, exchange, mut trader, mut ann) = market().await;
+async fn flatten_sells_once_across_crashes() {
+    let (_node, exchange, mut trader, mut ann) = setup().await;
     trader.order("held", "buy 2 AAPL");
-    executed(&mut ann, "held", 2.0).await;
+    expect_fills(&mut ann, "held", 2.0).await;
     trader.order("open", "buy 2 AAPL --limit 90");
-    becomes(&trader, "open", "working").await;
+    wait_for_state(&trader, "open", "working").await;
     let order = json!({"symbol": "MSFT", "side": "buy", "type": "limit", "qty": "1", "limit_price": "1",
                        "time_in_force": "day"});
-    exchange.ask("POST", "/v2/orders", order).await;
+    exchange.request("POST", "/v2/orders", order).await;
 
-    trader.does("halt --cancel");
+    trader.run_ok("halt --cancel");
     eventually("no order is open", async || {
         exchange.get("/v2/orders?status=open").await == json!([])
     })
     .await;
-    let is_over = |exit: &Value| exit["state"] == "ended";
+    let has_ended = |exit: &Value| exit["state"] == "ended";
     trader
-        .comes_to("that is over", "accounts/ann/flatten", is_over)
+        .wait_until("that is over", "accounts/ann/flatten", has_ended)
         .await;
-    let wanted = json!({"id": "all"});
-    let asked = trader.ask("POST", "accounts/ann/flatten", &wanted).await;
-    assert_eq!(asked.unwrap().0, 202);
-    let (is_taken, said) = trader.command("order buy 2 AAPL --account ann --id again");
+    let params = json!({"id": "all"});
+    let response = trader
+        .request("POST", "accounts/ann/flatten", &params)
+        .await;
+    assert_eq!(response.unwrap().0, 202);
+    let (accepted, output) = trader.command("order buy 2 AAPL --account ann --id again");
     assert!(
-        !is_taken && said.contains("positions are being closed"),
-        "{said}"
+        !accepted && output.contains("positions are being closed"),
+        "{output}"
     );
-    trader.dies_and_returns().await;
-    exchange.holds_nothing().await;
-    trader.dies_and_returns().await;
-    trader.does("flatten --account ann");
+    trader.kill_and_restart().await;
+    exchange.wait_until_flat().await;
+    trader.kill_and_restart().await;
+    trader.run_ok("flatten --account ann");
     let sold = exchange.get("/v2/orders?status=all").await;
     let sold = sold.as_array().expect("a list").iter();
     assert_eq!(sold.filter(|order| order["side"] == "sell").count(), 1);
 }
 
 #[tokio::test]
-async fn trades_from_elsewhere_are_told_once_and_stand_in_the_books() {
-    let (_node, exchange, mut trader, mut ann) = market().await;
+async fn external_trades_are_notified_once_and_recorded() {
+    let (_node, exchange, mut trader, mut ann) = setup().await;
     let is_shown = |account: &Value| account["isShown"] == true;
     trader
-        .comes_to("the account is known", "accounts/ann", is_shown)
+        .wait_until("the account is known", "accounts/ann", is_shown)
         .await;
     trader.order("here", "buy 3 AAPL");
-    executed(&mut ann, "here", 3.0).await;
-    exchange.price(110).await;
+    expect_fills(&mut ann, "here", 3.0).await;
+    exchange.set_price(110).await;
     let order = json!({"symbol": "AAPL", "side": "sell", "type": "market", "qty": "1", "time_in_force": "day"});
-    exchange.ask("POST", "/v2/orders", order).await;
-    let trade = told(&mut ann, "trade:executed").await;
+    exchange.request("POST", "/v2/orders", order).await;
+    let trade = expect_trade_event(&mut ann, "trade:executed").await;
     assert_eq!(
         (&trade["elsewhere"], &trade["side"]),
         (&json!(true), &json!("sell"))
     );
-    trader.dies_and_returns().await;
-    ann.silent_for(Duration::from_secs(2)).await;
-    let table = trader.does("trades --account ann --csv");
+    trader.kill_and_restart().await;
+    ann.assert_silent_for(Duration::from_secs(2)).await;
+    let table = trader.run_ok("trades --account ann --csv");
     assert!(table.contains(",ann,AAPL,sell,1,"), "{table}");
 }

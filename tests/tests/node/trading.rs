@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use tidings_tests::{Node, SILENCE, SioClient};
+use tidings_tests::{Node, SILENCE_PERIOD, SioClient};
 
 #[tokio::test]
-async fn a_portfolio_update_reaches_its_subscribed_user() {
+async fn portfolio_update_reaches_subscribed_user() {
     let node = Node::new().start().await;
-    let mut alice = node.client_of("alice").await;
-    let mut bob = node.client_of("bob").await;
+    let mut alice = node.connect_new_session("alice").await;
+    let mut bob = node.connect_new_session("bob").await;
     node.post("users/alice/portfolio", json!({"too": "early"}))
         .await;
     alice.subscribe("portfolio", Value::Null).await;
@@ -21,20 +21,20 @@ async fn a_portfolio_update_reaches_its_subscribed_user() {
     .await;
     let event = alice.expect("portfolio:updated").await;
     assert_eq!(event.args[0], json!({"cash": 12.5, "positions": []}));
-    bob.silent_for(SILENCE).await;
-    let left = alice.ask("unsubscribe:portfolio", Value::Null).await;
+    bob.assert_silent_for(SILENCE_PERIOD).await;
+    let left = alice.call("unsubscribe:portfolio", Value::Null).await;
     assert_eq!(left["ok"], true);
     node.post("users/alice/portfolio", json!({"too": "late"}))
         .await;
-    alice.silent_for(SILENCE).await;
+    alice.assert_silent_for(SILENCE_PERIOD).await;
 }
 
 #[tokio::test]
-async fn trades_are_notified_executed_and_failed() {
+async fn executed_and_failed_trades_are_delivered() {
     let node = Node::new().start().await;
-    let mut alice = node.client_of("alice").await;
+    let mut alice = node.connect_new_session("alice").await;
     alice.subscribe("trades", Value::Null).await;
-    node.trade("alice", json!({"id": 1, "symbol": "AAPL"}))
+    node.post_trade("alice", json!({"id": 1, "symbol": "AAPL"}))
         .await;
     node.post(
         "users/alice/trades/failed",
@@ -48,17 +48,17 @@ async fn trades_are_notified_executed_and_failed() {
 }
 
 #[tokio::test]
-async fn nobody_subscribes_to_anothers_portfolio() {
+async fn cannot_subscribe_to_another_users_portfolio() {
     let node = Node::new().start().await;
-    let mut mallory = node.client_of("mallory").await;
+    let mut mallory = node.connect_new_session("mallory").await;
     for params in [json!({"user": "alice"}), json!({"userId": "alice"})] {
-        let answer = mallory.ask("subscribe:portfolio", params).await;
-        assert_eq!(answer["ok"], false, "{answer}");
-        assert_eq!(answer["error"]["code"], "forbidden", "{answer}");
+        let ack = mallory.call("subscribe:portfolio", params).await;
+        assert_eq!(ack["ok"], false, "{ack}");
+        assert_eq!(ack["error"]["code"], "forbidden", "{ack}");
     }
     node.post("users/alice/portfolio", json!({"secret": 1}))
         .await;
-    mallory.silent_for(SILENCE).await;
+    mallory.assert_silent_for(SILENCE_PERIOD).await;
 }
 
 mod watchlist {
@@ -71,15 +71,12 @@ mod watchlist {
     }
 
     #[tokio::test]
-    async fn brings_the_quotes_of_the_symbols_subscribed_to() {
+    async fn delivers_quotes_for_subscribed_symbols() {
         let node = Node::new().start().await;
-        let mut alice = node.client_of("alice").await;
-        let answer = watch(&mut alice, json!(["AAPL", "brk.b", "^GSPC", "EURUSD=X"])).await;
-        assert_eq!(
-            answer["joined"],
-            json!(["AAPL", "BRK.B", "^GSPC", "EURUSD=X"])
-        );
-        assert_eq!(answer["rejected"], json!([]));
+        let mut alice = node.connect_new_session("alice").await;
+        let ack = watch(&mut alice, json!(["AAPL", "brk.b", "^GSPC", "EURUSD=X"])).await;
+        assert_eq!(ack["joined"], json!(["AAPL", "BRK.B", "^GSPC", "EURUSD=X"]));
+        assert_eq!(ack["rejected"], json!([]));
         node.post("quotes/AAPL", json!({"price": 1})).await;
         node.post("quotes/MSFT", json!({"price": 2})).await;
         node.post("quotes/brk.b", json!({"price": 3})).await;
@@ -87,38 +84,38 @@ mod watchlist {
         assert_eq!(first.args[0], json!({"symbol": "AAPL", "price": 1}));
         let second = alice.expect("watchlist:quote").await;
         assert_eq!(second.args[0]["symbol"], "BRK.B");
-        alice.silent_for(SILENCE).await;
+        alice.assert_silent_for(SILENCE_PERIOD).await;
     }
 
     #[tokio::test]
-    async fn ends_with_unsubscribing() {
+    async fn unsubscribe_stops_quotes() {
         let node = Node::new().start().await;
-        let mut alice = node.client_of("alice").await;
+        let mut alice = node.connect_new_session("alice").await;
         watch(&mut alice, json!(["AAPL", "MSFT"])).await;
         let left = alice
-            .ask("unsubscribe:watchlist", json!({"symbols": ["aapl"]}))
+            .call("unsubscribe:watchlist", json!({"symbols": ["aapl"]}))
             .await;
         assert_eq!(left["ok"], true, "{left}");
         node.post("quotes/AAPL", json!({"price": 1})).await;
         node.post("quotes/MSFT", json!({"price": 2})).await;
         let quote = alice.expect("watchlist:quote").await;
         assert_eq!(quote.args[0]["symbol"], "MSFT");
-        alice.silent_for(SILENCE).await;
+        alice.assert_silent_for(SILENCE_PERIOD).await;
     }
 
     #[tokio::test]
-    async fn rejects_symbols_that_are_none() {
+    async fn rejects_invalid_symbols() {
         let node = Node::new().start().await;
-        let mut alice = node.client_of("alice").await;
+        let mut alice = node.connect_new_session("alice").await;
         let long = "A".repeat(33);
         let symbols = json!(["AAPL", "", "A B", long, "É", 7.5]);
-        let answer = watch(&mut alice, symbols).await;
-        assert_eq!(answer["joined"], json!(["AAPL"]));
-        let rejected = answer["rejected"].as_array().expect("a list");
-        assert_eq!(rejected.len(), 5, "{answer}");
+        let ack = watch(&mut alice, symbols).await;
+        assert_eq!(ack["joined"], json!(["AAPL"]));
+        let rejected = ack["rejected"].as_array().expect("a list");
+        assert_eq!(rejected.len(), 5, "{ack}");
         assert!(
             rejected.iter().all(|one| one["code"] == "invalid_params"),
-            "{answer}"
+            "{ack}"
         );
         assert_eq!(rejected[1]["value"], "A B");
         for params in [
@@ -127,32 +124,29 @@ mod watchlist {
             json!({"symbols": []}),
             json!([1]),
         ] {
-            let answer = alice.ask("subscribe:watchlist", params.clone()).await;
-            assert_eq!(
-                answer["error"]["code"], "invalid_params",
-                "{params}: {answer}"
-            );
+            let ack = alice.call("subscribe:watchlist", params.clone()).await;
+            assert_eq!(ack["error"]["code"], "invalid_params", "{params}: {ack}");
         }
     }
 
     #[tokio::test]
-    async fn gives_a_new_subscriber_the_last_quote() {
+    async fn new_subscriber_gets_last_quote() {
         let node = Node::new().start().await;
         node.post("quotes/AAPL", json!({"price": 41})).await;
         node.post("quotes/AAPL", json!({"price": 42})).await;
         tokio::time::sleep(Duration::from_millis(400)).await;
-        let mut alice = node.client_of("alice").await;
+        let mut alice = node.connect_new_session("alice").await;
         watch(&mut alice, json!(["AAPL"])).await;
         let quote = alice.expect("watchlist:quote").await;
         assert_eq!(quote.args[0], json!({"symbol": "AAPL", "price": 42}));
     }
 
     #[tokio::test]
-    async fn conflates_to_the_newest_each_interval() {
+    async fn quotes_are_conflated_per_interval() {
         let node = Node::new().start().await;
-        let mut alice = node.client_of("alice").await;
+        let mut alice = node.connect_new_session("alice").await;
         watch(&mut alice, json!(["AAPL"])).await;
-        let begun = Instant::now();
+        let start = Instant::now();
         let mut batch = Vec::new();
         for n in 0..200 {
             batch.push(json!({
@@ -160,8 +154,8 @@ mod watchlist {
                 "data": {"symbol": "AAPL", "price": n}
             }));
         }
-        let (status, answer) = node.api("POST", "/api/v1/emit/batch", json!(batch)).await;
-        assert!(matches!(status, 200 | 202), "{answer}");
+        let (status, ack) = node.api("POST", "/api/v1/emit/batch", json!(batch)).await;
+        assert!(matches!(status, 200 | 202), "{ack}");
         let first = alice.expect("watchlist:quote").await;
         assert!(
             first.args[0]["price"].as_u64() < Some(199),
@@ -176,25 +170,25 @@ mod watchlist {
             prices.is_sorted(),
             "an older value came after a newer: {prices:?}"
         );
-        let intervals = begun.elapsed().as_millis() / 250 + 2;
+        let intervals = start.elapsed().as_millis() / 250 + 2;
         assert!(
             prices.len() as u128 <= intervals,
             "{prices:?} in {:?}",
-            begun.elapsed()
+            start.elapsed()
         );
-        alice.silent_for(Duration::from_millis(400)).await;
+        alice.assert_silent_for(Duration::from_millis(400)).await;
     }
 
     #[tokio::test]
-    async fn may_be_sent_a_quote_for_one_user_alone() {
+    async fn quote_can_target_single_user() {
         let node = Node::new().start().await;
-        let mut alice = node.client_of("alice").await;
-        let mut bob = node.client_of("bob").await;
+        let mut alice = node.connect_new_session("alice").await;
+        let mut bob = node.connect_new_session("bob").await;
         node.post("users/alice/quotes/aapl", json!({"price": 7}))
             .await;
         let quote = alice.expect("watchlist:quote").await;
         assert_eq!(quote.args[0], json!({"symbol": "AAPL", "price": 7}));
-        bob.silent_for(SILENCE).await;
+        bob.assert_silent_for(SILENCE_PERIOD).await;
     }
 }
 
@@ -202,9 +196,9 @@ mod unknown_events {
     use super::*;
 
     #[tokio::test]
-    async fn are_answered_with_an_error() {
+    async fn unknown_event_is_acked_with_error() {
         let node = Node::new().start().await;
-        let mut alice = node.client_of("alice").await;
+        let mut alice = node.connect_new_session("alice").await;
         for name in [
             "nothing",
             "subscribe:nothing",
@@ -212,16 +206,16 @@ mod unknown_events {
             "unsubscribe:x",
             "🙂",
         ] {
-            let answer = alice.ask(name, json!({})).await;
-            assert_eq!(answer["ok"], false, "{name}: {answer}");
-            assert_eq!(answer["error"]["code"], "unknown_event", "{name}: {answer}");
+            let ack = alice.call(name, json!({})).await;
+            assert_eq!(ack["ok"], false, "{name}: {ack}");
+            assert_eq!(ack["error"]["code"], "unknown_event", "{name}: {ack}");
         }
     }
 
     #[tokio::test]
-    async fn without_an_acknowledgement_bring_the_event_error() {
+    async fn unknown_event_without_ack_emits_error_event() {
         let node = Node::new().start().await;
-        let mut alice = node.client_of("alice").await;
+        let mut alice = node.connect_new_session("alice").await;
         alice.emit("nothing", json!([{}])).await;
         let error = alice.expect("error").await;
         assert_eq!(error.args[0]["code"], "unknown_event", "{error:?}");
@@ -229,17 +223,17 @@ mod unknown_events {
 }
 
 #[tokio::test]
-async fn channels_are_replaced_as_a_whole() {
+async fn configured_channels_replace_all_defaults() {
     let node = Node::new()
         .tables("[channels.news]\nrooms = [\"news:{topic}\"]\n")
         .start()
         .await;
-    let mut alice = node.client_of("alice").await;
-    let answer = alice.subscribe("news", json!({"topic": "chess"})).await;
-    assert_eq!(answer["joined"], json!(["chess"]));
+    let mut alice = node.connect_new_session("alice").await;
+    let ack = alice.subscribe("news", json!({"topic": "chess"})).await;
+    assert_eq!(ack["joined"], json!(["chess"]));
     node.emit(json!({"room": "news:chess", "event": "headline", "data": "e4"}))
         .await;
     assert_eq!(alice.expect("headline").await.args[0], "e4");
-    let answer = alice.ask("subscribe:portfolio", json!({})).await;
-    assert_eq!(answer["error"]["code"], "unknown_event", "{answer}");
+    let ack = alice.call("subscribe:portfolio", json!({})).await;
+    assert_eq!(ack["error"]["code"], "unknown_event", "{ack}");
 }

@@ -10,7 +10,7 @@ use wtransport::{
 };
 
 /// Longer than a busy machine takes for any of this.
-const PATIENCE: Duration = Duration::from_secs(40);
+const TEST_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A node with the certificate, and the ports by which clients and their relay reach it over UDP.
 fn node(certificate: &Certificate) -> (Node, [String; 3]) {
@@ -25,14 +25,14 @@ fn node(certificate: &Certificate) -> (Node, [String; 3]) {
 }
 
 #[tokio::test]
-async fn carries_what_is_said_both_ways_though_the_address_changes() {
+async fn echo_survives_client_address_change() {
     let (node, arguments) = node(&Certificate::new());
     let node = node.start().await;
     let mut server = Script::node("link/server.mjs")
         .args(["one", &node.private_url()])
         .env("TIDINGS_API_KEY", API_KEY)
         .start();
-    server.says("linked").await;
+    server.wait_for_line("linked").await;
     Script::node("browser/webtransport.mjs")
         .arg("echo")
         .args(arguments.iter().map(String::as_str))
@@ -41,7 +41,7 @@ async fn carries_what_is_said_both_ways_though_the_address_changes() {
 }
 
 #[tokio::test]
-async fn recovers_after_the_death_of_the_node() {
+async fn client_recovers_after_node_crash() {
     let (node, arguments) = node(&Certificate::new());
     let mut node = node.start().await;
     let session = node.session("alice").await;
@@ -54,26 +54,26 @@ async fn recovers_after_the_death_of_the_node() {
         let event = "trade:executed";
         json!({"room": "trades:alice", "event": event, "data": {"n": n}})
     };
-    page.says("subscribed").await;
+    page.wait_for_line("subscribed").await;
     node.emit(trade(0)).await;
-    page.says("seen").await;
+    page.wait_for_line("seen").await;
     node.kill9();
     node.start_again().await;
     node.emit(trade(1)).await;
-    page.ended().await;
+    page.wait_for_success().await;
 }
 
 /// A client of QUIC alone, which says that it is there for as long as it is kept.
-struct Stranger {
+struct RawQuicClient {
     endpoint: Endpoint<Client>,
     url: String,
 }
 
-impl Stranger {
+impl RawQuicClient {
     fn new(certificate: &Certificate, port: &str) -> Self {
         let config = ClientConfig::builder()
             .with_bind_default()
-            .with_custom_tls(certificate.trust().speaking("h3"))
+            .with_custom_tls(certificate.trust().config_with_alpn("h3"))
             .keep_alive_interval(Some(Duration::from_millis(300)))
             .build();
         Self {
@@ -83,15 +83,15 @@ impl Stranger {
     }
 
     /// Connects to the root namespace; nothing if the node refuses the connection.
-    async fn joins(&self) -> Option<(Connection, SendStream, RecvStream)> {
+    async fn connect(&self) -> Option<(Connection, SendStream, RecvStream)> {
         let session = self.endpoint.connect(&self.url).await.ok()?;
         let stream = session.open_bi().await.expect("streams are allowed");
         let (mut send, mut receive) = stream.await.expect("streams are allowed");
         // Engine.IO's first packet, and Socket.IO's CONNECT.
         send.write_all(b"\x010\x0240").await.expect("it is there");
-        let mut heard = Vec::new();
-        while !heard.windows(3).any(|part| part == b"40{") {
-            let read = receive.read_buf(&mut heard).await;
+        let mut received = Vec::new();
+        while !received.windows(3).any(|part| part == b"40{") {
+            let read = receive.read_buf(&mut received).await;
             assert!(read.expect("it answers") > 0);
         }
         Some((session, send, receive))
@@ -100,7 +100,7 @@ impl Stranger {
 
 /// It acknowledges packets and says that it is there, so QUIC alone would keep it for ever.
 #[tokio::test]
-async fn gives_up_a_client_that_does_not_read() {
+async fn client_that_does_not_read_is_closed() {
     let certificate = Certificate::new();
     let (node, [_, _, quic]) = node(&certificate);
     let node = node
@@ -108,46 +108,48 @@ async fn gives_up_a_client_that_does_not_read() {
         .config("engine.ping_interval", "1s")
         .config("engine.ping_timeout", "1s");
     let node = node.start().await;
-    let client = Stranger::new(&certificate, &quic).joins().await;
+    let client = RawQuicClient::new(&certificate, &quic).connect().await;
     let (session, _send, _receive) = client.expect("it is taken in");
     for _ in 0..4 {
         let data = "x".repeat(900_000);
         node.emit(json!({"broadcast": true, "event": "flood", "data": data}))
             .await;
     }
-    let ended = timeout(PATIENCE, session.closed()).await;
+    let ended = timeout(TEST_TIMEOUT, session.closed()).await;
     ended.expect("the node has ended it");
 }
 
 #[tokio::test]
-async fn gives_up_who_never_becomes_a_client() {
+async fn session_without_handshake_times_out() {
     let certificate = Certificate::new();
     let (node, [_, _, quic]) = node(&certificate);
     let node = node.config("engine.upgrade_timeout", "1s").start().await;
-    let stranger = Stranger::new(&certificate, &quic);
-    let session = stranger.endpoint.connect(&stranger.url).await;
-    let ended = timeout(PATIENCE, session.expect("it may ask").closed()).await;
+    let raw_client = RawQuicClient::new(&certificate, &quic);
+    let session = raw_client.endpoint.connect(&raw_client.url).await;
+    let ended = timeout(TEST_TIMEOUT, session.expect("it may ask").closed()).await;
     ended.expect("the node has ended it");
     drop(node);
 }
 
 /// Each takes two open files, of which the node keeps 256 for itself.
 #[tokio::test]
-async fn takes_no_more_clients_than_it_has_files_for() {
+async fn client_count_is_bounded_by_open_file_limit() {
     let certificate = Certificate::new();
     let (node, [_, _, quic]) = node(&certificate);
     let node = node.config("auth.mode", "none");
     let node = node.config("limits.connections_per_minute_per_ip", 0);
-    let node = node.through(&["prlimit", "--nofile=300"]).start().await;
-    let stranger = Stranger::new(&certificate, &quic);
+    let node = node.wrapper(&["prlimit", "--nofile=300"]).start().await;
+    let raw_client = RawQuicClient::new(&certificate, &quic);
     let mut clients = Vec::new();
-    while let Some(client) = stranger.joins().await {
+    while let Some(client) = raw_client.connect().await {
         clients.push(client);
         assert!(clients.len() <= 22, "44 files are there for clients");
     }
     assert!(clients.len() >= 20, "{}", clients.len());
     node.emit(json!({"broadcast": true, "event": "news"})).await;
     clients.truncate(10);
-    let comes = async { while stranger.joins().await.is_none() {} };
-    timeout(PATIENCE, comes).await.expect("there is room again");
+    let retry_connect = async { while raw_client.connect().await.is_none() {} };
+    timeout(TEST_TIMEOUT, retry_connect)
+        .await
+        .expect("there is room again");
 }

@@ -1,8 +1,8 @@
 //! `tidings-deploy` with the real commands.
 
-use crate::installation::Site;
+use crate::installation::Installation;
 
-const DEPLOY: [&str; 5] = [
+const DEPLOY_COMMAND: [&str; 5] = [
     "tidings-deploy",
     "--env-file",
     "/root/staging",
@@ -12,29 +12,32 @@ const DEPLOY: [&str; 5] = [
 
 #[tokio::test]
 #[ignore = "long, and needs root: tests/run --long runs it"]
-async fn an_environment_is_deployed_and_a_bad_one_put_back() {
-    let site = Site::started();
+async fn deploys_environment_and_rolls_back_bad_one() {
+    let site = Installation::started();
     let alice = site.session("alice").await;
     // The API key is a credential; the other is read as systemd reads it.
-    let sound = "SESSION_SECRET=\"0123456789\\\\abcdef\"\r\n";
-    site.machine.write("/root/staging", sound);
-    let printed = site.machine.run(&DEPLOY).ok();
+    let valid = "SESSION_SECRET=\"0123456789\\\\abcdef\"\r\n";
+    site.machine.write("/root/staging", valid);
+    let printed = site.machine.run(&DEPLOY_COMMAND).expect_success();
     assert_eq!(printed.matches('✓').count(), 7, "{printed}");
-    assert_eq!(site.machine.read("/etc/tidings/environment"), sound);
-    let backups = site.machine.run(&["ls", "/var/backups/tidings"]).ok();
+    assert_eq!(site.machine.read("/etc/tidings/environment"), valid);
+    let backups = site
+        .machine
+        .run(&["ls", "/var/backups/tidings"])
+        .expect_success();
     assert!(backups.contains("before-"), "{backups}");
-    site.trader(&alice).await;
+    site.subscribe_to_trades(&alice).await;
 
     // Sound by itself; but nobody can listen there.
-    let bad = format!("{sound}TIDINGS_LISTEN__PUBLIC=192.0.2.1:8080\n");
+    let bad = format!("{valid}TIDINGS_LISTEN__PUBLIC=192.0.2.1:8080\n");
     site.machine.write("/root/staging", &bad);
-    let done = site.machine.run(&DEPLOY);
-    assert_eq!(done.code, 1, "{}", done.said);
+    let result = site.machine.run(&DEPLOY_COMMAND);
+    assert_eq!(result.code, 1, "{}", result.output);
     assert!(
-        done.said.contains('✗') && done.said.contains("✓ the node runs as before"),
+        result.output.contains('✗') && result.output.contains("✓ the node runs as before"),
         "{}",
-        done.said
+        result.output
     );
-    assert_eq!(site.machine.read("/etc/tidings/environment"), sound);
-    site.trader(&alice).await;
+    assert_eq!(site.machine.read("/etc/tidings/environment"), valid);
+    site.subscribe_to_trades(&alice).await;
 }

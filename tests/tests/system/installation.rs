@@ -8,33 +8,35 @@ use tidings_tests::sio::Connector;
 use tidings_tests::{Machine, RawHttp, SessionCreds, SioClient, machine};
 
 /// The version of the package that is installed first.
-pub(crate) const FIRST: &str = "0.1.0-1";
+pub(crate) const INITIAL_VERSION: &str = "0.1.0-1";
 
 /// The version that it is upgraded to.
-pub(crate) const NEXT: &str = "99.0.0-1";
+pub(crate) const UPGRADE_VERSION: &str = "99.0.0-1";
 
 /// A key with all scopes; systemd hands it over as a credential.
-pub(crate) const KEY: &str = "a key for the whole site";
+pub(crate) const SITE_API_KEY: &str = "a key for the whole site";
 
 /// How long the service may take for anything.
-pub(crate) const SOON: Duration = Duration::from_secs(30);
+pub(crate) const SERVICE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A machine with a node.
-pub(crate) struct Site {
+pub(crate) struct Installation {
     pub(crate) machine: Machine,
     /// Where clients connect, and backends.
     pub(crate) public: String,
     pub(crate) private: String,
 }
 
-impl Site {
+impl Installation {
     /// Installed into a clean root, booted, configured, and not started.
-    pub(crate) fn new() -> Site {
+    pub(crate) fn new() -> Installation {
         let mut machine = Machine::new();
-        let package = machine.bring(&machine::package(FIRST));
-        machine.run(&["dpkg", "--install", &package]).ok();
+        let package = machine.copy_package(&machine::package(INITIAL_VERSION));
+        machine
+            .run(&["dpkg", "--install", &package])
+            .expect_success();
         machine.boot();
-        let site = Site {
+        let site = Installation {
             machine,
             public: free_address(),
             private: free_address(),
@@ -43,14 +45,16 @@ impl Site {
         site.set("private", &site.private);
         site.set_raw("connections_per_minute_per_ip", "0");
         site.machine
-            .write("/etc/credstore/tidings.auth.api_key", KEY);
+            .write("/etc/credstore/tidings.auth.api_key", SITE_API_KEY);
         site
     }
 
     /// The same, and started.
-    pub(crate) fn started() -> Site {
-        let site = Site::new();
-        site.machine.run(&["systemctl", "start", "tidings"]).ok();
+    pub(crate) fn started() -> Installation {
+        let site = Installation::new();
+        site.machine
+            .run(&["systemctl", "start", "tidings"])
+            .expect_success();
         site
     }
 
@@ -72,7 +76,9 @@ impl Site {
 
     /// `systemctl`, which has to go well.
     pub(crate) fn systemctl(&self, arguments: &[&str]) -> String {
-        self.machine.run(&[&["systemctl"], arguments].concat()).ok()
+        self.machine
+            .run(&[&["systemctl"], arguments].concat())
+            .expect_success()
     }
 
     /// Whether the service is `active`, `inactive`, `failed`…
@@ -82,7 +88,7 @@ impl Site {
 
     /// A request to the private API.
     pub(crate) async fn api(&self, method: &str, path: &str, body: Value) -> (u16, Value) {
-        let key = format!("Bearer {KEY}");
+        let key = format!("Bearer {SITE_API_KEY}");
         let headers = [
             ("Authorization", key.as_str()),
             ("Content-Type", "application/json"),
@@ -91,37 +97,37 @@ impl Site {
             Value::Null => Vec::new(),
             body => body.to_string().into_bytes(),
         };
-        let answer = RawHttp::once(&self.private, method, path, &headers, &body).await;
-        (answer.status, answer.json())
+        let response = RawHttp::once(&self.private, method, path, &headers, &body).await;
+        (response.status, response.json())
     }
 
     /// A session of a user.
     pub(crate) async fn session(&self, user: &str) -> SessionCreds {
-        let (status, answer) = self
+        let (status, response) = self
             .api("POST", "/api/v1/sessions", json!({"userId": user}))
             .await;
-        assert_eq!(status, 201, "{answer}");
+        assert_eq!(status, 201, "{response}");
         SessionCreds {
-            session_id: answer["sessionID"].as_str().expect("a string").to_owned(),
+            session_id: response["sessionID"].as_str().expect("a string").to_owned(),
             user_id: user.to_owned(),
         }
     }
 
     /// A client of a user, which follows the user's trades.
-    pub(crate) async fn trader(&self, session: &SessionCreds) -> SioClient {
+    pub(crate) async fn subscribe_to_trades(&self, session: &SessionCreds) -> SioClient {
         let connector = Connector::to(&self.public).auth(session.auth());
         let client = connector.connect().await;
         let mut client = client.expect("a valid session connects");
-        let joined = client.ask("subscribe:trades", Value::Null).await;
+        let joined = client.call("subscribe:trades", Value::Null).await;
         assert_eq!(joined["ok"], true, "{joined}");
         client
     }
 
     /// A trade of a user.
-    pub(crate) async fn trade(&self, user: &str, n: u64) {
+    pub(crate) async fn post_trade(&self, user: &str, n: u64) {
         let path = format!("/api/v1/users/{user}/trades/executed");
-        let (status, answer) = self.api("POST", &path, json!({"n": n})).await;
-        assert_eq!(status, 202, "{answer}");
+        let (status, response) = self.api("POST", &path, json!({"n": n})).await;
+        assert_eq!(status, 202, "{response}");
     }
 }
 

@@ -8,114 +8,122 @@ use tidings_tests::sio::Connector;
 use tidings_tests::{SessionCreds, SioClient};
 use tokio::task::JoinSet;
 
-use crate::installation::Site;
+use crate::installation::Installation;
 
-const CLIENTS: usize = 1000;
+const CLIENT_COUNT: usize = 1000;
 
 /// Trades of each user before the restart, and as many while it happens and after.
-const TRADES: u64 = 3;
+const TRADES_PER_PHASE: u64 = 3;
 
 /// How long all may take to be back: the recovery window.
-const BACK: Duration = Duration::from_secs(120);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A user and what it has seen.
-struct Trader {
+struct Subscriber {
     session: SessionCreds,
     client: Option<SioClient>,
-    seen: u64,
-    returns: u32,
+    received: u64,
+    reconnects: u32,
 }
 
-impl Trader {
+impl Subscriber {
     /// Takes in trades until all are there, coming back as often as need be.
-    async fn see(mut self, public: Arc<str>, all: u64) -> Trader {
-        while self.seen < all {
+    async fn receive_trades(mut self, public: Arc<str>, total: u64) -> Subscriber {
+        while self.received < total {
             let mut client = self.client.take().expect("it is connected");
             match client.next_event_or_end().await {
                 Some(event) if event.name == "trade:executed" => {
-                    assert_eq!(event.args[0]["n"], self.seen, "of {}", self.session.user_id);
-                    self.seen += 1;
+                    assert_eq!(
+                        event.args[0]["n"], self.received,
+                        "of {}",
+                        self.session.user_id
+                    );
+                    self.received += 1;
                     self.client = Some(client);
                 }
                 Some(_) => self.client = Some(client),
                 None => {
                     let recovery = client.recovery();
-                    self.client = Some(self.back(&public, &recovery).await);
-                    self.returns += 1;
+                    self.client = Some(self.reconnect(&public, &recovery).await);
+                    self.reconnects += 1;
                 }
             }
         }
         self
     }
 
-    async fn back(&self, public: &str, recovery: &tidings_tests::Recovery) -> SioClient {
+    async fn reconnect(&self, public: &str, recovery: &tidings_tests::RecoveryToken) -> SioClient {
         let connector = Connector::to(public).auth(self.session.auth());
         let connector = connector.recover(recovery);
-        let mut wait = Duration::from_millis(200);
+        let mut backoff = Duration::from_millis(200);
         loop {
             // As clients do: refused or turned away for now, they try again a little later.
             if let Ok(client) = connector.connect().await {
                 assert!(client.recovered(), "{}", self.session.user_id);
                 return client;
             }
-            tokio::time::sleep(wait).await;
-            wait = (wait * 3 / 2).min(Duration::from_secs(2));
+            tokio::time::sleep(backoff).await;
+            backoff = (backoff * 3 / 2).min(Duration::from_secs(2));
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long, and needs root: tests/run --long runs it"]
-async fn clients_are_all_back_and_nothing_is_missed() {
-    let site = Arc::new(Site::started());
+async fn thousand_clients_recover_across_restart() {
+    let site = Arc::new(Installation::started());
     let public: Arc<str> = site.public.as_str().into();
-    let mut traders = Vec::new();
-    for n in 0..CLIENTS {
+    let mut subscribers = Vec::new();
+    for n in 0..CLIENT_COUNT {
         let session = site.session(&format!("trader-{n}")).await;
-        let client = Some(site.trader(&session).await);
-        traders.push(Trader {
+        let client = Some(site.subscribe_to_trades(&session).await);
+        subscribers.push(Subscriber {
             session,
             client,
-            seen: 0,
-            returns: 0,
+            received: 0,
+            reconnects: 0,
         });
     }
-    let users: Vec<_> = traders
+    let users: Vec<_> = subscribers
         .iter()
         .map(|it| it.session.user_id.clone())
         .collect();
-    for n in 0..TRADES {
+    for n in 0..TRADES_PER_PHASE {
         for user in &users {
-            site.trade(user, n).await;
+            site.post_trade(user, n).await;
         }
     }
-    let mut seeing = JoinSet::new();
-    for trader in traders {
-        seeing.spawn(trader.see(public.clone(), 2 * TRADES));
+    let mut receivers = JoinSet::new();
+    for subscriber in subscribers {
+        receivers.spawn(subscriber.receive_trades(public.clone(), 2 * TRADES_PER_PHASE));
     }
     let restarted = Instant::now();
     let machine = site.clone();
     let restart = tokio::task::spawn_blocking(move || machine.systemctl(&["restart", "tidings"]));
     restart.await.expect("it restarts");
-    let took = restarted.elapsed();
-    for n in TRADES..2 * TRADES {
+    let elapsed = restarted.elapsed();
+    for n in TRADES_PER_PHASE..2 * TRADES_PER_PHASE {
         for user in &users {
-            site.trade(user, n).await;
+            site.post_trade(user, n).await;
         }
     }
-    let mut returns = 0;
+    let mut reconnects = 0;
     let all = async {
-        while let Some(seen) = seeing.join_next().await {
-            let trader = seen.expect("each trade once and in order");
-            assert!(trader.returns >= 1, "{} was moved", trader.session.user_id);
-            returns += trader.returns;
+        while let Some(result) = receivers.join_next().await {
+            let subscriber = result.expect("each trade once and in order");
+            assert!(
+                subscriber.reconnects >= 1,
+                "{} was moved",
+                subscriber.session.user_id
+            );
+            reconnects += subscriber.reconnects;
         }
     };
-    tokio::time::timeout(BACK, all)
+    tokio::time::timeout(RECONNECT_TIMEOUT, all)
         .await
         .expect("all are back in time");
     println!(
-        "{CLIENTS} clients: the restart took {took:?}, all had all after {:?}; {returns} returns",
+        "{CLIENT_COUNT} clients: the restart took {elapsed:?}, all had all after {:?}; {reconnects} returns",
         restarted.elapsed()
     );
 }

@@ -2,23 +2,28 @@
 
 use tidings_tests::{Machine, RawHttp, machine};
 
-use crate::installation::{FIRST, NEXT, SOON, Site};
+use crate::installation::{INITIAL_VERSION, Installation, SERVICE_TIMEOUT, UPGRADE_VERSION};
 
 /// What of the package's may be on a machine, and what the node has written there.
-const TRACES: &str = "find / -xdev \\( -path /proc -o -path /root -o -path /var/lib/dpkg \
+const FIND_LEFTOVERS_COMMAND: &str = "find / -xdev \\( -path /proc -o -path /root -o -path /var/lib/dpkg \
                       -o -path /var/log -o -path /sys \\) -prune -o -name '*tidings*' -print";
 
 #[tokio::test]
 #[ignore = "long, and needs root: tests/run --long runs it"]
-async fn a_newcomer_has_a_node_by_what_the_package_says() {
+async fn package_instructions_yield_running_node() {
     let mut machine = Machine::new();
-    let package = machine.bring(&machine::package(FIRST));
-    let said = machine.run(&["dpkg", "--install", &package]).ok();
+    let package = machine.copy_package(&machine::package(INITIAL_VERSION));
+    let output = machine
+        .run(&["dpkg", "--install", &package])
+        .expect_success();
     // The commands that it says to type are those that are typed below.
-    assert!(said.contains("  tidings check\n"), "{said}");
-    assert!(said.contains("systemctl enable --now tidings"), "{said}");
+    assert!(output.contains("  tidings check\n"), "{output}");
+    assert!(
+        output.contains("systemctl enable --now tidings"),
+        "{output}"
+    );
     machine.boot();
-    let enabled = machine.run(&["systemctl", "is-enabled", "tidings"]).said;
+    let enabled = machine.run(&["systemctl", "is-enabled", "tidings"]).output;
     assert_eq!(enabled.trim(), "disabled");
     assert_eq!(machine.property("tidings", "ActiveState"), "inactive");
     for page in ["tidings.1", "tidings-serve.1", "tidings-user-add.1"] {
@@ -26,9 +31,12 @@ async fn a_newcomer_has_a_node_by_what_the_package_says() {
         assert!(path.is_file(), "no {page}");
     }
     let completions = "/usr/share/bash-completion/completions/tidings";
-    machine.run(&["bash", "-n", completions]).ok();
+    machine.run(&["bash", "-n", completions]).expect_success();
     let stat = ["stat", "--format", "%U:%G %a", "/etc/tidings/tidings.toml"];
-    assert_eq!(machine.run(&stat).ok().trim(), "root:tidings 640");
+    assert_eq!(
+        machine.run(&stat).expect_success().trim(),
+        "root:tidings 640"
+    );
 
     let (public, private) = (
         crate::installation::free_address(),
@@ -43,14 +51,14 @@ async fn a_newcomer_has_a_node_by_what_the_package_says() {
     );
     machine.write(
         "/etc/credstore/tidings.auth.api_key",
-        crate::installation::KEY,
+        crate::installation::SITE_API_KEY,
     );
-    machine.run(&["tidings", "check"]).ok();
+    machine.run(&["tidings", "check"]).expect_success();
     machine
         .run(&["systemctl", "enable", "--now", "tidings"])
-        .ok();
+        .expect_success();
     assert_eq!(RawHttp::get(&public, "/health").await.status, 200);
-    let id = machine.main_process("tidings");
+    let id = machine.main_pid("tidings");
     let status = std::fs::read_to_string(format!("/proc/{id}/status")).expect("it runs");
     let uid = status
         .lines()
@@ -59,88 +67,106 @@ async fn a_newcomer_has_a_node_by_what_the_package_says() {
     let uid = uid.split_whitespace().nth(1).expect("a number");
     let owner = ["id", "--user", "tidings"];
     assert_eq!(
-        machine.run(&owner).ok().trim(),
+        machine.run(&owner).expect_success().trim(),
         uid,
         "it runs as its own user"
     );
     assert_ne!(uid, "0");
     // Root's commands are done as the node would do them, and so are its files.
     let create = ["tidings", "key", "create", "shop", "--scope", "emit"];
-    assert!(machine.run(&create).ok().contains("tk_"));
-    machine.run(&["systemctl", "stop", "tidings"]).ok();
-    assert!(machine.run(&create).ok().contains("tk_"));
+    assert!(machine.run(&create).expect_success().contains("tk_"));
+    machine
+        .run(&["systemctl", "stop", "tidings"])
+        .expect_success();
+    assert!(machine.run(&create).expect_success().contains("tk_"));
     let backup = "/var/backups/tidings/today";
-    machine.run(&["tidings", "backup", backup]).ok();
-    let strange = ["find", "/var/lib/tidings", backup, "-user", "root"];
-    assert_eq!(machine.run(&strange).ok(), "");
-    machine.run(&["systemctl", "start", "tidings"]).ok();
+    machine.run(&["tidings", "backup", backup]).expect_success();
+    let find_root_owned = ["find", "/var/lib/tidings", backup, "-user", "root"];
+    assert_eq!(machine.run(&find_root_owned).expect_success(), "");
+    machine
+        .run(&["systemctl", "start", "tidings"])
+        .expect_success();
     assert_eq!(RawHttp::get(&public, "/health").await.status, 200);
 }
 
 #[tokio::test]
 #[ignore = "long, and needs root: tests/run --long runs it"]
-async fn an_upgrade_keeps_settings_data_and_whether_it_runs() {
-    let site = Site::started();
+async fn upgrade_preserves_config_data_and_service_state() {
+    let site = Installation::started();
     let alice = site.session("alice").await;
-    let before = site.machine.main_process("tidings");
+    let before = site.machine.main_pid("tidings");
     let settings = site.machine.read("/etc/tidings/tidings.toml");
-    let package = site.machine.bring(&machine::package(NEXT));
-    site.machine.run(&["dpkg", "--install", &package]).ok();
+    let package = site
+        .machine
+        .copy_package(&machine::package(UPGRADE_VERSION));
+    site.machine
+        .run(&["dpkg", "--install", &package])
+        .expect_success();
     assert_eq!(site.state(), "active");
-    assert_ne!(
-        site.machine.main_process("tidings"),
-        before,
-        "the new one runs"
-    );
+    assert_ne!(site.machine.main_pid("tidings"), before, "the new one runs");
     assert_eq!(site.machine.read("/etc/tidings/tidings.toml"), settings);
-    site.trader(&alice).await;
+    site.subscribe_to_trades(&alice).await;
     // One that was stopped stays so.
     site.systemctl(&["stop", "tidings"]);
-    site.machine.run(&["dpkg", "--install", &package]).ok();
+    site.machine
+        .run(&["dpkg", "--install", &package])
+        .expect_success();
     assert_eq!(site.state(), "inactive");
 }
 
 #[tokio::test]
 #[ignore = "long, and needs root: tests/run --long runs it"]
-async fn an_upgrade_that_refuses_the_settings_leaves_the_node_running() {
-    let site = Site::started();
-    let before = site.machine.main_process("tidings");
+async fn upgrade_with_invalid_config_leaves_node_running() {
+    let site = Installation::started();
+    let before = site.machine.main_pid("tidings");
     let path = "/etc/tidings/tidings.toml";
     let settings = site.machine.read(path);
     site.machine.write(
         path,
         &format!("{settings}\n[not_known_any_more]\nkey = 1\n"),
     );
-    let package = site.machine.bring(&machine::package(NEXT));
-    let said = site.machine.run(&["dpkg", "--install", &package]).ok();
+    let package = site
+        .machine
+        .copy_package(&machine::package(UPGRADE_VERSION));
+    let output = site
+        .machine
+        .run(&["dpkg", "--install", &package])
+        .expect_success();
     assert!(
-        said.contains("The node was not restarted") && said.contains("not_known_any_more"),
-        "{said}"
+        output.contains("The node was not restarted") && output.contains("not_known_any_more"),
+        "{output}"
     );
     assert_eq!(site.state(), "active");
-    assert_eq!(site.machine.main_process("tidings"), before);
+    assert_eq!(site.machine.main_pid("tidings"), before);
     // As it says.
     site.machine.write(path, &settings);
     site.systemctl(&["restart", "tidings"]);
-    assert_ne!(site.machine.main_process("tidings"), before);
+    assert_ne!(site.machine.main_pid("tidings"), before);
 }
 
 #[tokio::test]
 #[ignore = "long, and needs root: tests/run --long runs it"]
-async fn a_removal_keeps_what_a_purge_takes() {
-    let site = Site::started();
+async fn remove_keeps_data_and_purge_deletes_it() {
+    let site = Installation::started();
     site.systemctl(&["enable", "tidings"]);
-    site.machine.run(&["dpkg", "--remove", "tidings"]).ok();
+    site.machine
+        .run(&["dpkg", "--remove", "tidings"])
+        .expect_success();
     assert!(
         tokio::net::TcpStream::connect(&site.public).await.is_err(),
         "it is stopped"
     );
     assert!(site.machine.path("/etc/tidings/tidings.toml").is_file());
     assert!(site.machine.path("/var/lib/tidings/store").is_dir());
-    site.machine.run(&["dpkg", "--purge", "tidings"]).ok();
     site.machine
-        .eventually(&["sh", "-c", "! test -e /var/lib/tidings"], SOON);
-    let left = site.machine.run(&["sh", "-c", TRACES]).ok();
+        .run(&["dpkg", "--purge", "tidings"])
+        .expect_success();
+    site.machine
+        .eventually(&["sh", "-c", "! test -e /var/lib/tidings"], SERVICE_TIMEOUT);
+    let left = site
+        .machine
+        .run(&["sh", "-c", FIND_LEFTOVERS_COMMAND])
+        .expect_success();
     // The operator's own.
     let left: Vec<_> = left
         .lines()

@@ -3,37 +3,39 @@
 use std::time::Duration;
 
 use serde_json::Value;
-use tidings_tests::sio::{Connector, End};
+use tidings_tests::sio::{Connector, SocketEnd};
 use tidings_tests::{RawHttp, Script};
 
-use crate::installation::{SOON, Site};
+use crate::installation::{Installation, SERVICE_TIMEOUT};
 
 #[tokio::test]
 #[ignore = "long, and needs root: tests/run --long runs it"]
-async fn a_stuck_shard_has_the_node_started_anew_and_nothing_is_missed() {
-    let site = Site::new();
+async fn watchdog_restarts_stuck_node_without_losing_events() {
+    let site = Installation::new();
     let drop_in = "/etc/systemd/system/tidings.service.d/watchdog.conf";
     // The same with less patience.
     site.machine.write(drop_in, "[Service]\nWatchdogSec=4\n");
     site.systemctl(&["daemon-reload"]);
     site.systemctl(&["start", "tidings"]);
     let alice = site.session("alice").await;
-    let mut client = site.trader(&alice).await;
-    site.trade("alice", 0).await;
+    let mut client = site.subscribe_to_trades(&alice).await;
+    site.post_trade("alice", 0).await;
     client.expect("trade:executed").await;
-    let recovery = client.cut();
-    site.trade("alice", 1).await;
+    let recovery = client.drop_connection();
+    site.post_trade("alice", 1).await;
 
-    let id = site.machine.main_process("tidings").to_string();
+    let id = site.machine.main_pid("tidings").to_string();
     let mut holder = Script::python("hold_thread.py")
         .args([&*id, "shard-0"])
         .start();
-    holder.says("held").await;
-    let ended = "journalctl --unit=tidings | grep -q 'with signal SIGABRT'";
-    site.machine.eventually(&["sh", "-c", ended], SOON);
-    let again = "test $(systemctl show --value -p NRestarts tidings) = 1 && \
+    holder.wait_for_line("held").await;
+    let aborted = "journalctl --unit=tidings | grep -q 'with signal SIGABRT'";
+    site.machine
+        .eventually(&["sh", "-c", aborted], SERVICE_TIMEOUT);
+    let restarted_once = "test $(systemctl show --value -p NRestarts tidings) = 1 && \
                  systemctl is-active tidings";
-    site.machine.eventually(&["sh", "-c", again], SOON);
+    site.machine
+        .eventually(&["sh", "-c", restarted_once], SERVICE_TIMEOUT);
     let journal = site.machine.journal();
     assert!(
         journal.contains("shard-0") && journal.contains("Watchdog timeout"),
@@ -50,31 +52,34 @@ async fn a_stuck_shard_has_the_node_started_anew_and_nothing_is_missed() {
 
 #[tokio::test]
 #[ignore = "long, and needs root: tests/run --long runs it"]
-async fn a_reload_is_carried_out_or_fails_aloud() {
-    let site = Site::started();
-    let from_page = async || {
+async fn reload_applies_valid_config_and_reports_invalid() {
+    let site = Installation::started();
+    let cross_origin_status = async || {
         let headers = [("Origin", "https://a.example")];
         let path = "/socket.io/?EIO=4&transport=polling";
         RawHttp::once(&site.public, "GET", path, &headers, b"")
             .await
             .status
     };
-    let id = site.machine.main_process("tidings");
-    assert_eq!(from_page().await, 403);
+    let id = site.machine.main_pid("tidings");
+    assert_eq!(cross_origin_status().await, 403);
     site.set_raw("origins", "[\"https://a.example\"]");
     site.systemctl(&["reload", "tidings"]);
-    assert_eq!(from_page().await, 200);
+    assert_eq!(cross_origin_status().await, 200);
     site.set_raw("origins", "[\"no origin\"]");
     let refused = site.machine.run(&["systemctl", "reload", "tidings"]);
-    assert_ne!(refused.code, 0, "{}", refused.said);
+    assert_ne!(refused.code, 0, "{}", refused.output);
     assert!(
         site.machine.journal().contains("http.origins"),
         "{}",
         site.machine.journal()
     );
-    assert_eq!((site.state().as_str(), from_page().await), ("active", 200));
     assert_eq!(
-        site.machine.main_process("tidings"),
+        (site.state().as_str(), cross_origin_status().await),
+        ("active", 200)
+    );
+    assert_eq!(
+        site.machine.main_pid("tidings"),
         id,
         "it was not started anew"
     );
@@ -82,14 +87,17 @@ async fn a_reload_is_carried_out_or_fails_aloud() {
 
 #[tokio::test]
 #[ignore = "long, and needs root: tests/run --long runs it"]
-async fn secrets_are_handed_over_and_seen_by_nobody_else() {
-    let site = Site::new();
-    let key = site.machine.run(&["tidings", "cluster", "key"]).ok();
+async fn systemd_credentials_are_loaded_and_stay_private() {
+    let site = Installation::new();
+    let key = site
+        .machine
+        .run(&["tidings", "cluster", "key"])
+        .expect_success();
     site.machine
         .write("/etc/credstore/tidings.cluster.key", &key);
     site.machine
         .run(&["chmod", "-R", "go=", "/etc/credstore"])
-        .ok();
+        .expect_success();
     let address = crate::installation::free_address();
     site.set("advertise", &address);
     let text = site.machine.read("/etc/tidings/tidings.toml");
@@ -117,8 +125,8 @@ async fn secrets_are_handed_over_and_seen_by_nobody_else() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long, and needs root: tests/run --long runs it"]
-async fn systemd_listens_on_a_low_port_and_clients_wait_in_its_queue() {
-    let site = Site::new();
+async fn socket_activation_queues_clients_during_restart() {
+    let site = Installation::new();
     let drop_in = "/etc/systemd/system/tidings.socket.d/port.conf";
     site.machine.write(
         drop_in,
@@ -132,57 +140,63 @@ async fn systemd_listens_on_a_low_port_and_clients_wait_in_its_queue() {
     let health = RawHttp::get(low, "/health").await;
     assert!([200, 503].contains(&health.status), "{}", health.text());
     site.machine
-        .eventually(&["systemctl", "is-active", "tidings"], SOON);
+        .eventually(&["systemctl", "is-active", "tidings"], SERVICE_TIMEOUT);
     // Nobody is turned away while it restarts, and no answer is lost.
     let restart = async {
         let machine = &site.machine;
-        tokio::task::block_in_place(|| machine.run(&["systemctl", "restart", "tidings"]).ok());
+        tokio::task::block_in_place(|| {
+            machine
+                .run(&["systemctl", "restart", "tidings"])
+                .expect_success()
+        });
     };
-    let knock = async {
+    let poll_health = async {
         for _ in 0..200 {
             RawHttp::get(low, "/health").await;
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    let low_knock = tokio::spawn(knock);
+    let poller = tokio::spawn(poll_health);
     restart.await;
-    low_knock.await.expect("each is answered");
+    poller.await.expect("each is answered");
     assert_eq!(RawHttp::get(low, "/health").await.status, 200);
 }
 
 #[tokio::test]
 #[ignore = "long, and needs root: tests/run --long runs it"]
-async fn a_stop_drains() {
-    let site = Site::started();
+async fn systemctl_stop_drains_clients() {
+    let site = Installation::started();
     let alice = site.session("alice").await;
-    let mut client = site.trader(&alice).await;
+    let mut client = site.subscribe_to_trades(&alice).await;
     site.systemctl(&["stop", "--no-block", "tidings"]);
-    let End::Closed(frame) = client.end().await else {
+    let SocketEnd::Closed(frame) = client.wait_for_end().await else {
         panic!("DISCONNECT would keep the client away for good")
     };
     if let Some((code, reason)) = frame {
         assert_eq!((code, reason.as_str()), (1013, "shutting_down"));
     }
     let stopped = "test $(systemctl show --value -p ActiveState tidings) = inactive";
-    site.machine.eventually(&["sh", "-c", stopped], SOON);
+    site.machine
+        .eventually(&["sh", "-c", stopped], SERVICE_TIMEOUT);
     assert_eq!(site.machine.property("tidings", "Result"), "success");
     assert!(site.machine.journal().contains("nothing was cut"));
 }
 
 #[tokio::test]
 #[ignore = "long, and needs root: tests/run --long runs it"]
-async fn a_killed_node_comes_back_and_nothing_is_missed() {
-    let site = Site::started();
+async fn killed_node_restarts_without_losing_events() {
+    let site = Installation::started();
     let alice = site.session("alice").await;
-    let mut client = site.trader(&alice).await;
-    site.trade("alice", 0).await;
+    let mut client = site.subscribe_to_trades(&alice).await;
+    site.post_trade("alice", 0).await;
     client.expect("trade:executed").await;
-    let recovery = client.cut();
-    site.trade("alice", 1).await;
+    let recovery = client.drop_connection();
+    site.post_trade("alice", 1).await;
     site.systemctl(&["kill", "--kill-whom=main", "--signal=KILL", "tidings"]);
-    let again = "test $(systemctl show --value -p NRestarts tidings) = 1 && \
+    let restarted_once = "test $(systemctl show --value -p NRestarts tidings) = 1 && \
                  systemctl is-active tidings";
-    site.machine.eventually(&["sh", "-c", again], SOON);
+    site.machine
+        .eventually(&["sh", "-c", restarted_once], SERVICE_TIMEOUT);
     // Under the unit's protection the store must still see that the machine has not crashed.
     let client = Connector::to(&site.public)
         .auth(alice.auth())

@@ -3,19 +3,27 @@
 use serde_json::json;
 use tidings_tests::{RawHttp, eventually, machine, trader::Exchange};
 
-use crate::installation::{FIRST, KEY, SOON, Site, free_address};
+use crate::installation::{
+    INITIAL_VERSION, Installation, SERVICE_TIMEOUT, SITE_API_KEY, free_address,
+};
 
-const SETTINGS: &str = "/etc/tidings-trader.toml";
+const CONFIG_PATH: &str = "/etc/tidings-trader.toml";
 
 #[tokio::test]
 #[ignore = "long, and needs root: tests/run --long runs it"]
-async fn an_operator_has_an_executor_by_what_the_package_says() {
-    let (site, exchange) = (Site::started(), Exchange::start(&["--rate", "0"]).await);
-    exchange.price(100).await;
+async fn package_instructions_yield_running_trader() {
+    let (site, exchange) = (
+        Installation::started(),
+        Exchange::start(&["--rate", "0"]).await,
+    );
+    exchange.set_price(100).await;
     let package = site
         .machine
-        .bring(&machine::package_of("tidings-trader", FIRST));
-    let said = site.machine.run(&["dpkg", "--install", &package]).ok();
+        .copy_package(&machine::package_of("tidings-trader", INITIAL_VERSION));
+    let output = site
+        .machine
+        .run(&["dpkg", "--install", &package])
+        .expect_success();
     // The commands that it says to type are those that are typed below.
     let check = [
         "runuser",
@@ -25,14 +33,14 @@ async fn an_operator_has_an_executor_by_what_the_package_says() {
         "tidings-trader",
         "check",
     ];
-    assert!(said.contains(&check.join(" ")), "{said}");
+    assert!(output.contains(&check.join(" ")), "{output}");
     assert!(
-        said.contains("systemctl enable --now tidings-trader"),
-        "{said}"
+        output.contains("systemctl enable --now tidings-trader"),
+        "{output}"
     );
-    let stat = ["stat", "--format", "%U:%G %a", SETTINGS];
+    let stat = ["stat", "--format", "%U:%G %a", CONFIG_PATH];
     assert_eq!(
-        site.machine.run(&stat).ok().trim(),
+        site.machine.run(&stat).expect_success().trim(),
         "root:tidings-trader 640"
     );
 
@@ -53,20 +61,20 @@ async fn an_operator_has_an_executor_by_what_the_package_says() {
          secret = {{ env = \"ALPACA_SECRET_KEY\" }}",
         address,
         site.private,
-        KEY,
+        SITE_API_KEY,
         exchange.url(),
     );
-    site.machine.write(SETTINGS, &settings);
+    site.machine.write(CONFIG_PATH, &settings);
     let check = ["env", "ALPACA_SECRET_KEY=secret", "tidings-trader", "check"];
-    let said = site.machine.run(&check).ok();
-    assert!(said.contains("gateway: good"), "{said}");
+    let output = site.machine.run(&check).expect_success();
+    assert!(output.contains("gateway: good"), "{output}");
     // The service sees it under the name that its unit gives it.
     let settings = settings.replace(credential, "api_key");
-    site.machine.write(SETTINGS, &settings);
+    site.machine.write(CONFIG_PATH, &settings);
     site.machine
         .write("/root/trader", "ALPACA_SECRET_KEY=secret\n");
     let deploy = ["tidings-deploy", "--trader", "--env-file", "/root/trader"];
-    let printed = site.machine.run(&deploy).ok();
+    let printed = site.machine.run(&deploy).expect_success();
     assert!(printed.contains("✓ healthy"), "{printed}");
     site.systemctl(&["enable", "--now", "tidings-trader"]);
 
@@ -77,24 +85,25 @@ async fn an_operator_has_an_executor_by_what_the_package_says() {
         "Authorization",
         "Bearer a key of at least thirty-two characters",
     )];
-    let ask = async |method, path, body: String| {
+    let request = async |method, path, body: String| {
         let path = format!("/api/v1/{path}");
-        let answer = RawHttp::once(&address, method, &path, &headers, body.as_bytes()).await;
-        answer.json()
+        let response = RawHttp::once(&address, method, &path, &headers, body.as_bytes()).await;
+        response.json()
     };
-    let placed = ask("POST", "accounts/ann/orders", order.to_string()).await;
+    let placed = request("POST", "accounts/ann/orders", order.to_string()).await;
     assert_eq!(placed["id"], "one", "{placed}");
-    let is_there = async || ask("GET", "orders/one", String::new()).await["state"] == "working";
-    eventually("the broker has it", is_there).await;
+    let is_working =
+        async || request("GET", "orders/one", String::new()).await["state"] == "working";
+    eventually("the broker has it", is_working).await;
     let kill = ["systemctl", "kill", "--signal=KILL", "tidings-trader"];
-    site.machine.run(&kill).ok();
+    site.machine.run(&kill).expect_success();
     let is_active = ["systemctl", "is-active", "tidings-trader"];
-    site.machine.eventually(&is_active, SOON);
-    eventually("the broker has it still", is_there).await;
+    site.machine.eventually(&is_active, SERVICE_TIMEOUT);
+    eventually("the broker has it still", is_working).await;
 
     site.machine
         .run(&["dpkg", "--purge", "tidings-trader"])
-        .ok();
+        .expect_success();
     assert!(!site.machine.path("/var/lib/tidings-trader").exists());
     assert_eq!(site.state(), "active", "the node runs on");
 }

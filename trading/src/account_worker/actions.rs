@@ -2,194 +2,217 @@
 
 use std::{collections::HashSet, time::Duration};
 
-use super::{Desk, now_ms};
+use super::{AccountWorker, now_ms};
 use crate::{
-    book::{Book, Next},
-    broker::Failure,
-    journal::Lost,
-    order::{Event, Order, Step, View},
+    book::{NextAction, OrderBook},
+    broker::BrokerError,
+    journal::JournalWriteError,
+    order::{Order, OrderAction, OrderEvent, OrderReport},
 };
 
-impl Desk {
+impl AccountWorker {
     /// Does what comes next, or waits for it.
-    pub(super) async fn work(&self) -> Result<(), Lost> {
+    pub(super) async fn run_next_action(&self) -> Result<(), JournalWriteError> {
         let changed = self.changed.notified();
         tokio::pin!(changed);
         changed.as_mut().enable();
-        let next = self.book().next(now_ms());
+        let next = self.book().next_action(now_ms());
         match next {
-            Next::Nothing => changed.await,
-            Next::At(at) => {
+            NextAction::Idle => changed.await,
+            NextAction::WaitUntil(at) => {
                 let wait = Duration::from_millis(at.saturating_sub(now_ms()));
                 let _ = tokio::time::timeout(wait, changed).await;
             }
-            Next::Do(id, step) => {
+            NextAction::Run(id, action) => {
                 self.broker.ready().await;
-                if step == Step::Send {
-                    self.look_again(&id).await?;
+                if action == OrderAction::Send {
+                    self.pre_send_check(&id).await?;
                     self.apply_halt();
                 }
-                self.act(&id).await?;
+                self.perform_action(&id).await?;
             }
         }
         Ok(())
     }
 
     /// Does what comes next; an order is sent only if it is the one that was looked at.
-    async fn act(&self, looked_at: &str) -> Result<(), Lost> {
+    async fn perform_action(&self, checked_id: &str) -> Result<(), JournalWriteError> {
         let now = now_ms();
         // What is decided is in the journal before anything else can be.
-        let (id, step, order, written) = {
+        let (id, action, order, written) = {
             let mut book = self.book();
-            let Next::Do(id, step) = book.next(now) else {
+            let NextAction::Run(id, action) = book.next_action(now) else {
                 return Ok(());
             };
-            if step == Step::Send && id != looked_at {
+            if action == OrderAction::Send && id != checked_id {
                 return Ok(());
             }
-            book.asks(&id, step, now);
+            book.record_attempt(&id, action, now);
             let order = book.order(&id);
-            let is_new_end = order.is_some_and(Order::begins_to_end);
-            let event = match step {
-                Step::Refuse(why) => {
-                    let why = order.map_or_else(|| why.to_owned(), |order| order.too_late(why));
-                    Some(Event::Refused(self.late(&why)))
+            let starts_replace = order.is_some_and(Order::needs_cancel_for_replace);
+            let event = match action {
+                OrderAction::Refuse(reason) => {
+                    let reason = order.map_or_else(
+                        || reason.to_owned(),
+                        |order| order.with_delay_reason(reason),
+                    );
+                    Some(OrderEvent::Refused(self.with_delay_cause(&reason)))
                 }
-                Step::Send => Some(Event::Sending),
-                Step::Cancel if is_new_end => Some(Event::Ending),
-                Step::Drop => Some(Event::CancelWanted),
+                OrderAction::Send => Some(OrderEvent::Sending),
+                OrderAction::Cancel if starts_replace => Some(OrderEvent::CancelingForReplace),
+                OrderAction::CancelOrphan => Some(OrderEvent::CancelRequested),
                 _ => None,
             };
             let written = event.map(|event| self.record(&mut book, &id, event));
             let Some(order) = book.order(&id).cloned() else {
                 return Ok(());
             };
-            (id, step, order, written)
+            (id, action, order, written)
         };
         if let Some(written) = written {
             written.await?;
         }
-        let failure = match step {
-            Step::Refuse(_) | Step::Drop => return Ok(()),
-            Step::Warn(quantity) => return self.doubt(&order, quantity).await,
-            Step::Compare => match self.compare(&order).await? {
-                Some(failure) => failure,
+        let error = match action {
+            OrderAction::Refuse(_) | OrderAction::CancelOrphan => return Ok(()),
+            OrderAction::CheckUnprotected(quantity) => {
+                return self.check_unprotected(&order, quantity).await;
+            }
+            OrderAction::CheckCover => match self.check_cover(&order).await? {
+                Some(error) => error,
                 None => return Ok(()),
             },
             // The disk was slow, or somebody quick.
-            Step::Send if !self.may_still_send(&id) => return Ok(()),
-            Step::Send => match self.broker.send(&order).await {
-                Ok(view) => return self.learn(&id, Some(view)).await,
-                Err(Failure::Rejected(why)) => {
-                    self.went_well();
-                    return self.happens(&id, Event::Rejected(why)).await;
+            OrderAction::Send if !self.may_still_send(&id) => return Ok(()),
+            OrderAction::Send => match self.broker.send_order(&order).await {
+                Ok(report) => return self.record_report(&id, Some(report)).await,
+                Err(BrokerError::Rejected(reason)) => {
+                    self.record_success();
+                    return self.record_event(&id, OrderEvent::Rejected(reason)).await;
                 }
-                Err(Failure::NotFree(why)) => {
-                    self.went_well();
-                    let event = |book: &mut Book| match book.may_get_free(&id, now_ms()) {
-                        true => Some(Event::Unsent(why)),
-                        false => Some(Event::Rejected(why)),
+                Err(BrokerError::SharesReserved(reason)) => {
+                    self.record_success();
+                    let event = |book: &mut OrderBook| match book.may_release_shares(&id, now_ms())
+                    {
+                        true => Some(OrderEvent::Unsent(reason)),
+                        false => Some(OrderEvent::Rejected(reason)),
                     };
-                    return self.follows(&id, event).await.map(drop);
+                    return self.record_if(&id, event).await.map(drop);
                 }
-                Err(failure) => {
-                    let event = match &failure {
-                        Failure::Unsent(why) => Event::Unsent(why.clone()),
-                        Failure::Person { .. } => Event::Unsent(failure.for_user()),
-                        // The broker's word that it has done nothing.
-                        Failure::Busy(_) | Failure::Login(_)
-                            if !order.capabilities.is_repeatable =>
-                        {
-                            Event::Unsent(failure.to_string())
+                Err(error) => {
+                    let event = match &error {
+                        BrokerError::Unsent(reason) => OrderEvent::Unsent(reason.clone()),
+                        BrokerError::ActionRequired { .. } => {
+                            OrderEvent::Unsent(error.user_message())
                         }
-                        failure => Event::Unanswered(failure.to_string()),
+                        // The broker's word that it has done nothing.
+                        BrokerError::RateLimited(_) | BrokerError::Unauthorized(_)
+                            if !order.capabilities.has_idempotent_orders =>
+                        {
+                            OrderEvent::Unsent(error.to_string())
+                        }
+                        error => OrderEvent::Unanswered(error.to_string()),
                     };
-                    self.happens(&id, event).await?;
-                    failure
+                    self.record_event(&id, event).await?;
+                    error
                 }
             },
-            Step::Look => match self.broker.look(&order, &self.taken(&order)).await {
-                Err(Failure::Several(ids)) => {
-                    self.says(&format!("which of {} is {id}?", ids.join(", ")));
-                    return self.happens(&id, Event::Several(ids)).await;
+            OrderAction::Poll => match self
+                .broker
+                .poll_order(&order, &self.claimed_broker_ids(&order))
+                .await
+            {
+                Err(BrokerError::Ambiguous(ids)) => {
+                    self.log(&format!("which of {} is {id}?", ids.join(", ")));
+                    return self.record_event(&id, OrderEvent::Ambiguous(ids)).await;
                 }
-                Ok(view) => return self.learn(&id, view).await,
-                Err(taken @ Failure::Taken) => {
-                    let rejected = Event::Rejected(taken.to_string());
+                Ok(report) => return self.record_report(&id, report).await,
+                Err(duplicate @ BrokerError::DuplicateClientId) => {
+                    let rejected = OrderEvent::Rejected(duplicate.to_string());
                     drop(self.record(&mut self.book(), &id, rejected));
-                    return self.happens(&id, Event::NotPlaced).await;
+                    return self.record_event(&id, OrderEvent::NotPlaced).await;
                 }
-                Err(failure) => failure,
+                Err(error) => error,
             },
-            Step::Recall(which) => {
-                let Some(former) = order.recalled(which) else {
+            OrderAction::PollPredecessor(index) => {
+                let Some(predecessor) = order.as_predecessor(index) else {
                     return Ok(());
                 };
-                match self.broker.look(&former, &HashSet::new()).await {
-                    Ok(view) => return self.learn_late(&id, which, view).await,
+                match self.broker.poll_order(&predecessor, &HashSet::new()).await {
+                    Ok(report) => return self.record_predecessor_report(&id, index, report).await,
                     // Nothing more can be said of it.
-                    Err(Failure::Several(_) | Failure::Taken) => {
-                        return self.learn_late(&id, which, None).await;
+                    Err(BrokerError::Ambiguous(_) | BrokerError::DuplicateClientId) => {
+                        return self.record_predecessor_report(&id, index, None).await;
                     }
-                    Err(failure) => failure,
+                    Err(error) => error,
                 }
             }
-            Step::Change => {
-                let kind = order.wants.as_ref().map(|terms| terms.kind);
-                let kind = kind.unwrap_or(order.wish.kind);
-                match self.broker.change(&order, kind).await {
+            OrderAction::Modify => {
+                let kind = order.pending_replace.as_ref().map(|terms| terms.kind);
+                let kind = kind.unwrap_or(order.request.kind);
+                match self.broker.modify_order(&order, kind).await {
                     Ok(()) => return Ok(()),
-                    Err(Failure::Rejected(why) | Failure::NotFree(why)) => {
-                        self.went_well();
-                        self.book().is_unchanged(&id, why);
+                    Err(BrokerError::Rejected(reason) | BrokerError::SharesReserved(reason)) => {
+                        self.record_success();
+                        self.book().on_modify_rejected(&id, reason);
                         return Ok(());
                     }
-                    Err(failure) => failure,
+                    Err(error) => error,
                 }
             }
-            Step::Cancel => {
+            OrderAction::Cancel => {
                 // Without an id, a broker may take it for all orders.
-                let Some(seen) = order.seen.filter(|seen| !seen.id.is_empty()) else {
+                let Some(report) = order.last_report.filter(|report| !report.id.is_empty()) else {
                     return Ok(());
                 };
-                match self.broker.cancel(&seen.id).await {
+                match self.broker.cancel_order(&report.id).await {
                     // If it cannot be canceled, the next look says why.
-                    Ok(()) | Err(Failure::Rejected(_)) => return Ok(()),
-                    Err(failure) => failure,
+                    Ok(()) | Err(BrokerError::Rejected(_)) => return Ok(()),
+                    Err(error) => error,
                 }
             }
         };
-        self.rest(&failure).await;
+        self.back_off(&error).await;
         Ok(())
     }
 
     /// Takes in what the broker has of an order that another one was before.
-    async fn learn_late(&self, id: &str, which: usize, view: Option<View>) -> Result<(), Lost> {
-        self.went_well();
-        let recalled = |book: &mut Book| book.recalled(id, which, view, now_ms());
-        self.follows(id, recalled).await.map(drop)
+    async fn record_predecessor_report(
+        &self,
+        id: &str,
+        index: usize,
+        report: Option<OrderReport>,
+    ) -> Result<(), JournalWriteError> {
+        self.record_success();
+        let apply = |book: &mut OrderBook| book.on_predecessor_poll(id, index, report, now_ms());
+        self.record_if(id, apply).await.map(drop)
     }
 
     /// What the broker has of other orders, where it cannot tell them, or their exits, apart.
-    fn taken(&self, order: &Order) -> HashSet<String> {
-        let is_whole = |seen: &View| !order.has_exits() || !seen.legs.is_empty();
-        let has_name = order.capabilities.is_repeatable;
-        match has_name && (!order.has_exits() || order.seen.as_ref().is_some_and(is_whole)) {
+    fn claimed_broker_ids(&self, order: &Order) -> HashSet<String> {
+        let has_all_legs = |report: &OrderReport| !order.has_exits() || !report.legs.is_empty();
+        let has_client_id = order.capabilities.has_idempotent_orders;
+        match has_client_id
+            && (!order.has_exits() || order.last_report.as_ref().is_some_and(has_all_legs))
+        {
             true => HashSet::new(),
-            false => self.book().taken(),
+            false => self.book().claimed_broker_ids(),
         }
     }
 
     fn may_still_send(&self, id: &str) -> bool {
         let book = self.book();
         let order = book.order(id);
-        order.is_some_and(|order| book.may_leave(order) && order.may_be_sent(now_ms()))
+        order.is_some_and(|order| book.may_send_order(order) && order.may_be_sent(now_ms()))
     }
 
     /// Takes in what the broker has.
-    async fn learn(&self, id: &str, view: Option<View>) -> Result<(), Lost> {
-        self.went_well();
-        let looked = |book: &mut Book| book.looked(id, view, now_ms());
-        self.follows(id, looked).await.map(drop)
+    async fn record_report(
+        &self,
+        id: &str,
+        report: Option<OrderReport>,
+    ) -> Result<(), JournalWriteError> {
+        self.record_success();
+        let apply = |book: &mut OrderBook| book.on_poll_result(id, report, now_ms());
+        self.record_if(id, apply).await.map(drop)
     }
 }

@@ -3,10 +3,10 @@
 
 use std::{io, sync::atomic::Ordering::SeqCst};
 
-use super::Desk;
-use crate::order::{Event, State};
+use super::AccountWorker;
+use crate::order::{OrderEvent, OrderState};
 
-impl Desk {
+impl AccountWorker {
     /// From now on, nothing is written to the journal, so nothing is sent.
     pub(crate) fn close(&self) {
         let _book = self.book();
@@ -21,14 +21,16 @@ impl Desk {
     /// ends, so that neither goes on if the account returns. Returns the ids of those orders.
     pub(crate) fn retire(&self) -> io::Result<Vec<String>> {
         let mut book = self.book();
-        let unsent = book.unfinished().filter(|it| it.state == State::Queued);
+        let unsent = book
+            .unfinished()
+            .filter(|it| it.state == OrderState::Queued);
         let unsent: Vec<String> = unsent.map(|order| order.id.clone()).collect();
         for id in &unsent {
             // The caller waits for the journal.
-            drop(self.record(&mut book, id, Event::CancelWanted));
+            drop(self.record(&mut book, id, OrderEvent::CancelRequested));
         }
         self.is_closed.store(true, SeqCst);
         drop(book);
-        self.abandon_flattening().map(|()| unsent)
+        self.abandon_flatten().map(|()| unsent)
     }
 }

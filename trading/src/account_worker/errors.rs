@@ -1,56 +1,63 @@
 //! Trouble that keeps orders from going out, as their users are told it.
 
-use super::{AccountStanding, Desk, lock};
-use crate::broker::Failure;
+use super::{AccountStatus, AccountWorker, lock};
+use crate::broker::BrokerError;
 
-impl Desk {
+impl AccountWorker {
     /// Why the broker takes nothing now, if that is so.
-    pub(super) fn ails(&self) -> Option<String> {
-        let trouble = lock(&self.trouble).clone().or_else(|| self.shut_out());
-        trouble.map(|failure| failure.for_user())
+    pub(super) fn broker_error_message(&self) -> Option<String> {
+        let error = lock(&self.last_error)
+            .clone()
+            .or_else(|| self.rate_limit_error());
+        error.map(|error| error.user_message())
     }
 
     /// Why something was not done in time: who is told only that it was late looks for the reason in vain. Does not look
     /// into the book.
-    pub(super) fn late(&self, what: &str) -> String {
-        let why = match self.standing() {
+    pub(super) fn with_delay_cause(&self, message: &str) -> String {
+        let reason = match self.status() {
             _ if self.is_halted() => Some("halted".into()),
-            AccountStanding::Wrong(why) => Some(why),
-            _ => self.ails(),
+            AccountStatus::Mismatch(reason) => Some(reason),
+            _ => self.broker_error_message(),
         };
-        let why = why.filter(|why| !what.contains(why));
-        why.map_or_else(|| what.to_owned(), |why| format!("{what}: {why}"))
+        let reason = reason.filter(|reason| !message.contains(reason));
+        reason.map_or_else(
+            || message.to_owned(),
+            |reason| format!("{message}: {reason}"),
+        )
     }
 
     /// Somebody has logged in at the broker: what was wrong may be over.
-    pub(crate) fn has_login(&self) {
-        lock(&self.trouble).take_if(|trouble| trouble.is_login());
-        let mut standing = lock(&self.standing);
-        if *standing == AccountStanding::Disconnected {
-            *standing = AccountStanding::Asked;
+    pub(crate) fn on_login(&self) {
+        lock(&self.last_error).take_if(|error| error.needs_login());
+        let mut status = lock(&self.status);
+        if *status == AccountStatus::Disconnected {
+            *status = AccountStatus::Unconfirmed;
         }
-        drop(standing);
-        self.login.notify_waiters();
-        self.is_strange.notify_one();
+        drop(status);
+        self.login_completed.notify_waiters();
+        self.reconcile_needed.notify_one();
         self.changed.notify_waiters();
     }
 
     /// Takes in whether the broker answers, without waiting for anything.
-    pub(super) fn heard<T>(&self, answer: &Result<T, Failure>) {
-        let is_over = lock(&self.trouble).as_ref().is_some_and(Failure::is_login);
-        match answer {
-            Ok(_) if is_over => self.went_well(),
+    pub(super) fn track_login_state<T>(&self, result: &Result<T, BrokerError>) {
+        let needed_login = lock(&self.last_error)
+            .as_ref()
+            .is_some_and(BrokerError::needs_login);
+        match result {
+            Ok(_) if needed_login => self.record_success(),
             // Nobody may have an order now that would meet it.
-            Err(failure) if failure.is_login() => self.notes(failure),
+            Err(error) if error.needs_login() => self.record_error(error),
             _ => {}
         }
     }
 
     /// Keeps what is wrong in mind, and says it once.
-    pub(super) fn notes(&self, failure: &Failure) {
-        let before = lock(&self.trouble).replace(failure.clone());
-        if before.as_ref() != Some(failure) {
-            self.says(&failure.to_string());
+    pub(super) fn record_error(&self, error: &BrokerError) {
+        let before = lock(&self.last_error).replace(error.clone());
+        if before.as_ref() != Some(error) {
+            self.log(&error.to_string());
         }
     }
 
@@ -59,22 +66,22 @@ impl Desk {
         lock(&self.restriction).clone()
     }
 
-    pub(super) async fn ask_restriction(&self) {
+    pub(super) async fn refresh_restriction(&self) {
         let Ok(found) = self.broker.restriction().await else {
             return;
         };
         let before = std::mem::replace(&mut *lock(&self.restriction), found.clone());
         match found {
-            Some(why) if before.as_ref() != Some(&why) => {
-                self.says(&format!("the broker restricts it: {why}"));
+            Some(reason) if before.as_ref() != Some(&reason) => {
+                self.log(&format!("the broker restricts it: {reason}"));
             }
-            None if before.is_some() => self.says("the broker no longer restricts it"),
+            None if before.is_some() => self.log("the broker no longer restricts it"),
             _ => {}
         }
     }
 
     /// The broker's number for the account, once it is known.
-    pub(crate) fn number(&self) -> Option<&str> {
-        self.known.get().map(String::as_str)
+    pub(crate) fn account_number(&self) -> Option<&str> {
+        self.account_number.get().map(String::as_str)
     }
 }

@@ -25,8 +25,8 @@ use crate::{
     files,
     fill::Fill,
     instrument::Instrument,
-    ledger::{Trade, day},
-    order::{Fills, Listed},
+    ledger::{Trade, trading_day},
+    order::{FillTotals, ListedOrder},
     order_types::Side,
     timestamp,
 };
@@ -66,13 +66,13 @@ impl ExternalTrade {
 
 /// An order's total before the log began.
 #[derive(Debug, Deserialize, Serialize)]
-struct Baseline {
+struct BaselineTotals {
     filled: Decimal,
     cost: Decimal,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-struct Cursor {
+struct FillCursor {
     /// Earlier fills belong to the baseline.
     since_ms: u64,
     /// All fills up to here are in the log, unless the broker lists them late.
@@ -83,20 +83,20 @@ struct Cursor {
 
 /// The totals of an external order.
 #[derive(Clone, Copy, Debug, Default)]
-struct Totals {
+struct ExternalOrderTotals {
     /// In the baseline and the trades.
-    reported: Fills,
+    reported: FillTotals,
     /// In the baseline and the fills.
     in_fills: Decimal,
 }
 
 #[derive(Debug)]
 pub(super) struct FillLog {
-    paths: Paths,
+    paths: FillLogPaths,
     /// None until the baseline is taken.
-    cursor: Option<Cursor>,
+    cursor: Option<FillCursor>,
     /// By the broker's id of the order.
-    totals: HashMap<String, Totals>,
+    totals: HashMap<String, ExternalOrderTotals>,
     baseline_orders: HashSet<String>,
     /// The times of the fills that the broker may list again, by their ids.
     recent: HashMap<String, u64>,
@@ -108,20 +108,20 @@ pub(super) struct FillLog {
 
 /// The files of a [`FillLog`]. Those that only grow can be read while it is in use.
 #[derive(Clone, Debug)]
-pub(super) struct Paths {
+pub(super) struct FillLogPaths {
     baseline: PathBuf,
     trades: PathBuf,
     fills: PathBuf,
     cursor: PathBuf,
 }
 
-impl Paths {
-    pub(super) fn new(folder: &Path, account: &str) -> Self {
+impl FillLogPaths {
+    pub(super) fn new(dir: &Path, account: &str) -> Self {
         Self {
-            baseline: folder.join(format!("elsewhere-{account}")),
-            trades: folder.join(format!("elsewhere-{account}.all")),
-            fills: folder.join(format!("fills-{account}.all")),
-            cursor: folder.join(format!("fills-{account}")),
+            baseline: dir.join(format!("elsewhere-{account}")),
+            trades: dir.join(format!("elsewhere-{account}.all")),
+            fills: dir.join(format!("fills-{account}.all")),
+            cursor: dir.join(format!("fills-{account}")),
         }
     }
 
@@ -140,7 +140,7 @@ impl Paths {
                     quantity: trade.quantity,
                     cost: trade.cost,
                     filled: trade.filled,
-                    elsewhere: true,
+                    is_external: true,
                     ..Trade::default()
                 });
             }
@@ -154,7 +154,7 @@ impl Paths {
 }
 
 impl FillLog {
-    pub(super) fn open(paths: Paths, now_ms: u64) -> io::Result<Self> {
+    pub(super) fn open(paths: FillLogPaths, now_ms: u64) -> io::Result<Self> {
         let mut log = Self {
             paths,
             cursor: None,
@@ -165,21 +165,22 @@ impl FillLog {
             orders_added_ms: 0,
             deferrals: 0,
         };
-        let Some(baseline) = files::read(&log.paths.baseline)? else {
+        let Some(baseline) = files::read_if_exists(&log.paths.baseline)? else {
             return Ok(log);
         };
-        let baseline: BTreeMap<String, Baseline> =
+        let baseline: BTreeMap<String, BaselineTotals> =
             serde_json::from_slice(&baseline).unwrap_or_default();
-        for (order, Baseline { filled, cost }) in baseline {
-            let reported = Fills {
+        for (order, BaselineTotals { filled, cost }) in baseline {
+            let reported = FillTotals {
                 quantity: filled,
                 cost,
             };
             let in_fills = filled;
             log.baseline_orders.insert(order.clone());
-            log.totals.insert(order, Totals { reported, in_fills });
+            log.totals
+                .insert(order, ExternalOrderTotals { reported, in_fills });
         }
-        let stored = files::read(&log.paths.cursor)?;
+        let stored = files::read_if_exists(&log.paths.cursor)?;
         let cursor = match stored.and_then(|text| serde_json::from_slice(&text).ok()) {
             Some(cursor) => cursor,
             None => log.upgrade(now_ms)?,
@@ -190,12 +191,12 @@ impl FillLog {
 
     /// Earlier releases had no cursor. They wrote a trade once the user was notified, and the
     /// baseline with it.
-    fn upgrade(&mut self, now_ms: u64) -> io::Result<Cursor> {
-        let written_ms = timestamp::ms(fs::metadata(&self.paths.baseline)?.modified()?);
+    fn upgrade(&mut self, now_ms: u64) -> io::Result<FillCursor> {
+        let written_ms = timestamp::to_ms(fs::metadata(&self.paths.baseline)?.modified()?);
         let since_ms = written_ms.clamp(now_ms.saturating_sub(UPGRADE_WINDOW_MS), now_ms);
         let mut notified = 0;
         files::read_lines(&self.paths.trades, |_: ExternalTrade| notified += 1)?;
-        let cursor = Cursor {
+        let cursor = FillCursor {
             since_ms,
             read_until_ms: since_ms,
             notified,
@@ -204,7 +205,7 @@ impl FillLog {
         Ok(cursor)
     }
 
-    fn load(&mut self, cursor: Cursor) -> io::Result<()> {
+    fn load(&mut self, cursor: FillCursor) -> io::Result<()> {
         let mut count = 0;
         files::read_lines(&self.paths.trades, |trade: ExternalTrade| {
             if trade.at + ORDER_LIFETIME_MS > cursor.read_until_ms {
@@ -226,29 +227,35 @@ impl FillLog {
         })?;
         // Somebody may have moved the trades away.
         let notified = cursor.notified.min(count);
-        self.cursor = Some(Cursor { notified, ..cursor });
+        self.cursor = Some(FillCursor { notified, ..cursor });
         Ok(())
     }
 
     /// Takes the baseline from the external orders that were listed after `since_ms`, unless there is one.
-    pub(super) fn begin(&mut self, orders: &[Listed], since_ms: u64) -> io::Result<()> {
+    pub(super) fn take_baseline(
+        &mut self,
+        orders: &[ListedOrder],
+        since_ms: u64,
+    ) -> io::Result<()> {
         if self.cursor.is_some() {
             return Ok(());
         }
-        let views = orders.iter().map(|order| &order.view);
-        let earlier = views.filter(|view| view.filled_at.is_none_or(|at| at < since_ms));
-        let baseline = earlier.filter(|view| !view.filled.is_zero()).map(|view| {
-            let (filled, cost) = (view.filled, view.cost);
-            (&view.id, Baseline { filled, cost })
-        });
+        let reports = orders.iter().map(|order| &order.report);
+        let earlier = reports.filter(|report| report.filled_at.is_none_or(|at| at < since_ms));
+        let baseline = earlier
+            .filter(|report| !report.filled.is_zero())
+            .map(|report| {
+                let (filled, cost) = (report.filled, report.cost);
+                (&report.id, BaselineTotals { filled, cost })
+            });
         let baseline = serde_json::to_vec(&baseline.collect::<BTreeMap<_, _>>())?;
-        let cursor = Cursor {
+        let cursor = FillCursor {
             since_ms,
             read_until_ms: since_ms,
             notified: 0,
         };
-        files::write(&self.paths.cursor, &serde_json::to_vec(&cursor)?)?;
-        files::write(&self.paths.baseline, &baseline)?;
+        files::write_atomic(&self.paths.cursor, &serde_json::to_vec(&cursor)?)?;
+        files::write_atomic(&self.paths.baseline, &baseline)?;
         *self = Self::open(self.paths.clone(), since_ms)?;
         Ok(())
     }
@@ -274,7 +281,7 @@ impl FillLog {
 
     /// Appends new fills, oldest first, each with whether its order is external.
     pub(super) fn add_fills(&mut self, fills: &[(Fill, bool)]) -> io::Result<()> {
-        let mut changed: HashMap<&str, Totals> = HashMap::new();
+        let mut changed: HashMap<&str, ExternalOrderTotals> = HashMap::new();
         let mut trades = Vec::new();
         for (fill, _) in fills.iter().filter(|(_, is_external)| *is_external) {
             let stored = || self.totals.get(&fill.order).copied().unwrap_or_default();
@@ -313,35 +320,36 @@ impl FillLog {
     /// several days, this waits for a few more attempts.
     pub(super) fn add_orders(
         &mut self,
-        orders: &[Listed],
+        orders: &[ListedOrder],
         now_ms: u64,
         were_fills_read: bool,
     ) -> io::Result<()> {
         let Some(cursor) = self.cursor else {
             return Ok(());
         };
-        let is_of_today = day(self.orders_added_ms.max(cursor.read_until_ms)) == day(now_ms);
-        if !were_fills_read && !is_of_today && self.deferrals < MAX_DEFERRALS {
+        let is_from_today =
+            trading_day(self.orders_added_ms.max(cursor.read_until_ms)) == trading_day(now_ms);
+        if !were_fills_read && !is_from_today && self.deferrals < MAX_DEFERRALS {
             self.deferrals += 1;
             return Ok(());
         }
         (self.orders_added_ms, self.deferrals) = (now_ms, 0);
         let mut seen = HashSet::new();
         // An order that has just ended is in both lists, and the later one knows more.
-        let orders = orders.iter().rev().filter(|it| seen.insert(&it.view.id));
+        let orders = orders.iter().rev().filter(|it| seen.insert(&it.report.id));
         let trades = orders.filter(|order| !order.is_spread).filter_map(|order| {
-            let view = &order.view;
-            let totals = self.totals.get(&view.id).copied().unwrap_or_default();
+            let report = &order.report;
+            let totals = self.totals.get(&report.id).copied().unwrap_or_default();
             let side = order.known_side()?;
-            (view.filled > totals.reported.quantity).then(|| ExternalTrade {
-                order: view.id.clone(),
+            (report.filled > totals.reported.quantity).then(|| ExternalTrade {
+                order: report.id.clone(),
                 symbol: order.symbol.clone(),
                 instrument: order.instrument.clone(),
                 side,
-                quantity: view.filled - totals.reported.quantity,
-                cost: view.cost.saturating_sub(totals.reported.cost),
-                filled: view.filled,
-                at: view.filled_at.unwrap_or(now_ms),
+                quantity: report.filled - totals.reported.quantity,
+                cost: report.cost.saturating_sub(totals.reported.cost),
+                filled: report.filled,
+                at: report.filled_at.unwrap_or(now_ms),
             })
         });
         let mut trades: Vec<ExternalTrade> = trades.collect();
@@ -364,7 +372,7 @@ impl FillLog {
         let Some(cursor) = self.cursor.filter(|it| it.read_until_ms < read_until_ms) else {
             return Ok(());
         };
-        self.store(Cursor {
+        self.store(FillCursor {
             read_until_ms,
             ..cursor
         })?;
@@ -383,16 +391,16 @@ impl FillLog {
             return Ok(());
         };
         let notified = cursor.notified + 1;
-        self.store(Cursor { notified, ..cursor })
+        self.store(FillCursor { notified, ..cursor })
     }
 
-    fn store(&mut self, cursor: Cursor) -> io::Result<()> {
+    fn store(&mut self, cursor: FillCursor) -> io::Result<()> {
         self.cursor = Some(cursor);
-        files::write(&self.paths.cursor, &serde_json::to_vec(&cursor)?)
+        files::write_atomic(&self.paths.cursor, &serde_json::to_vec(&cursor)?)
     }
 }
 
-impl Totals {
+impl ExternalOrderTotals {
     fn add(&mut self, trade: &ExternalTrade) {
         if trade.filled > self.reported.quantity {
             self.reported.quantity = trade.filled;
@@ -415,7 +423,7 @@ mod golden {
         Samples::load("trader", "external-trade")
             .assert_round_trip::<ExternalTrade>()
             .assert_covers::<Instrument>();
-        Samples::load("trader", "external-baseline").assert_round_trip::<Baseline>();
-        Samples::load("trader", "external-cursor").assert_round_trip::<Cursor>();
+        Samples::load("trader", "external-baseline").assert_round_trip::<BaselineTotals>();
+        Samples::load("trader", "external-cursor").assert_round_trip::<FillCursor>();
     }
 }

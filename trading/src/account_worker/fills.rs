@@ -5,48 +5,48 @@ use std::{
     io,
 };
 
-use super::{Desk, ExternalTrade, lock, now_ms};
-use crate::{book::Origin, broker::Failure, fill::Fill, order::Listed};
+use super::{AccountWorker, ExternalTrade, lock, now_ms};
+use crate::{book::Origin, broker::BrokerError, fill::Fill, order::ListedOrder};
 
 /// While there are no fills, the cursor follows this far behind, whatever the broker's clock says.
 const IDLE_LAG_MS: u64 = 24 * 3_600_000;
 /// The step in which it does so, as each step is a write.
 const IDLE_STEP_MS: u64 = 3_600_000;
 /// A fill that names no order is not matched with one whose last fill is further away: a trading day.
-const SAME_ORDER_MS: u64 = 7 * 3_600_000;
+const MAX_ORDER_MATCH_GAP_MS: u64 = 7 * 3_600_000;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FillError {
     #[error("failed to read fills from the broker: {0}")]
-    Broker(#[from] Failure),
+    Broker(#[from] BrokerError),
     #[error("failed to store fills: {0}")]
     Disk(#[from] io::Error),
 }
 
-impl Desk {
+impl AccountWorker {
     /// Records all new fills. `listed` are the open and the recently ended orders, as requested
     /// after `listed_at`. Returns false if some fills must wait until their origin is known.
     pub(super) async fn record_fills(
         &self,
-        listed: &[Listed],
+        listed: &[ListedOrder],
         listed_at: u64,
     ) -> Result<bool, FillError> {
         let origins = self.book().origins(listed);
-        let is_external = |order: &&Listed| origins[&*order.view.id] == Origin::External;
-        let external: Vec<Listed> = listed.iter().filter(is_external).cloned().collect();
-        lock(&self.fills).begin(&external, listed_at)?;
+        let is_external = |order: &&ListedOrder| origins[&*order.report.id] == Origin::External;
+        let external: Vec<ListedOrder> = listed.iter().filter(is_external).cloned().collect();
+        lock(&self.fills).take_baseline(&external, listed_at)?;
         let is_complete = self.read_fills(listed, &origins).await;
         lock(&self.fills).add_orders(&external, now_ms(), is_complete.is_ok())?;
         self.has_external_trade.notify_one();
-        let is_undecided = |order: &Listed| {
-            origins[&*order.view.id] == Origin::Undecided && !order.view.filled.is_zero()
+        let is_undecided = |order: &ListedOrder| {
+            origins[&*order.report.id] == Origin::Undecided && !order.report.filled.is_zero()
         };
         Ok(is_complete? && !listed.iter().any(is_undecided))
     }
 
     async fn read_fills(
         &self,
-        listed: &[Listed],
+        listed: &[ListedOrder],
         origins: &HashMap<&str, Origin>,
     ) -> Result<bool, FillError> {
         let Some(from_ms) = lock(&self.fills).read_from(self.broker.fill_delay_ms()) else {
@@ -78,7 +78,7 @@ impl Desk {
     fn store_fills(
         &self,
         mut fills: Vec<Fill>,
-        listed: &[Listed],
+        listed: &[ListedOrder],
         listed_origins: &HashMap<&str, Origin>,
     ) -> io::Result<Option<u64>> {
         let mut log = lock(&self.fills);
@@ -94,7 +94,7 @@ impl Desk {
                 continue;
             }
             // An order says more about its instrument than a fill.
-            let order = listed.iter().find(|order| order.view.id == fill.order);
+            let order = listed.iter().find(|order| order.report.id == fill.order);
             if let Some(order) = order.filter(|order| !order.is_spread) {
                 fill.instrument.complete_from(&order.instrument);
             }
@@ -116,10 +116,10 @@ impl Desk {
     }
 
     pub(crate) fn mark_external_trade_notified(&self) {
-        self.fees.has_traded();
+        self.fees.notify_trade();
         let stored = lock(&self.fills).mark_notified();
         if let Err(error) = stored {
-            self.says(&format!(
+            self.log(&format!(
                 "failed to store a notification, so it may be sent again: {error}"
             ));
         }
@@ -127,35 +127,39 @@ impl Desk {
 }
 
 /// The listed order of a fill that names none: of those that can explain it, the closest in time.
-fn likely_order<'a>(fill: &Fill, listed: &'a [Listed]) -> Option<&'a str> {
-    let fits = |order: &&Listed| {
+fn likely_order<'a>(fill: &Fill, listed: &'a [ListedOrder]) -> Option<&'a str> {
+    let fits = |order: &&ListedOrder| {
         let is_alike = order.symbol == fill.symbol && order.known_side() == Some(fill.side);
-        let has_name = fill.client_id.as_ref().is_none_or(|id| *id == order.name);
-        is_alike && has_name && order.view.filled >= fill.quantity
+        let has_name = fill
+            .client_id
+            .as_ref()
+            .is_none_or(|id| *id == order.client_id);
+        is_alike && has_name && order.report.filled >= fill.quantity
     };
-    let distance = |order: &&Listed| order.view.filled_at.map_or(0, |at| at.abs_diff(fill.at));
+    let distance =
+        |order: &&ListedOrder| order.report.filled_at.map_or(0, |at| at.abs_diff(fill.at));
     let order = listed.iter().filter(fits).min_by_key(distance)?;
-    (distance(&order) < SAME_ORDER_MS).then_some(&order.view.id)
+    (distance(&order) < MAX_ORDER_MATCH_GAP_MS).then_some(&order.report.id)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{order::View, order_types::Side};
+    use crate::{order::OrderReport, order_types::Side};
 
     /// A recording of Interactive Brokers' `/iserver/account/trades` has a row without `order_id`.
     #[test]
-    fn a_fill_without_an_order_belongs_to_the_listed_order_that_explains_it() {
-        let order = |id: &str, side: &str, at| Listed {
+    fn fill_without_order_id_is_matched_to_listed_order() {
+        let order = |id: &str, side: &str, at| ListedOrder {
             symbol: "AAPL".into(),
             side: side.into(),
-            view: View {
+            report: OrderReport {
                 id: id.into(),
                 filled: 5.into(),
                 filled_at: Some(at),
-                ..View::default()
+                ..OrderReport::default()
             },
-            ..Listed::default()
+            ..ListedOrder::default()
         };
         let fill = Fill {
             symbol: "AAPL".into(),
@@ -171,7 +175,10 @@ mod tests {
         ];
         assert_eq!(likely_order(&fill, &listed), Some("it"));
         assert_eq!(
-            likely_order(&fill, &[order("tomorrow", "SELL", 2 * SAME_ORDER_MS)]),
+            likely_order(
+                &fill,
+                &[order("tomorrow", "SELL", 2 * MAX_ORDER_MATCH_GAP_MS)]
+            ),
             None
         );
     }

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{Desk, files};
+use super::{AccountWorker, files};
 
 /// The accounts that a halt applies to. Lifting one halt leaves the other in force.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,16 +16,16 @@ pub(crate) enum HaltScope {
 }
 
 /// The files of the two halts that apply to an account.
-pub(super) struct Halt {
+pub(super) struct HaltFiles {
     all_accounts: PathBuf,
     account: PathBuf,
 }
 
-impl Halt {
-    pub(super) fn new(folder: &Path, account: &str) -> Self {
+impl HaltFiles {
+    pub(super) fn new(dir: &Path, account: &str) -> Self {
         Self {
-            all_accounts: halt_file(folder, None),
-            account: halt_file(folder, Some(account)),
+            all_accounts: halt_file(dir, None),
+            account: halt_file(dir, Some(account)),
         }
     }
 
@@ -42,20 +42,20 @@ impl Halt {
 }
 
 /// Sets or lifts the halt of an account, or of all. Desks must [`Desk::decide`] afterwards.
-pub(crate) fn set_halt(folder: &Path, account: Option<&str>, is_halted: bool) -> io::Result<()> {
-    let file = halt_file(folder, account);
+pub(crate) fn set_halt(dir: &Path, account: Option<&str>, is_halted: bool) -> io::Result<()> {
+    let file = halt_file(dir, account);
     if !is_halted {
-        return files::remove(&file);
+        return files::remove_if_exists(&file);
     }
     File::create(file)?.sync_all()?;
-    files::sync_folder(folder)
+    files::sync_dir(dir)
 }
 
-fn halt_file(folder: &Path, account: Option<&str>) -> PathBuf {
-    folder.join(account.map_or_else(|| "halted".to_owned(), |name| format!("halted-{name}")))
+fn halt_file(dir: &Path, account: Option<&str>) -> PathBuf {
+    dir.join(account.map_or_else(|| "halted".to_owned(), |name| format!("halted-{name}")))
 }
 
-impl Desk {
+impl AccountWorker {
     pub(crate) fn is_halted(&self) -> bool {
         self.halt.is_active()
     }
@@ -64,7 +64,7 @@ impl Desk {
     pub(super) fn apply_halt(&self) {
         let may_send = self.book().may_send;
         if may_send == self.is_halted() {
-            self.decide();
+            self.refresh_send_gate();
         }
     }
 

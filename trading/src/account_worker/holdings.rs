@@ -27,9 +27,9 @@ pub(super) struct HoldingsLog {
 }
 
 impl HoldingsLog {
-    pub(super) fn new(folder: &Path, account: &str) -> Self {
+    pub(super) fn new(dir: &Path, account: &str) -> Self {
         Self {
-            path: folder.join(format!("positions-{account}.all")),
+            path: dir.join(format!("positions-{account}.all")),
             latest: None,
             changed_ms: 0,
             complete_ms: 0,
@@ -84,12 +84,12 @@ mod tests {
 
     #[test]
     fn unchanged_positions_are_stored_once_more_after_the_lag() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut log = HoldingsLog::new(folder.path(), "ann");
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = HoldingsLog::new(dir.path(), "ann");
         for minute in 1..60 {
             log.record(&[], minute * 60_000).unwrap();
         }
-        let stored = HoldingsLog::new(folder.path(), "ann").reader()().unwrap();
+        let stored = HoldingsLog::new(dir.path(), "ann").reader()().unwrap();
         let minutes: Vec<u64> = stored.iter().map(|it| it.at / 60_000).collect();
         assert_eq!(minutes, [1, 4]);
     }

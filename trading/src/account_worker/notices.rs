@@ -9,17 +9,17 @@ use std::{
 
 use tokio::{sync::Notify, time::sleep};
 
-use super::{Desk, lock, now_ms};
+use super::{AccountWorker, lock, now_ms};
 use crate::order::Order;
 
 /// From one look at orders that wait to the next.
-const LOOK: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// What takes no longer is not worth a word, in ms.
-const SHORT: u64 = 5_000;
+const WAIT_NOTICE_DELAY_MS: u64 = 5_000;
 /// So long an account may be out of reach without a word, in ms.
-const OUT_OF_REACH: u64 = 60_000;
+const OUTAGE_NOTICE_DELAY_MS: u64 = 60_000;
 /// What may wait while the gateway is away; the oldest goes first.
-const WAITING: usize = 100;
+const MAX_QUEUED_NOTICES: usize = 100;
 
 /// Something that a user should know.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,50 +35,50 @@ pub(crate) struct Notice {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Notices {
-    waiting: Mutex<VecDeque<Notice>>,
-    is_new: Notify,
+pub(super) struct NoticeQueue {
+    queue: Mutex<VecDeque<Notice>>,
+    enqueued: Notify,
 }
 
-impl Desk {
+impl AccountWorker {
     /// Has its user told something, sooner or later.
-    pub(crate) fn notice(&self, notice: Notice) {
-        let mut waiting = lock(&self.notices.waiting);
-        if waiting.len() == WAITING {
-            waiting.pop_front();
+    pub(crate) fn queue_notice(&self, notice: Notice) {
+        let mut queue = lock(&self.notices.queue);
+        if queue.len() == MAX_QUEUED_NOTICES {
+            queue.pop_front();
         }
-        waiting.push_back(notice);
-        drop(waiting);
-        self.notices.is_new.notify_one();
+        queue.push_back(notice);
+        drop(queue);
+        self.notices.enqueued.notify_one();
     }
 
     pub(crate) async fn next_notice(&self) -> Notice {
         loop {
-            let next = lock(&self.notices.waiting).pop_front();
+            let next = lock(&self.notices.queue).pop_front();
             match next {
                 Some(notice) => return notice,
-                None => self.notices.is_new.notified().await,
+                None => self.notices.enqueued.notified().await,
             }
         }
     }
 
     /// Says of each order for what it waits, if that takes long; once, unless it waits for something else then.
-    pub(super) async fn mind(&self) -> Infallible {
-        let mut told: BTreeMap<String, String> = BTreeMap::new();
+    pub(super) async fn notify_waiting(&self) -> Infallible {
+        let mut notified: BTreeMap<String, String> = BTreeMap::new();
         // Since when something is wrong, and whether that was told.
-        let mut trouble: Option<(u64, bool)> = None;
+        let mut outage: Option<(u64, bool)> = None;
         loop {
-            sleep(LOOK).await;
+            sleep(CHECK_INTERVAL).await;
             let now = now_ms();
-            trouble = self.trouble().map(|why| {
-                let (since, is_told) = trouble.unwrap_or((now, false));
-                let is_long = now > since + OUT_OF_REACH;
-                if is_long && !is_told {
-                    self.notice(Notice {
+            outage = self.last_error().map(|description| {
+                let (since, is_notified) = outage.unwrap_or((now, false));
+                let is_long = now > since + OUTAGE_NOTICE_DELAY_MS;
+                if is_long && !is_notified {
+                    self.queue_notice(Notice {
                         id: format!("trouble:{since}"),
                         kind: "trouble",
                         order: None,
-                        text: format!("your account at the broker is out of reach: {why}"),
+                        text: format!("your account at the broker is out of reach: {description}"),
                         at: now,
                     });
                 }
@@ -87,25 +87,29 @@ impl Desk {
             let open: Vec<Order> = {
                 let book = self.book();
                 let open = book.unfinished();
-                let open = open.filter(|order| !order.is_leg && now > order.created + SHORT);
+                let open = open
+                    .filter(|order| !order.is_leg && now > order.created_at + WAIT_NOTICE_DELAY_MS);
                 open.cloned().collect()
             };
-            told.retain(|id, _| open.iter().any(|order| order.id == *id));
+            notified.retain(|id, _| open.iter().any(|order| order.id == *id));
             for order in open {
-                let Some(why) = self.waits(&order) else {
+                let Some(description) = self.wait_reason(&order) else {
                     continue;
                 };
                 // Seconds that pass make no other reason.
-                let reason: String = why.chars().filter(|c| !c.is_ascii_digit()).collect();
+                let reason: String = description
+                    .chars()
+                    .filter(|c| !c.is_ascii_digit())
+                    .collect();
                 let hash = crc32fast::hash(reason.as_bytes());
-                if told.insert(order.id.clone(), reason.clone()) == Some(reason) {
+                if notified.insert(order.id.clone(), reason.clone()) == Some(reason) {
                     continue;
                 }
-                self.notice(Notice {
+                self.queue_notice(Notice {
                     id: format!("{}:waits:{}", order.id, hash),
                     kind: "waiting",
-                    order: Some((order.id.clone(), order.wish.symbol.clone())),
-                    text: why,
+                    order: Some((order.id.clone(), order.request.symbol.clone())),
+                    text: description,
                     at: now,
                 });
             }

@@ -6,123 +6,127 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{AccountStanding, Desk, LONGEST, PAUSE, files, lock, now_ms};
+use super::{
+    AccountStatus, AccountWorker, MAX_RECONNECT_BACKOFF, RETRY_DELAY, files, lock, now_ms,
+};
 use crate::{
-    order::{Listed, Touched},
+    order::{ListedOrder, StreamUpdate},
     settings::Environment,
 };
 
 /// From one look at all orders of the account to the next.
-const REVIEW: Duration = Duration::from_secs(60);
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(60);
 /// Those that have ended are looked at once in so many times, unless one has ended of late.
-const ENDED: u32 = 10;
+const CLOSED_ORDERS_EVERY_N_ROUNDS: u32 = 10;
 
-impl Desk {
+impl AccountWorker {
     /// Asks the broker whose money this account is about.
-    pub(super) async fn confirm(&self) {
+    pub(super) async fn confirm_account(&self) {
         let funds = loop {
-            match self.funds().await {
+            match self.account_snapshot().await {
                 Ok(funds) => break funds,
-                Err(failure) => self.rest(&failure).await,
+                Err(error) => self.back_off(&error).await,
             }
         };
-        self.went_well();
-        let _ = self.known.set(funds.number.clone());
+        self.record_success();
+        let _ = self.account_number.set(funds.account_number.clone());
         let is_live = self.account.environment == Environment::Live;
         // A key of the wrong environment must not bind the name to its account.
-        let chosen = self.account.number.as_ref();
-        let unmet_number = chosen.filter(|number| **number != funds.number);
-        let is_meant = funds.is_live == is_live && unmet_number.is_none();
-        let other = is_meant
-            .then(|| self.other_account(&funds.number))
+        let configured = self.account.number.as_ref();
+        let mismatched_number = configured.filter(|number| **number != funds.account_number);
+        let is_expected = funds.is_live == is_live && mismatched_number.is_none();
+        let other = is_expected
+            .then(|| self.bind_account_number(&funds.account_number))
             .flatten();
-        let standing = match (funds.is_live, is_live) {
-            _ if other.is_some() => AccountStanding::Wrong(format!(
+        let status = match (funds.is_live, is_live) {
+            _ if other.is_some() => AccountStatus::Mismatch(format!(
                 "the orders of {} were at the broker's account {}, and its key is for {}: give the new account a \
                  name of its own",
                 self.name,
                 other.unwrap_or_default(),
-                funds.number
+                funds.account_number
             )),
-            _ if unmet_number.is_some() => AccountStanding::Wrong(format!(
+            _ if mismatched_number.is_some() => AccountStatus::Mismatch(format!(
                 "its number is {}, and its key is for account {}",
-                chosen.map_or("", String::as_str),
-                funds.number
+                configured.map_or("", String::as_str),
+                funds.account_number
             )),
-            (true, false) => AccountStanding::Wrong(format!(
+            (true, false) => AccountStatus::Mismatch(format!(
                 "account {} is about real money: nothing is sent unless its environment is \"live\"",
-                funds.number
+                funds.account_number
             )),
-            (false, true) => AccountStanding::Wrong(format!(
+            (false, true) => AccountStatus::Mismatch(format!(
                 "account {} is on paper, and its environment is \"live\"",
-                funds.number
+                funds.account_number
             )),
-            _ => AccountStanding::Good,
+            _ => AccountStatus::Confirmed,
         };
-        if let AccountStanding::Wrong(why) = &standing {
-            self.says(why);
+        if let AccountStatus::Mismatch(reason) = &status {
+            self.log(reason);
         }
-        *lock(&self.standing) = standing;
+        *lock(&self.status) = status;
         self.record_positions(&funds.positions);
-        self.decide();
+        self.refresh_send_gate();
     }
 
     /// The broker's account that this one was before, if it was another. The first is kept.
-    fn other_account(&self, number: &str) -> Option<String> {
-        match fs::read_to_string(&self.number) {
+    fn bind_account_number(&self, number: &str) -> Option<String> {
+        match fs::read_to_string(&self.account_number_path) {
             // An empty one says nothing.
             Ok(before) if !before.is_empty() => (before != number).then_some(before),
             Err(error) if error.kind() != io::ErrorKind::NotFound => Some(error.to_string()),
             _ => {
-                let kept = files::write(&self.number, number.as_bytes());
-                kept.err().map(|error| error.to_string())
+                let written = files::write_atomic(&self.account_number_path, number.as_bytes());
+                written.err().map(|error| error.to_string())
             }
         }
     }
 
-    pub(super) async fn listen(&self) -> Infallible {
-        let mut pause = PAUSE;
+    pub(super) async fn run_update_stream(&self) -> Infallible {
+        let mut backoff = RETRY_DELAY;
         loop {
-            let changed = |touched: Option<Touched<'_>>| {
-                match touched {
+            let on_update = |update: Option<StreamUpdate<'_>>| {
+                match update {
                     None => {
-                        self.book().look_soon();
+                        self.book().poll_all_now();
                         // Also to orders that were made elsewhere.
-                        self.is_strange.notify_one();
+                        self.reconcile_needed.notify_one();
                     }
-                    Some(touched) if self.book().touch(&touched) => {}
-                    Some(_) => self.is_strange.notify_one(),
+                    Some(update) if self.book().on_stream_update(&update) => {}
+                    Some(_) => self.reconcile_needed.notify_one(),
                 }
                 self.changed.notify_waiters();
             };
-            let begun = Instant::now();
+            let connected_at = Instant::now();
             // Looks go on without it.
-            let _ = self.broker.listen(&changed).await;
-            pause = match begun.elapsed() > LONGEST {
-                true => PAUSE,
-                false => (pause * 2).min(LONGEST),
+            let _ = self.broker.stream_updates(&on_update).await;
+            backoff = match connected_at.elapsed() > MAX_RECONNECT_BACKOFF {
+                true => RETRY_DELAY,
+                false => (backoff * 2).min(MAX_RECONNECT_BACKOFF),
             };
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(backoff).await;
         }
     }
 
     /// Polls what no own order waits for: external orders, orders that have ended, and fills.
-    pub(super) async fn review(&self) {
+    pub(super) async fn run_reconciliation(&self) {
         // Anything may have happened before the start.
         let mut is_due = true;
         let mut last_error = None;
         for round in 0_u32.. {
-            if self.standing() == AccountStanding::Good {
-                is_due |= round.is_multiple_of(ENDED) || self.book().has_ended_lately(now_ms());
+            if self.status() == AccountStatus::Confirmed {
+                is_due |= round.is_multiple_of(CLOSED_ORDERS_EVERY_N_ROUNDS)
+                    || self.book().has_recently_ended_order(now_ms());
                 is_due = !self.reconcile(is_due, &mut last_error).await;
-                if round.is_multiple_of(ENDED) {
-                    self.ask_restriction().await;
+                if round.is_multiple_of(CLOSED_ORDERS_EVERY_N_ROUNDS) {
+                    self.refresh_restriction().await;
                 }
             }
-            let strange = tokio::time::timeout(REVIEW, self.is_strange.notified()).await;
-            is_due |= strange.is_ok();
+            let woken =
+                tokio::time::timeout(RECONCILE_INTERVAL, self.reconcile_needed.notified()).await;
+            is_due |= woken.is_ok();
             // Whoever is busy elsewhere takes few requests from here.
-            tokio::time::sleep(PAUSE * 10).await;
+            tokio::time::sleep(RETRY_DELAY * 10).await;
         }
     }
 
@@ -130,39 +134,39 @@ impl Desk {
     /// ended, and records the fills. Returns false if that must be repeated.
     async fn reconcile(&self, is_due: bool, last_error: &mut Option<String>) -> bool {
         let listed_at = now_ms();
-        let open = self.broker.list(true).await;
-        self.heard(&open);
+        let open = self.broker.list_orders(true).await;
+        self.track_login_state(&open);
         let Ok(mut listed) = open else {
             return false;
         };
         let external = {
             let mut book = self.book();
-            book.settle(&listed);
-            book.strange(listed.clone())
+            book.reconcile_open_orders(&listed);
+            book.filter_external(listed.clone())
         };
-        let has_fills = external.iter().any(|order| !order.view.filled.is_zero());
-        *lock(&self.elsewhere) = external;
+        let has_fills = external.iter().any(|order| !order.report.filled.is_zero());
+        *lock(&self.external_orders) = external;
         self.changed.notify_waiters();
         if !is_due && !has_fills {
             return true;
         }
-        let Ok(ended) = self.broker.list(false).await else {
+        let Ok(ended) = self.broker.list_orders(false).await else {
             return false;
         };
-        self.learn_of(&ended);
+        self.reconcile_closed_orders(&ended);
         listed.extend(ended);
         let recorded = self.record_fills(&listed, listed_at).await;
         let error = recorded.as_ref().err().map(ToString::to_string);
         if let Some(error) = error.as_ref().filter(|_| last_error.is_none()) {
-            self.says(error);
+            self.log(error);
         }
         *last_error = error;
         recorded.unwrap_or(false)
     }
 
-    fn learn_of(&self, ended: &[Listed]) {
+    fn reconcile_closed_orders(&self, ended: &[ListedOrder]) {
         let mut book = self.book();
-        for (id, event) in book.reviewed(ended, now_ms()) {
+        for (id, event) in book.reconcile_closed_orders(ended, now_ms()) {
             // Nothing follows from it but what its owner is told, and that waits for the disk.
             drop(self.record(&mut book, &id, event));
         }

@@ -4,33 +4,33 @@ use std::{io, time::Duration};
 
 use tokio::time::timeout;
 
-use super::{AccountStanding, Desk, lock, now_ms};
+use super::{AccountStatus, AccountWorker, lock, now_ms};
 use crate::{
     broker::Position,
     fees,
-    ledger::{self, Ledger, Replay, Statement},
+    ledger::{self, JournalReplay, Ledger, Statement},
 };
 
 /// How long a statement waits for the current positions.
 const POSITIONS_TIMEOUT: Duration = Duration::from_secs(3);
 
-impl Desk {
+impl AccountWorker {
     /// Records the positions that the broker has just reported.
     pub(super) fn record_positions(&self, positions: &[Position]) {
         // Until then they may be those of another account.
-        if self.standing() != AccountStanding::Good || self.is_closed() {
+        if self.status() != AccountStatus::Confirmed || self.is_closed() {
             return;
         }
         let recorded = lock(&self.holdings).record(positions, now_ms());
         if let Err(error) = recorded {
-            self.says(&format!("failed to store positions: {error}"));
+            self.log(&format!("failed to store positions: {error}"));
         }
     }
 
     /// Requests the current positions, which may reveal a split. A statement does without them if
     /// that fails.
     pub(crate) async fn refresh_positions(&self) {
-        if self.standing() == AccountStanding::Good && self.shut_out().is_none() {
+        if self.status() == AccountStatus::Confirmed && self.rate_limit_error().is_none() {
             let _ = timeout(POSITIONS_TIMEOUT, self.positions()).await;
         }
     }
@@ -39,11 +39,11 @@ impl Desk {
     pub(crate) fn statement(&self) -> io::Result<Statement> {
         let read_holdings = lock(&self.holdings).reader();
         let holdings = read_holdings()?;
-        let (mut ledger, known) = (self.ledger_reader()()?, self.fees()?);
-        fees::assign(&mut ledger, &known);
+        let (mut ledger, known) = (self.ledger_reader()()?, self.known_fees()?);
+        fees::assign_fees(&mut ledger, &known);
         Ok(Statement {
             account: self.name.clone(),
-            entries: ledger::entries(ledger.trades, &holdings),
+            entries: ledger::compute_entries(ledger.trades, &holdings),
             charges: known.charges,
         })
     }
@@ -54,13 +54,13 @@ impl Desk {
         let paths = self.fill_paths.clone();
         move || {
             let mut snapshot = journal.snapshot()?;
-            let mut replay = Replay::default();
+            let mut replay = JournalReplay::default();
             snapshot.scan(&account, |record| replay.count(&record))?;
             snapshot.scan(&account, |record| replay.apply(record))?;
             let mut ledger = replay.finish();
             let mut fills = ledger::OwnFills::default();
             paths.read_fills(|fill| fills.add(&ledger, &fill))?;
-            fills.date(&mut ledger.trades);
+            fills.assign_dates(&mut ledger.trades);
             ledger.trades.extend(paths.external_trades()?);
             Ok(ledger)
         }

@@ -16,106 +16,110 @@ use rust_decimal::Decimal;
 
 use super::*;
 use crate::{
-    broker::Changed,
-    order::{Standing as Broker_, View},
-    order_types::{Kind, Side},
+    broker::UpdateCallback,
+    order::{BrokerStatus as Broker_, OrderReport},
+    order_types::{OrderType, Side},
     settings::Settings,
 };
 
 /// Takes an order only if the journal has on the disk that it is sent.
-struct Strict {
+struct JournalCheckingBroker {
     journal: PathBuf,
-    taken: Arc<AtomicU32>,
+    accepted: Arc<AtomicU32>,
 }
 
 #[async_trait]
-impl Broker for Strict {
+impl Broker for JournalCheckingBroker {
     async fn ready(&self) {}
 
-    async fn send(&self, order: &Order) -> Result<View, Failure> {
+    async fn send_order(&self, order: &Order) -> Result<OrderReport, BrokerError> {
         let known = fs::read_to_string(&self.journal).unwrap();
         let sending = format!("\"order\":\"{}\",\"event\":\"sending\"", order.id);
         assert!(known.contains(&sending), "{known}");
-        self.taken.fetch_add(1, Relaxed);
-        Ok(View {
+        self.accepted.fetch_add(1, Relaxed);
+        Ok(OrderReport {
             id: order.id.clone(),
-            standing: Broker_::Filled,
-            status: "filled".into(),
+            status: Broker_::Filled,
+            raw_status: "filled".into(),
             filled: order.quantity(),
             cost: Decimal::ONE,
-            ..View::default()
+            ..OrderReport::default()
         })
     }
 
-    async fn look(&self, _: &Order, _: &HashSet<String>) -> Result<Option<View>, Failure> {
+    async fn poll_order(
+        &self,
+        _: &Order,
+        _: &HashSet<String>,
+    ) -> Result<Option<OrderReport>, BrokerError> {
         Ok(None)
     }
 
-    async fn change(&self, _: &Order, _: Kind) -> Result<(), Failure> {
+    async fn modify_order(&self, _: &Order, _: OrderType) -> Result<(), BrokerError> {
         Ok(())
     }
 
-    async fn cancel(&self, _: &str) -> Result<(), Failure> {
+    async fn cancel_order(&self, _: &str) -> Result<(), BrokerError> {
         Ok(())
     }
 
-    async fn funds(&self) -> Result<Funds, Failure> {
-        Ok(Funds {
-            number: "1".into(),
-            is_play: true,
-            ..Funds::default()
+    async fn account_snapshot(&self) -> Result<AccountSnapshot, BrokerError> {
+        Ok(AccountSnapshot {
+            account_number: "1".into(),
+            is_simulated: true,
+            ..AccountSnapshot::default()
         })
     }
 
-    async fn ping(&self) -> Result<(), Failure> {
+    async fn ping(&self) -> Result<(), BrokerError> {
         Ok(())
     }
 
-    async fn list(&self, _: bool) -> Result<Vec<Listed>, Failure> {
+    async fn list_orders(&self, _: bool) -> Result<Vec<ListedOrder>, BrokerError> {
         Ok(vec![])
     }
 
-    async fn listen(&self, _: &Changed<'_>) -> Result<(), Failure> {
+    async fn stream_updates(&self, _: &UpdateCallback<'_>) -> Result<(), BrokerError> {
         std::future::pending().await
     }
 }
 
 #[tokio::test]
-async fn nothing_leaves_before_the_disk_has_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let settings = folder.path().join("trader.toml");
+async fn order_is_journaled_before_it_is_sent() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = dir.path().join("trader.toml");
     let text = "api_key = '0123456789abcdef0123456789abcdef'\ngateway.api_key = 'key'\n\
                 [accounts.ann]\nbroker = 'alpaca'\nkey = 'key'\nsecret = 'secret'\n";
     fs::write(&settings, text).unwrap();
     let account = Settings::load(&settings).unwrap().accounts["ann"].clone();
-    let (journal, _) = Journal::open(folder.path()).unwrap();
-    let taken = Arc::new(AtomicU32::new(0));
-    let broker = Strict {
-        journal: folder.path().join("orders"),
-        taken: taken.clone(),
+    let (journal, _) = Journal::open(dir.path()).unwrap();
+    let accepted = Arc::new(AtomicU32::new(0));
+    let broker = JournalCheckingBroker {
+        journal: dir.path().join("orders"),
+        accepted: accepted.clone(),
     };
-    let figures = Arc::default();
-    let desk = Desk::new(
+    let metrics = Arc::default();
+    let worker = AccountWorker::new(
         "ann",
         account,
         Box::new(broker),
         journal,
         &[],
-        folder.path(),
-        figures,
+        dir.path(),
+        metrics,
     )
     .unwrap();
     let orders = async {
         for number in 0..50 {
-            let wish = Wish::new("AAPL", Side::Buy, Kind::Market, 1);
-            desk.place(&number.to_string(), wish).await.unwrap();
+            let request = OrderRequest::new("AAPL", Side::Buy, OrderType::Market, 1);
+            worker.place(&number.to_string(), request).await.unwrap();
         }
-        while taken.load(Relaxed) < 50 {
+        while accepted.load(Relaxed) < 50 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
     tokio::select! {
-        lost = desk.run() => panic!("{lost}"),
+        error = worker.run() => panic!("{error}"),
         () = orders => {}
     }
 }

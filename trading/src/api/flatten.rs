@@ -6,18 +6,19 @@ use serde::{Deserialize, Deserializer};
 use serde_json::json;
 
 use super::{
-    Api, ApiFailure, Outcome, body, ensure_connected, lost, missing, refused, unwritten, wrong,
+    Api, ApiError, ApiResult, bad_request, ensure_connected, not_found, order_error, parse_body,
+    storage_error, write_error,
 };
 use crate::{
-    account_worker::{self, AccountStanding, Desk, Flattening, HaltScope, OrderRefusal},
+    account_worker::{self, AccountStatus, AccountWorker, FlattenJob, HaltScope, OrderError},
     http::HttpRequest,
 };
 
 /// How an account is to be left.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub(crate) struct Flatten {
-    id: Option<super::Id>,
+pub(crate) struct FlattenRequest {
+    id: Option<super::RequestId>,
     /// Whether positions stay.
     #[serde(default)]
     cancel_only: bool,
@@ -26,7 +27,7 @@ pub(crate) struct Flatten {
 /// The body of a halt or a resume.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Halt {
+struct HaltRequest {
     /// All accounts, if it is missing. `null` is refused: it is more likely a name that the sender lacked.
     #[serde(default, deserialize_with = "not_null")]
     account: Option<String>,
@@ -40,94 +41,110 @@ fn not_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>
 
 impl Api {
     /// Leaves an account, says how far that is, or calls it off.
-    pub(super) async fn flatten(&self, method: &str, desk: &Desk, asked: &HttpRequest) -> Outcome {
-        let (status, flattening) = match method {
+    pub(super) async fn flatten(
+        &self,
+        method: &str,
+        worker: &AccountWorker,
+        request: &HttpRequest,
+    ) -> ApiResult {
+        let (status, job) = match method {
             "POST" => {
-                let flattening = self.leave(desk, body(asked)?)?;
-                (StatusCode::ACCEPTED, flattening)
+                let job = self.start_flatten(worker, parse_body(request)?)?;
+                (StatusCode::ACCEPTED, job)
             }
-            "GET" => (StatusCode::OK, desk.last_flattening().ok_or_else(nothing)?),
+            "GET" => (
+                StatusCode::OK,
+                worker.last_flatten_job().ok_or_else(no_flatten)?,
+            ),
             "DELETE" => {
-                let flattening = desk.stay().await.map_err(|_| unwritten(desk))?;
-                (StatusCode::OK, flattening.ok_or_else(nothing)?)
+                let job = worker
+                    .abort_flatten()
+                    .await
+                    .map_err(|_| write_error(worker))?;
+                (StatusCode::OK, job.ok_or_else(no_flatten)?)
             }
-            _ => return Err(missing("such route")),
+            _ => return Err(not_found("such route")),
         };
-        Ok((status, desk.flattening_shown(&flattening)))
+        Ok((status, worker.flatten_job_json(&job)))
     }
 
     /// Wants all orders of an account canceled and, unless they are to stay, its positions closed.
-    pub(crate) fn leave(&self, desk: &Desk, wanted: Flatten) -> Result<Flattening, ApiFailure> {
-        ensure_connected(desk)?;
-        if let AccountStanding::Wrong(why) = desk.standing() {
-            return Err(refused(desk, OrderRefusal::Wrong(why)));
+    pub(crate) fn start_flatten(
+        &self,
+        worker: &AccountWorker,
+        options: FlattenRequest,
+    ) -> Result<FlattenJob, ApiError> {
+        ensure_connected(worker)?;
+        if let AccountStatus::Mismatch(reason) = worker.status() {
+            return Err(order_error(worker, OrderError::WrongAccount(reason)));
         }
-        let flattening = desk.flatten(wanted.id.map(|id| id.0), wanted.cancel_only);
-        flattening.map_err(|_| unwritten(desk))
+        let job = worker.flatten(options.id.map(|id| id.0), options.cancel_only);
+        job.map_err(|_| write_error(worker))
     }
 
     /// Flattens several accounts, whatever fails for one of them. Skips those that are disconnected
     /// or wrong, unless there is no other.
-    pub(crate) fn leave_all<'a>(
+    pub(crate) fn start_flatten_all<'a>(
         &self,
-        desks: &[&'a Desk],
-        wanted: &Flatten,
-    ) -> Result<Vec<(&'a Desk, Flattening)>, ApiFailure> {
-        let (mut begun, mut skipped, mut failed) = (Vec::new(), None, None);
-        for desk in desks {
-            match self.leave(desk, wanted.clone()) {
-                Ok(flattening) => begun.push((*desk, flattening)),
+        workers: &[&'a AccountWorker],
+        options: &FlattenRequest,
+    ) -> Result<Vec<(&'a AccountWorker, FlattenJob)>, ApiError> {
+        let (mut started, mut skipped, mut failed) = (Vec::new(), None, None);
+        for worker in workers {
+            match self.start_flatten(worker, options.clone()) {
+                Ok(job) => started.push((*worker, job)),
                 Err(error) if error.0 == StatusCode::CONFLICT => skipped = Some(error),
                 Err((status, code, message)) => {
-                    failed = Some((status, code, format!("account {}: {message}", desk.name)));
+                    failed = Some((status, code, format!("account {}: {message}", worker.name)));
                 }
             }
         }
         failed
-            .or(skipped.filter(|_| begun.is_empty()))
-            .map_or(Ok(begun), Err)
+            .or(skipped.filter(|_| started.is_empty()))
+            .map_or(Ok(started), Err)
     }
 
     /// Halts one account or all, or resumes; with `cancel`, their orders are canceled, too.
-    pub(super) fn halt(&self, is_halted: bool, asked: &HttpRequest) -> Outcome {
-        let Halt { account, cancel } = body(asked)?;
+    pub(super) fn halt(&self, is_halted: bool, request: &HttpRequest) -> ApiResult {
+        let HaltRequest { account, cancel } = parse_body(request)?;
         if cancel && !is_halted {
-            return Err(wrong("a resume cancels nothing".into()));
+            return Err(bad_request("a resume cancels nothing".into()));
         }
-        let (scope, desks) = match &account {
-            Some(name) => (HaltScope::Account, vec![self.desk(name)?]),
-            None => (HaltScope::AllAccounts, self.desks.iter().collect()),
+        let (scope, workers) = match &account {
+            Some(name) => (HaltScope::Account, vec![self.worker(name)?]),
+            None => (HaltScope::AllAccounts, self.workers.iter().collect()),
         };
-        let are_all_halted = desks.iter().any(|it| it.has_halt(HaltScope::AllAccounts));
+        let are_all_halted = workers.iter().any(|it| it.has_halt(HaltScope::AllAccounts));
         if !is_halted && scope == HaltScope::Account && are_all_halted {
             let message = "all accounts are halted: resume without an account first";
             return Err((StatusCode::CONFLICT, "halted", message.into()));
         }
         // It also holds for accounts that are added later.
-        account_worker::set_halt(&self.data_dir, account.as_deref(), is_halted).map_err(lost)?;
-        desks.iter().for_each(|desk| desk.decide());
+        account_worker::set_halt(&self.data_dir, account.as_deref(), is_halted)
+            .map_err(storage_error)?;
+        workers.iter().for_each(|worker| worker.refresh_send_gate());
         if cancel {
-            let wanted = Flatten {
+            let options = FlattenRequest {
                 cancel_only: true,
-                ..Flatten::default()
+                ..FlattenRequest::default()
             };
-            let desks: Vec<&Desk> = desks.iter().map(|desk| &***desk).collect();
-            match self.leave_all(&desks, &wanted) {
+            let workers: Vec<&AccountWorker> = workers.iter().map(|worker| &***worker).collect();
+            match self.start_flatten_all(&workers, &options) {
                 // The halt holds also where no order can be canceled.
                 Ok(_) | Err((StatusCode::CONFLICT, ..)) => {}
                 Err(error) => return Err(error),
             }
         }
         let halted = self
-            .desks
+            .workers
             .iter()
             .filter(|it| it.has_halt(HaltScope::Account));
-        let halted: Vec<&str> = halted.map(|desk| &*desk.name).collect();
+        let halted: Vec<&str> = halted.map(|worker| &*worker.name).collect();
         let response = json!({"halted": is_halted, "canceling": cancel, "haltedAccounts": halted});
         Ok((StatusCode::OK, response))
     }
 }
 
-fn nothing() -> ApiFailure {
-    missing("exit of this account: POST begins one")
+fn no_flatten() -> ApiError {
+    not_found("exit of this account: POST begins one")
 }

@@ -4,48 +4,50 @@ use hyper::Method;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::{ApiFailure, wrong};
+use super::{ApiError, bad_request};
 use crate::http::HttpRequest;
 
 /// Serde would also take an array, with the fields in their order.
-const NO_OBJECT: &str = "a JSON object is expected";
+const EXPECTED_OBJECT: &str = "a JSON object is expected";
 
 /// Reads the body. None, or `null`, is an empty object.
-pub(super) fn body<T: DeserializeOwned>(request: &HttpRequest) -> Result<T, ApiFailure> {
+pub(super) fn parse_body<T: DeserializeOwned>(request: &HttpRequest) -> Result<T, ApiError> {
     match request.body().trim_ascii() {
         [] | b"null" => from_object(Value::Null),
-        [b'{', ..] => request.json().map_err(wrong),
-        _ => Err(wrong(NO_OBJECT.into())),
+        [b'{', ..] => request.json().map_err(bad_request),
+        _ => Err(bad_request(EXPECTED_OBJECT.into())),
     }
 }
 
 /// Reads the argument of an event. `null` is an empty object.
-pub(crate) fn from_object<T: DeserializeOwned>(value: Value) -> Result<T, ApiFailure> {
+pub(crate) fn from_object<T: DeserializeOwned>(value: Value) -> Result<T, ApiError> {
     let object = match value {
         Value::Null => json!({}),
         Value::Object(_) => value,
-        _ => return Err(wrong(NO_OBJECT.into())),
+        _ => return Err(bad_request(EXPECTED_OBJECT.into())),
     };
-    serde_json::from_value(object).map_err(|error| wrong(error.to_string()))
+    serde_json::from_value(object).map_err(|error| bad_request(error.to_string()))
 }
 
 /// Refuses a query on a request that changes something, and fields on a `DELETE`. No route reads either.
-pub(super) fn reject_ignored_input(request: &HttpRequest) -> Result<(), ApiFailure> {
+pub(super) fn reject_ignored_input(request: &HttpRequest) -> Result<(), ApiError> {
     if request.method != Method::GET && request.has_query() {
-        return Err(wrong(
+        return Err(bad_request(
             "this route takes no query; send the fields as a JSON body".into(),
         ));
     }
     if request.method == Method::DELETE
-        && let Some(name) = body::<serde_json::Map<_, _>>(request)?.keys().next()
+        && let Some(name) = parse_body::<serde_json::Map<_, _>>(request)?.keys().next()
     {
-        return Err(wrong(format!("unknown field `{name}`: DELETE takes none")));
+        return Err(bad_request(format!(
+            "unknown field `{name}`: DELETE takes none"
+        )));
     }
     Ok(())
 }
 
 /// The id of an order or a flatten. An integer counts as its digits.
 #[derive(Clone, Debug, serde::Deserialize)]
-pub(crate) struct Id(
+pub(crate) struct RequestId(
     #[serde(deserialize_with = "tidings_base::id::deserialize")] pub(crate) String,
 );

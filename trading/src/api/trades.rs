@@ -4,44 +4,49 @@ use std::sync::Arc;
 
 use hyper::StatusCode;
 
-use super::{Api, ApiFailure, wrong};
+use super::{Api, ApiError, bad_request};
 use crate::{
-    account_worker::Desk,
+    account_worker::AccountWorker,
     http::{self, HttpRequest, HttpResponse},
 };
 
 impl Api {
     /// Responds with a statement; none, if the request is for another route.
-    pub(super) async fn table(
+    pub(super) async fn route_trades(
         &self,
-        asked: &HttpRequest,
-    ) -> Option<Result<HttpResponse, ApiFailure>> {
-        let path = asked
+        request: &HttpRequest,
+    ) -> Option<Result<HttpResponse, ApiError>> {
+        let path = request
             .path
             .trim_matches('/')
             .strip_prefix("api/v1/accounts/")?;
         let name = path
             .strip_suffix("/trades")
-            .filter(|_| asked.method == "GET")?;
+            .filter(|_| request.method == "GET")?;
         let name = percent_encoding::percent_decode_str(name).decode_utf8_lossy();
-        Some(match self.admit(asked).and_then(|()| self.desk(&name)) {
-            Ok(desk) => trades(desk.clone(), asked).await,
-            Err(failure) => Err(failure),
-        })
+        Some(
+            match self.authorize(request).and_then(|()| self.worker(&name)) {
+                Ok(worker) => statement_response(worker.clone(), request).await,
+                Err(error) => Err(error),
+            },
+        )
     }
 }
 
 /// The trades of an account, of one year or of all, in JSON or as a table.
-async fn trades(desk: Arc<Desk>, request: &HttpRequest) -> Result<HttpResponse, ApiFailure> {
-    let year: Option<i32> = request.query("year").map_err(wrong)?;
-    let format: Option<String> = request.query("format").map_err(wrong)?;
+async fn statement_response(
+    worker: Arc<AccountWorker>,
+    request: &HttpRequest,
+) -> Result<HttpResponse, ApiError> {
+    let year: Option<i32> = request.query("year").map_err(bad_request)?;
+    let format: Option<String> = request.query("format").map_err(bad_request)?;
     let is_csv = match format.as_deref() {
         None | Some("json") => false,
         Some("csv") => true,
-        Some(_) => return Err(wrong("format is json or csv".into())),
+        Some(_) => return Err(bad_request("format is json or csv".into())),
     };
-    desk.refresh_positions().await;
-    let statement = tokio::task::spawn_blocking(move || desk.statement()).await;
+    worker.refresh_positions().await;
+    let statement = tokio::task::spawn_blocking(move || worker.statement()).await;
     let mut statement = statement
         .unwrap_or_else(|error| Err(error.into()))
         .map_err(|error| {

@@ -2,11 +2,11 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::Book;
+use super::OrderBook;
 use crate::{
     fill::Fill,
     instrument::Instrument,
-    order::{Listed, Order, State},
+    order::{ListedOrder, Order, OrderState},
     order_types::Side,
 };
 
@@ -18,17 +18,17 @@ pub(crate) enum Origin {
     Undecided,
 }
 
-impl Book {
+impl OrderBook {
     /// The origins of listed orders, by the broker's ids.
-    pub(crate) fn origins<'a>(&self, listed: &'a [Listed]) -> HashMap<&'a str, Origin> {
-        let is_own = |order: &&Listed| self.is_own(&order.view.id, Some(&order.name));
+    pub(crate) fn origins<'a>(&self, listed: &'a [ListedOrder]) -> HashMap<&'a str, Origin> {
+        let is_own = |order: &&ListedOrder| self.is_own(&order.report.id, Some(&order.client_id));
         let own = listed.iter().filter(is_own);
-        let mut own: HashSet<&str> = own.map(|order| &*order.view.id).collect();
+        let mut own: HashSet<&str> = own.map(|order| &*order.report.id).collect();
         // An order that has replaced an own one in the broker's app is own too, and the reverse.
         loop {
             let is_own = |id: &str| own.contains(id) || self.is_own(id, None);
             let pairs = listed.iter();
-            let pairs = pairs.filter_map(|it| Some([&*it.view.id, it.replaces.as_deref()?]));
+            let pairs = pairs.filter_map(|it| Some([&*it.report.id, it.replaces.as_deref()?]));
             let linked = pairs.filter(|[new, old]| is_own(new) != is_own(old));
             let linked: Vec<&str> = linked.flatten().collect();
             if linked.is_empty() {
@@ -37,22 +37,24 @@ impl Book {
             own.extend(linked);
         }
         let unidentified = self.unidentified_symbols();
-        let may_be_own = |order: &Listed| {
+        let may_be_own = |order: &ListedOrder| {
             let may_have_replaced =
                 order
                     .known_side()
-                    .zip(order.view.filled_at)
+                    .zip(order.report.filled_at)
                     .is_some_and(|(side, at)| {
                         self.may_be_replaced(&order.symbol, &order.instrument, side, at)
                     });
-            may_have_replaced || is_among(&unidentified, &order.symbol, &order.instrument)
+            may_have_replaced || contains_stock(&unidentified, &order.symbol, &order.instrument)
         };
-        let origin = |order: &Listed| match own.contains(&*order.view.id) {
+        let origin = |order: &ListedOrder| match own.contains(&*order.report.id) {
             true => Origin::Own,
             false if may_be_own(order) => Origin::Undecided,
             false => Origin::External,
         };
-        let origins = listed.iter().map(|order| (&*order.view.id, origin(order)));
+        let origins = listed
+            .iter()
+            .map(|order| (&*order.report.id, origin(order)));
         origins.collect()
     }
 
@@ -70,7 +72,7 @@ impl Book {
             if let Some(origin) = listed.get(&*fill.order) {
                 return *origin;
             }
-            let may_be_own = is_among(&unidentified, &fill.symbol, &fill.instrument)
+            let may_be_own = contains_stock(&unidentified, &fill.symbol, &fill.instrument)
                 || self.may_be_replaced(&fill.symbol, &fill.instrument, fill.side, fill.at);
             match may_be_own {
                 true => Origin::Undecided,
@@ -84,8 +86,8 @@ impl Book {
     /// been polled since.
     fn may_be_replaced(&self, symbol: &str, instrument: &Instrument, side: Side, at: u64) -> bool {
         let may_be_replaced = |order: &Order| {
-            let is_alike = order.wish.symbol == symbol && order.wish.side == side;
-            is_alike && order.state == State::Working && !order.is_known_since(at)
+            let is_alike = order.request.symbol == symbol && order.request.side == side;
+            is_alike && order.state == OrderState::Working && !order.is_confirmed_since(at)
         };
         instrument.is_tradable() && self.unfinished().any(may_be_replaced)
     }
@@ -99,17 +101,21 @@ impl Book {
     /// The symbols of own orders and exits that the broker may have under unknown ids.
     fn unidentified_symbols(&self) -> HashSet<&str> {
         let is_unidentified = |order: &&Order| {
-            let is_pair = order.wish.or_stop.is_some();
-            let has_exits = order.has_exits() && (is_pair || !order.filled.is_zero());
-            let lacks_exits = order.seen.as_ref().is_none_or(|seen| seen.legs.is_empty());
-            matches!(order.state, State::Unknown | State::AskPerson) || has_exits && lacks_exits
+            let is_oco = order.request.oco_stop.is_some();
+            let has_exits = order.has_exits() && (is_oco || !order.filled.is_zero());
+            let lacks_exits = order
+                .last_report
+                .as_ref()
+                .is_none_or(|report| report.legs.is_empty());
+            matches!(order.state, OrderState::Unknown | OrderState::NeedsReview)
+                || has_exits && lacks_exits
         };
         let orders = self.open().filter(is_unidentified);
-        orders.map(|order| &*order.wish.symbol).collect()
+        orders.map(|order| &*order.request.symbol).collect()
     }
 }
 
-fn is_among(symbols: &HashSet<&str>, symbol: &str, instrument: &Instrument) -> bool {
+fn contains_stock(symbols: &HashSet<&str>, symbol: &str, instrument: &Instrument) -> bool {
     instrument.is_tradable() && symbols.contains(symbol)
 }
 
@@ -119,28 +125,28 @@ mod tests {
 
     use super::*;
     use crate::{
-        book::Record,
-        order::{Event, View, Wish},
-        order_types::Kind,
+        book::JournalRecord,
+        order::{OrderEvent, OrderReport, OrderRequest},
+        order_types::OrderType,
     };
 
     #[test]
-    fn a_fill_is_external_only_once_no_own_order_can_explain_it() {
-        let mut book = Book::new(NonZeroU32::MIN);
-        let apply = |book: &mut Book, event| {
+    fn fill_is_external_only_if_no_own_order_matches() {
+        let mut book = OrderBook::new(NonZeroU32::MIN);
+        let apply = |book: &mut OrderBook, event| {
             let (account, order) = ("ann".into(), "own".into());
-            book.apply(&Record {
+            book.apply(&JournalRecord {
                 at: 1,
                 account,
                 order,
                 event,
             });
         };
-        let view = |id: &str| View {
+        let report = |id: &str| OrderReport {
             id: id.into(),
-            ..View::default()
+            ..OrderReport::default()
         };
-        let origin = |book: &Book, order: &str, symbol: &str| {
+        let origin = |book: &OrderBook, order: &str, symbol: &str| {
             let fill = Fill {
                 order: order.into(),
                 symbol: symbol.into(),
@@ -150,26 +156,26 @@ mod tests {
             };
             book.fill_origins(&[fill], &HashMap::new())[0]
         };
-        let wish = Wish::new("AAPL", Side::Buy, Kind::Market, 1);
-        apply(&mut book, Event::Wanted(wish));
-        apply(&mut book, Event::Sending);
+        let request = OrderRequest::new("AAPL", Side::Buy, OrderType::Market, 1);
+        apply(&mut book, OrderEvent::Submitted(request));
+        apply(&mut book, OrderEvent::Sending);
         assert_eq!(origin(&book, "1", "AAPL"), Origin::Undecided);
         assert_eq!(origin(&book, "1", "MSFT"), Origin::External);
-        apply(&mut book, Event::Seen(view("1")));
+        apply(&mut book, OrderEvent::Reported(report("1")));
         assert_eq!(origin(&book, "2", "AAPL"), Origin::Undecided);
         // Schwab does not say which order a listed one has replaced.
-        let listed = [Listed {
+        let listed = [ListedOrder {
             symbol: "AAPL".into(),
             side: "BUY".into(),
-            view: View {
+            report: OrderReport {
                 filled_at: Some(100),
-                ..view("2")
+                ..report("2")
             },
-            ..Listed::default()
+            ..ListedOrder::default()
         }];
         assert_eq!(book.origins(&listed)["2"], Origin::Undecided);
         // The user has replaced it in the broker's app.
-        let replaced = book.looked("own", Some(view("2")), 101).unwrap();
+        let replaced = book.on_poll_result("own", Some(report("2")), 101).unwrap();
         apply(&mut book, replaced);
         let origins = ["1", "2", "3"].map(|order| origin(&book, order, "AAPL"));
         assert_eq!(origins, [Origin::Own, Origin::Own, Origin::External]);

@@ -4,83 +4,100 @@ use std::collections::{HashMap, HashSet};
 
 use rust_decimal::Decimal;
 
-use super::{Book, NEW};
-use crate::order::{Event, Listed, Order, Standing, View};
+use super::{OrderBook, RECENT_WINDOW_MS};
+use crate::order::{BrokerStatus, ListedOrder, Order, OrderEvent, OrderReport};
 
-impl Book {
+impl OrderBook {
     /// What of a list is none of these orders.
-    pub(crate) fn strange(&self, mut listed: Vec<Listed>) -> Vec<Listed> {
+    pub(crate) fn filter_external(&self, mut listed: Vec<ListedOrder>) -> Vec<ListedOrder> {
         let all = self.orders.values();
-        let (ids, names): (Vec<_>, Vec<_>) = all.partition(|order| order.seen.is_some());
-        let ids = ids.into_iter().filter_map(|order| order.seen.as_ref());
-        let ids: HashSet<&str> = ids.map(|seen| seen.id.as_str()).collect();
+        let (ids, names): (Vec<_>, Vec<_>) = all.partition(|order| order.last_report.is_some());
+        let ids = ids
+            .into_iter()
+            .filter_map(|order| order.last_report.as_ref());
+        let ids: HashSet<&str> = ids.map(|report| report.id.as_str()).collect();
         let pairs = self.orders.values();
-        let pairs = pairs.filter(|order| order.wish.or_stop.is_some());
-        let names = names.into_iter().map(Order::name);
-        let names: HashSet<String> = names.chain(pairs.map(Order::stop_name)).collect();
+        let pairs = pairs.filter(|order| order.request.oco_stop.is_some());
+        let names = names.into_iter().map(Order::client_id);
+        let names: HashSet<String> = names.chain(pairs.map(Order::oco_stop_client_id)).collect();
         listed.retain(|listed| {
             let replaced = listed.replaces.as_deref().unwrap_or_default();
-            !ids.contains(&*listed.view.id)
+            !ids.contains(&*listed.report.id)
                 && !ids.contains(replaced)
-                && !names.contains(&listed.name)
+                && !names.contains(&listed.client_id)
         });
         listed
     }
 
     /// Takes in which orders the broker has as open: nothing is unknown of those.
-    pub(crate) fn settle(&mut self, open: &[Listed]) {
-        let open: HashSet<&str> = open.iter().map(|listed| &*listed.view.id).collect();
+    pub(crate) fn reconcile_open_orders(&mut self, open: &[ListedOrder]) {
+        let open: HashSet<&str> = open.iter().map(|listed| &*listed.report.id).collect();
         let orders = &self.orders;
-        self.unsettled.retain(|id| {
-            let seen = orders.get(id).and_then(|order| order.seen.as_ref());
-            seen.is_none_or(|seen| !open.contains(&*seen.id))
+        self.unreconciled.retain(|id| {
+            let report = orders.get(id).and_then(|order| order.last_report.as_ref());
+            report.is_none_or(|report| !open.contains(&*report.id))
         });
     }
 
     /// Takes in what a list has of orders that have ended; gives what is new.
-    pub(crate) fn reviewed(&mut self, listed: &[Listed], now: u64) -> Vec<(String, Event)> {
-        let listed = listed.iter().map(|listed| (&*listed.view.id, listed));
-        let listed: HashMap<&str, &Listed> = listed.collect();
+    pub(crate) fn reconcile_closed_orders(
+        &mut self,
+        listed: &[ListedOrder],
+        now: u64,
+    ) -> Vec<(String, OrderEvent)> {
+        let listed = listed.iter().map(|listed| (&*listed.report.id, listed));
+        let listed: HashMap<&str, &ListedOrder> = listed.collect();
         let late = self.orders.values().flat_map(|order| {
-            let former = order.filled_late(|id| Some(&listed.get(id)?.view));
-            former.map(|view| (order.id.clone(), Event::Seen(view)))
+            let predecessor = order.late_filled_predecessors(|id| Some(&listed.get(id)?.report));
+            predecessor.map(|report| (order.id.clone(), OrderEvent::Reported(report)))
         });
         let late: Vec<_> = late.collect();
         let new = self.orders.values_mut().filter_map(|order| {
-            let seen = order.seen.as_ref()?;
-            let listed = listed.get(&*seen.id)?;
+            let last_report = order.last_report.as_ref()?;
+            let listed = listed.get(&*last_report.id)?;
             // Where its exits are not known yet, a look finds them: after its end, nobody would.
-            if order.has_exits() && seen.legs.is_empty() {
+            if order.has_exits() && last_report.legs.is_empty() {
                 return None;
             }
-            let earlier = seen.replaced.as_ref();
+            let earlier = last_report.replace_chain.as_ref();
             let earlier = earlier.map_or((Decimal::ZERO, Decimal::ZERO), |it| (it.filled, it.cost));
-            let filled = earlier.0 + listed.view.filled;
-            let is_whole = listed.view.standing == Standing::Filled && filled > seen.filled;
-            let last = if is_whole { &listed.view } else { seen };
-            let view = View {
-                standing: last.standing,
-                status: last.status.clone(),
-                now: listed.view.now.clone().or_else(|| seen.now.clone()),
+            let filled = earlier.0 + listed.report.filled;
+            let is_complete =
+                listed.report.status == BrokerStatus::Filled && filled > last_report.filled;
+            let last = if is_complete {
+                &listed.report
+            } else {
+                last_report
+            };
+            let report = OrderReport {
+                status: last.status,
+                raw_status: last.raw_status.clone(),
+                current_terms: listed
+                    .report
+                    .current_terms
+                    .clone()
+                    .or_else(|| last_report.current_terms.clone()),
                 filled,
-                filled_at: match filled > seen.filled {
-                    true => listed.view.filled_at,
-                    false => seen.filled_at,
+                filled_at: match filled > last_report.filled {
+                    true => listed.report.filled_at,
+                    false => last_report.filled_at,
                 },
-                cost: earlier.1 + listed.view.cost,
-                ..seen.clone()
+                cost: earlier.1 + listed.report.cost,
+                ..last_report.clone()
             };
             // What it has replaced is not in the list.
-            let is_whole = seen.replaced.is_some() || listed.replaces.is_none();
-            let event = is_whole.then(|| order.is_there(view, now))??;
+            let is_complete = last_report.replace_chain.is_some() || listed.replaces.is_none();
+            let event = is_complete.then(|| order.on_found(report, now))??;
             Some((order.id.clone(), event))
         });
         late.into_iter().chain(new).collect()
     }
 
     /// Whether an order has ended within a day: it may have been filled all the same.
-    pub(crate) fn has_ended_lately(&self, now: u64) -> bool {
-        let ended = self.orders.values().filter_map(Order::ended);
-        ended.max().is_some_and(|ended| now < ended + NEW)
+    pub(crate) fn has_recently_ended_order(&self, now: u64) -> bool {
+        let ended = self.orders.values().filter_map(Order::ended_at);
+        ended
+            .max()
+            .is_some_and(|ended| now < ended + RECENT_WINDOW_MS)
     }
 }

@@ -9,103 +9,105 @@ use rust_decimal::Decimal;
 
 use super::*;
 use crate::{
-    order::{LATE, Listed, NewsKind, Now, Standing, Terms},
-    order_types::{Kind, Side},
+    order::{
+        BrokerStatus, CurrentTerms, ListedOrder, MAX_IN_FLIGHT_MS, NotificationKind, ReplaceRequest,
+    },
+    order_types::{OrderType, Side},
 };
 
 mod oco;
 
-const COURSES: u64 = 3_000;
+const SCENARIO_COUNT: u64 = 3_000;
 const SHARES: i64 = 5;
 
-fn book(is_repeatable: bool) -> Book {
-    let mut book = Book::new(NonZeroU32::new(200).unwrap());
-    (book.may_send, book.is_confirmed) = (true, true);
-    book.capabilities.is_repeatable = is_repeatable;
-    book
+fn new_book(is_repeatable: bool) -> OrderBook {
+    let mut empty_book = OrderBook::new(NonZeroU32::new(200).unwrap());
+    (empty_book.may_send, empty_book.is_confirmed) = (true, true);
+    empty_book.capabilities.has_idempotent_orders = is_repeatable;
+    empty_book
 }
 
 /// An order, as the broker has it.
 #[derive(Clone, Default)]
 struct BrokerOrder {
     /// When it came.
-    at: u64,
+    received_at: u64,
     quantity: i64,
     filled: i64,
-    standing: Standing,
+    status: BrokerStatus,
     /// When it ends, as its end is wanted.
-    ends: Option<u64>,
+    cancels_at: Option<u64>,
     /// When more is filled of it, though it was canceled.
-    fills: Option<u64>,
+    late_fill_at: Option<u64>,
 }
 
 impl BrokerOrder {
-    fn new(filled: i64, standing: Standing) -> Self {
+    fn new(filled: i64, status: BrokerStatus) -> Self {
         Self {
             quantity: SHARES,
             filled,
-            standing,
+            status,
             ..Self::default()
         }
     }
 
-    fn view(&self, id: &str) -> View {
-        View {
+    fn report(&self, id: &str) -> OrderReport {
+        OrderReport {
             id: format!("broker's {id}"),
-            standing: self.standing,
-            status: format!("{:?}", self.standing),
+            status: self.status,
+            raw_status: format!("{:?}", self.status),
             filled: Decimal::from(self.filled),
             cost: Decimal::from(self.filled * 10),
-            now: Some(Now {
+            current_terms: Some(CurrentTerms {
                 quantity: self.quantity.into(),
                 limit: None,
                 stop: None,
             }),
-            ..View::default()
+            ..OrderReport::default()
         }
     }
 }
 
 #[derive(Default)]
-struct World {
+struct Simulation {
     chance: Rng,
     /// Whether the broker knows orders by our names.
-    knows_names: bool,
+    has_client_ids: bool,
     now: u64,
-    book: Book,
-    journal: Vec<Record>,
+    book: OrderBook,
+    journal: Vec<JournalRecord>,
     broker: BTreeMap<String, BrokerOrder>,
     /// Requests that arrive later: when, for which order, and for how many shares.
-    late: Vec<(u64, String, i64)>,
-    told: Vec<News>,
-    is_calm: bool,
+    delayed_requests: Vec<(u64, String, i64)>,
+    notified: Vec<OrderNotification>,
+    faults_disabled: bool,
     /// When the last order ended that somebody has canceled.
-    ended: u64,
+    last_canceled_at: u64,
     /// When the list of those that have ended was looked at.
-    reviewed: u64,
+    closed_listed_at: u64,
     /// Those that were filled after their end: then too much may be bought, if another one was sent by then.
-    surprised: BTreeSet<String>,
+    filled_after_cancel: BTreeSet<String>,
 }
 
-impl World {
+impl Simulation {
     fn new(seed: u64) -> Self {
-        Self::at_broker(seed, true)
+        Self::with_broker(seed, true)
     }
 
-    fn at_broker(seed: u64, knows_names: bool) -> Self {
+    fn with_broker(seed: u64, has_client_ids: bool) -> Self {
         Self {
             chance: Rng::with_seed(seed),
-            knows_names,
+            has_client_ids,
             now: 1_000_000,
-            book: book(knows_names),
+            book: new_book(has_client_ids),
             ..Self::default()
         }
     }
 
-    fn record(&mut self, order: &str, event: Event) {
+    fn record(&mut self, order: &str, event: OrderEvent) {
         let (at, account) = (self.now, String::new());
         let order = order.to_owned();
-        let record = Record {
+        let record = JournalRecord {
             at,
             account,
             order,
@@ -115,272 +117,307 @@ impl World {
         self.journal.push(record);
     }
 
-    fn dies(&mut self) {
-        self.book = book(self.knows_names);
+    fn crash_and_restart(&mut self) {
+        self.book = new_book(self.has_client_ids);
         self.journal
             .iter()
             .for_each(|record| self.book.apply(record));
-        self.book.loaded(self.now);
+        self.book.finish_replay(self.now);
     }
 
-    fn wants(&mut self, number: u64) {
-        let wish = Wish {
+    fn submit_order(&mut self, number: u64) {
+        let request = OrderRequest {
             valid_until: self.now + self.chance.u64(0..100_000),
-            ..Wish::new("AAPL", Side::Buy, Kind::Market, SHARES)
+            ..OrderRequest::new("AAPL", Side::Buy, OrderType::Market, SHARES)
         };
-        self.record(&number.to_string(), Event::Wanted(wish));
+        self.record(&number.to_string(), OrderEvent::Submitted(request));
     }
 
     /// Something goes wrong, one time in so many.
-    fn fails(&mut self, of: u32) -> bool {
-        !self.is_calm && self.chance.u32(0..of) == 0
+    fn roll_fault(&mut self, one_in: u32) -> bool {
+        !self.faults_disabled && self.chance.u32(0..one_in) == 0
     }
 
     /// Something else is wanted of an order.
-    fn changes_its_mind(&mut self, id: &str) {
-        let terms = Terms {
-            kind: Kind::Market,
+    fn request_replace(&mut self, id: &str) {
+        let terms = ReplaceRequest {
+            kind: OrderType::Market,
             quantity: Decimal::from(self.chance.i64(1..=2 * SHARES)),
             valid_until: self.now + self.chance.u64(0..100_000),
         };
-        if self.book.order(id).unwrap().is_fixed(&terms).is_none() {
-            self.record(id, Event::ReplaceWanted(terms));
+        if self
+            .book
+            .order(id)
+            .unwrap()
+            .replace_blocker(&terms)
+            .is_none()
+        {
+            self.record(id, OrderEvent::ReplaceRequested(terms));
         }
     }
 
-    fn arrives(&mut self, name: &str, quantity: i64, at: u64) {
+    fn deliver_to_broker(&mut self, name: &str, quantity: i64, received_at: u64) {
         let new = BrokerOrder {
-            at,
+            received_at,
             quantity,
-            ..BrokerOrder::new(0, Standing::Open)
+            ..BrokerOrder::new(0, BrokerStatus::Open)
         };
         assert!(
-            self.knows_names || !self.broker.contains_key(name),
+            self.has_client_ids || !self.broker.contains_key(name),
             "{name} is there twice"
         );
         // What it has, it refuses.
         self.broker.entry(name.to_owned()).or_insert(new);
     }
 
-    fn sends(&mut self, id: &str) {
+    fn send(&mut self, id: &str) {
         let order = self.book.order(id).unwrap();
-        assert!(!order.wants_cancel && self.now <= order.wish.valid_until);
+        assert!(!order.cancel_requested && self.now <= order.request.valid_until);
         assert!(self.book.may_send, "it is halted");
-        let name = order.name();
+        let name = order.client_id();
         let quantity = order.quantity().try_into().unwrap();
-        let unknown = |record: &Record| record.order == id && record.event == Event::Sending;
+        let unknown =
+            |record: &JournalRecord| record.order == id && record.event == OrderEvent::Sending;
         let is_first = !self.journal.iter().any(unknown);
         assert!(
-            !is_first || self.book.unsettled.is_empty(),
+            !is_first || self.book.unreconciled.is_empty(),
             "first the others"
         );
-        self.record(id, Event::Sending);
-        if self.fails(8) {
-            return self.dies();
+        self.record(id, OrderEvent::Sending);
+        if self.roll_fault(8) {
+            return self.crash_and_restart();
         }
-        if self.fails(8) {
+        if self.roll_fault(8) {
             // It never arrives.
             return;
         }
-        if name.contains('/') && self.fails(4) {
+        if name.contains('/') && self.roll_fault(4) {
             // What the one before was to sell is still promised to it.
-            return self.record(id, Event::Unsent("no shares are free".into()));
+            return self.record(id, OrderEvent::Unsent("no shares are free".into()));
         }
-        if self.fails(6) {
-            let at = self.now + self.chance.u64(0..LATE);
-            return self.late.push((at, name, quantity));
+        if self.roll_fault(6) {
+            let at = self.now + self.chance.u64(0..MAX_IN_FLIGHT_MS);
+            return self.delayed_requests.push((at, name, quantity));
         }
-        if self.fails(6) {
+        if self.roll_fault(6) {
             // It may be rejected for what an earlier request of the same order has taken.
-            return self.record(id, Event::Rejected("too little money".into()));
+            return self.record(id, OrderEvent::Rejected("too little money".into()));
         }
-        self.arrives(&name, quantity, self.now);
-        if self.fails(6) {
-            return self.dies();
+        self.deliver_to_broker(&name, quantity, self.now);
+        if self.roll_fault(6) {
+            return self.crash_and_restart();
         }
-        if !self.fails(4) {
-            self.looks(id);
+        if !self.roll_fault(4) {
+            self.poll(id);
         }
     }
 
-    fn looks(&mut self, id: &str) {
+    fn poll(&mut self, id: &str) {
         let order = self.book.order(id).unwrap();
-        let (name, quantity) = (order.name(), order.quantity());
-        let is_known = self.knows_names || order.seen.is_some() || order.chosen.is_some();
-        let view = match is_known {
-            true => self.broker.get(&name).map(|held| held.view(&name)),
+        let (name, quantity) = (order.client_id(), order.quantity());
+        let is_known = self.has_client_ids
+            || order.last_report.is_some()
+            || order.resolved_broker_id.is_some();
+        let report = match is_known {
+            true => self
+                .broker
+                .get(&name)
+                .map(|broker_order| broker_order.report(&name)),
             false => {
-                let taken = self.book.taken();
+                let taken = self.book.claimed_broker_ids();
                 let all = self.broker.iter();
-                let may_be = order.sent..=order.sent + LATE;
-                let is_like = |held: &BrokerOrder| {
-                    Decimal::from(held.quantity) == quantity && may_be.contains(&held.at)
+                let may_be = order.sent_at..=order.sent_at + MAX_IN_FLIGHT_MS;
+                let is_like = |broker_order: &BrokerOrder| {
+                    Decimal::from(broker_order.quantity) == quantity
+                        && may_be.contains(&broker_order.received_at)
                 };
-                let like = all.filter(|(_, held)| is_like(held));
-                let like = like.map(|(name, held)| held.view(name));
-                let mut like: Vec<View> = like.filter(|view| !taken.contains(&view.id)).collect();
+                let like = all.filter(|(_, broker_order)| is_like(broker_order));
+                let like = like.map(|(name, broker_order)| broker_order.report(name));
+                let mut like: Vec<OrderReport> =
+                    like.filter(|report| !taken.contains(&report.id)).collect();
                 if like.len() > 1 {
-                    let ids = like.into_iter().map(|view| view.id).collect();
-                    return self.record(id, Event::Several(ids));
+                    let ids = like.into_iter().map(|report| report.id).collect();
+                    return self.record(id, OrderEvent::Ambiguous(ids));
                 }
                 like.pop()
             }
         };
-        if let Some(event) = self.book.looked(id, view, self.now) {
+        if let Some(event) = self.book.on_poll_result(id, report, self.now) {
             self.record(id, event);
         }
     }
 
     /// Looks at an order that one was before.
-    fn recalls(&mut self, id: &str, which: usize) {
-        let former = self.book.order(id).unwrap().recalled(which).unwrap();
-        let held = self.broker.get(&former.name());
-        let view = held.map(|held| held.view(&former.name()));
-        if let Some(event) = self.book.recalled(id, which, view, self.now) {
+    fn poll_predecessor(&mut self, id: &str, which: usize) {
+        let predecessor = self.book.order(id).unwrap().as_predecessor(which).unwrap();
+        let broker_order = self.broker.get(&predecessor.client_id());
+        let report = broker_order.map(|broker_order| broker_order.report(&predecessor.client_id()));
+        if let Some(event) = self.book.on_predecessor_poll(id, which, report, self.now) {
             self.record(id, event);
         }
     }
 
     /// Looks at the list of those that have ended.
-    fn reviews(&mut self) {
-        let ended = self.broker.iter();
-        let ended = ended.filter(|(_, held)| held.standing != Standing::Open);
-        let listed = ended.map(|(name, held)| Listed {
-            name: name.clone(),
-            view: held.view(name),
-            ..Listed::default()
+    fn reconcile_closed_orders(&mut self) {
+        let closed = self.broker.iter();
+        let closed = closed.filter(|(_, broker_order)| broker_order.status != BrokerStatus::Open);
+        let listed = closed.map(|(name, broker_order)| ListedOrder {
+            client_id: name.clone(),
+            report: broker_order.report(name),
+            ..ListedOrder::default()
         });
-        let listed: Vec<Listed> = listed.collect();
-        for (id, event) in self.book.reviewed(&listed, self.now) {
+        let listed: Vec<ListedOrder> = listed.collect();
+        for (id, event) in self.book.reconcile_closed_orders(&listed, self.now) {
             self.record(&id, event);
         }
     }
 
     /// Asks the broker for the end of an order.
-    fn cancels(&mut self, id: &str) {
-        if self.book.order(id).unwrap().begins_to_end() {
-            self.record(id, Event::Ending);
-            if self.fails(8) {
-                return self.dies();
+    fn cancel(&mut self, id: &str) {
+        if self.book.order(id).unwrap().needs_cancel_for_replace() {
+            self.record(id, OrderEvent::CancelingForReplace);
+            if self.roll_fault(8) {
+                return self.crash_and_restart();
             }
         }
-        if self.fails(4) {
+        if self.roll_fault(4) {
             return;
         }
-        let name = self.book.order(id).unwrap().name();
-        let waits = if self.fails(4) { 200_000 } else { 1 };
+        let name = self.book.order(id).unwrap().client_id();
+        let waits = if self.roll_fault(4) { 200_000 } else { 1 };
         let at = self.now + self.chance.u64(0..waits);
-        let held = self.broker.get_mut(&name).expect("it was seen there");
-        if held.standing == Standing::Open {
-            held.ends.get_or_insert(at);
+        let broker_order = self.broker.get_mut(&name).expect("it was seen there");
+        if broker_order.status == BrokerStatus::Open {
+            broker_order.cancels_at.get_or_insert(at);
         }
     }
 
     /// What somebody has canceled ends, and may be filled all the same.
-    fn ends(&mut self) {
-        for (name, held) in &mut self.broker {
+    fn complete_cancels(&mut self) {
+        for (name, broker_order) in &mut self.broker {
             let is_due = |at: &mut u64| *at <= self.now;
-            if held.standing == Standing::Open && held.ends.take_if(is_due).is_some() {
-                held.standing = Standing::Canceled;
+            if broker_order.status == BrokerStatus::Open
+                && broker_order.cancels_at.take_if(is_due).is_some()
+            {
+                broker_order.status = BrokerStatus::Canceled;
                 let is_filled = self.chance.u32(0..8) == 0;
-                held.fills = is_filled.then(|| self.now + self.chance.u64(0..30_000));
-                self.ended = self.now;
+                broker_order.late_fill_at =
+                    is_filled.then(|| self.now + self.chance.u64(0..30_000));
+                self.last_canceled_at = self.now;
             }
-            if held.standing == Standing::Canceled && held.fills.take_if(is_due).is_some() {
-                held.filled += self.chance.i64(1..=held.quantity - held.filled);
-                if held.filled == held.quantity {
-                    held.standing = Standing::Filled;
+            if broker_order.status == BrokerStatus::Canceled
+                && broker_order.late_fill_at.take_if(is_due).is_some()
+            {
+                broker_order.filled += self
+                    .chance
+                    .i64(1..=broker_order.quantity - broker_order.filled);
+                if broker_order.filled == broker_order.quantity {
+                    broker_order.status = BrokerStatus::Filled;
                 }
                 let id = name.split('/').next().unwrap_or_default();
-                self.surprised.insert(id.to_owned());
+                self.filled_after_cancel.insert(id.to_owned());
             }
         }
     }
 
     /// Somebody changes an order in the broker's own app, or a split does.
-    fn changes_in_place(&mut self, id: &str) {
+    fn modify_at_broker(&mut self, id: &str) {
         let order = self.book.order(id).unwrap();
-        let name = order.name();
-        let Some(held) = self.broker.get_mut(&name).filter(|_| order.seen.is_some()) else {
+        let name = order.client_id();
+        let Some(broker_order) = self
+            .broker
+            .get_mut(&name)
+            .filter(|_| order.last_report.is_some())
+        else {
             return;
         };
-        if held.standing == Standing::Open && held.ends.is_none() {
-            held.quantity = held.filled + self.chance.i64(1..=2 * SHARES);
+        if broker_order.status == BrokerStatus::Open && broker_order.cancels_at.is_none() {
+            broker_order.quantity = broker_order.filled + self.chance.i64(1..=2 * SHARES);
         }
     }
 
     /// Somebody looks, and says which order it is.
-    fn tells_apart(&mut self) {
+    fn resolve_manually(&mut self) {
         let orders = self.book.orders();
-        let asked = orders.filter(|order| order.state == State::AskPerson);
-        let asked: Vec<(String, String)> = asked
-            .map(|order| (order.id.clone(), order.name()))
+        let ambiguous = orders.filter(|order| order.state == OrderState::NeedsReview);
+        let ambiguous: Vec<(String, String)> = ambiguous
+            .map(|order| (order.id.clone(), order.client_id()))
             .collect();
-        for (id, name) in asked {
-            let held = self.broker.get(&name).map(|held| held.view(&name).id);
-            self.record(&id, Event::Settled(held));
+        for (id, name) in ambiguous {
+            let broker_order = self
+                .broker
+                .get(&name)
+                .map(|broker_order| broker_order.report(&name).id);
+            self.record(&id, OrderEvent::ManuallyResolved(broker_order));
         }
     }
 
-    fn trades(&mut self) {
-        self.ends();
-        let (is_calm, chance) = (self.is_calm, &mut self.chance);
-        for held in self
+    fn run_market(&mut self) {
+        self.complete_cancels();
+        let (faults_disabled, rng) = (self.faults_disabled, &mut self.chance);
+        for broker_order in self
             .broker
             .values_mut()
-            .filter(|held| held.standing == Standing::Open)
+            .filter(|broker_order| broker_order.status == BrokerStatus::Open)
         {
-            if is_calm || chance.u32(0..6) == 0 {
-                held.filled += chance.i64(1..=held.quantity - held.filled);
+            if faults_disabled || rng.u32(0..6) == 0 {
+                broker_order.filled += rng.i64(1..=broker_order.quantity - broker_order.filled);
             }
-            if held.filled == held.quantity {
-                held.standing = Standing::Filled;
+            if broker_order.filled == broker_order.quantity {
+                broker_order.status = BrokerStatus::Filled;
             }
         }
         let now = self.now;
-        if self.is_calm || self.chance.u32(0..20) == 0 {
-            self.tells_apart();
-            if now >= self.reviewed + 60_000 {
-                self.reviewed = now;
-                self.reviews();
+        if self.faults_disabled || self.chance.u32(0..20) == 0 {
+            self.resolve_manually();
+            if now >= self.closed_listed_at + 60_000 {
+                self.closed_listed_at = now;
+                self.reconcile_closed_orders();
             }
         }
-        let (due, late) = self.late.drain(..).partition(|(at, ..)| *at <= now);
-        self.late = late;
+        let (due, delayed_requests) = self
+            .delayed_requests
+            .drain(..)
+            .partition(|(at, ..)| *at <= now);
+        self.delayed_requests = delayed_requests;
         let due: Vec<(u64, String, i64)> = due;
         due.iter()
-            .for_each(|(at, name, quantity)| self.arrives(name, *quantity, *at));
+            .for_each(|(at, name, quantity)| self.deliver_to_broker(name, *quantity, *at));
     }
 
-    fn tells(&mut self) {
-        let Some(news) = self.book.news().cloned() else {
+    fn notify(&mut self) {
+        let Some(notification) = self.book.next_notification().cloned() else {
             return;
         };
-        self.told.push(news.clone());
-        if self.fails(4) {
-            return self.dies();
+        self.notified.push(notification.clone());
+        if self.roll_fault(4) {
+            return self.crash_and_restart();
         }
-        self.record(&news.order, Event::Told(news.id));
+        self.record(&notification.order, OrderEvent::Notified(notification.id));
     }
 
-    fn turn(&mut self) {
-        self.trades();
-        if self.is_calm || self.chance.bool() {
-            self.tells();
+    fn tick(&mut self) {
+        self.run_market();
+        if self.faults_disabled || self.chance.bool() {
+            self.notify();
         }
-        match self.book.next(self.now) {
-            Next::Nothing => self.now += 1_000,
-            Next::At(at) => self.now = at.min(self.now + 5_000),
-            Next::Do(id, Step::Refuse(why)) => self.record(&id, Event::Refused(why.into())),
-            Next::Do(_, Step::Warn(_)) => unreachable!("no order has exits"),
-            Next::Do(id, step) => {
-                self.book.asks(&id, step, self.now);
+        match self.book.next_action(self.now) {
+            NextAction::Idle => self.now += 1_000,
+            NextAction::WaitUntil(at) => self.now = at.min(self.now + 5_000),
+            NextAction::Run(id, OrderAction::Refuse(reason)) => {
+                self.record(&id, OrderEvent::Refused(reason.into()))
+            }
+            NextAction::Run(_, OrderAction::CheckUnprotected(_)) => {
+                unreachable!("no order has exits")
+            }
+            NextAction::Run(id, step) => {
+                self.book.record_attempt(&id, step, self.now);
                 match step {
-                    Step::Send => self.sends(&id),
-                    Step::Cancel => self.cancels(&id),
-                    _ if self.fails(4) => {}
-                    Step::Recall(which) => self.recalls(&id, which),
-                    Step::Look => self.looks(&id),
+                    OrderAction::Send => self.send(&id),
+                    OrderAction::Cancel => self.cancel(&id),
+                    _ if self.roll_fault(4) => {}
+                    OrderAction::PollPredecessor(which) => self.poll_predecessor(&id, which),
+                    OrderAction::Poll => self.poll(&id),
                     other => unreachable!("{other:?}"),
                 }
                 self.now += self.chance.u64(0..50);
@@ -389,15 +426,19 @@ impl World {
     }
 
     /// The user was told of each share once, in order, whatever was repeated.
-    fn filled_as_told(&self, id: &str) -> Decimal {
+    fn notified_quantity(&self, id: &str) -> Decimal {
         let mut known = BTreeMap::new();
         let mut sum = Decimal::ZERO;
-        for news in self.told.iter().filter(|news| news.order == id) {
-            match known.get(&news.id) {
-                Some(before) => assert_eq!(*before, news, "a repeat says the same"),
+        for notification in self
+            .notified
+            .iter()
+            .filter(|notification| notification.order == id)
+        {
+            match known.get(&notification.id) {
+                Some(before) => assert_eq!(*before, notification, "a repeat says the same"),
                 None => {
-                    known.insert(news.id.clone(), news);
-                    if let NewsKind::Filled(traded) = news.what {
+                    known.insert(notification.id.clone(), notification);
+                    if let NotificationKind::Filled(traded) = notification.kind {
                         sum += traded.quantity;
                         assert_eq!(sum, traded.filled, "neither a gap nor an overlap");
                     }
@@ -408,52 +449,68 @@ impl World {
     }
 
     /// What other orders at the broker have filled of one.
-    fn others(&self, order: &Order, view: &View) -> Decimal {
-        let its = |name: &str| name.split('/').next() == Some(&*order.id);
-        let others = self
-            .broker
-            .iter()
-            .filter(|(name, held)| its(name) && held.view(name).id != view.id);
-        others.map(|(_, held)| Decimal::from(held.filled)).sum()
+    fn filled_by_predecessors(&self, order: &Order, report: &OrderReport) -> Decimal {
+        let is_same_order = |name: &str| name.split('/').next() == Some(&*order.id);
+        let filled_by_predecessors = self.broker.iter().filter(|(name, broker_order)| {
+            is_same_order(name) && broker_order.report(name).id != report.id
+        });
+        filled_by_predecessors
+            .map(|(_, broker_order)| Decimal::from(broker_order.filled))
+            .sum()
     }
 
     fn check(&self) {
         for order in self.book.orders() {
             let id = &order.id;
-            let told_failure = self
-                .told
-                .iter()
-                .any(|news| news.order == *id && matches!(news.what, NewsKind::Failed(_)));
-            let held = self.broker.get(&order.name());
-            let its = |name: &str| name.split('/').next() == Some(id);
-            let parts = self.broker.iter().filter(|(name, _)| its(name));
-            let filled: i64 = parts.map(|(_, held)| held.filled).sum();
-            assert_eq!(self.filled_as_told(id), Decimal::from(filled), "{order:?}");
-            let wanted = self.journal.iter().filter(|record| record.order == *id);
-            let most = wanted.filter_map(|record| match &record.event {
-                Event::Wanted(wish) => Some(wish.quantity),
-                Event::ReplaceWanted(terms) => Some(terms.quantity),
+            let failure_notified = self.notified.iter().any(|notification| {
+                notification.order == *id
+                    && matches!(notification.kind, NotificationKind::Failed(_))
+            });
+            let broker_order = self.broker.get(&order.client_id());
+            let is_same_order = |name: &str| name.split('/').next() == Some(id);
+            let parts = self.broker.iter().filter(|(name, _)| is_same_order(name));
+            let filled: i64 = parts.map(|(_, broker_order)| broker_order.filled).sum();
+            assert_eq!(
+                self.notified_quantity(id),
+                Decimal::from(filled),
+                "{order:?}"
+            );
+            let records = self.journal.iter().filter(|record| record.order == *id);
+            let requested = records.filter_map(|record| match &record.event {
+                OrderEvent::Submitted(request) => Some(request.quantity),
+                OrderEvent::ReplaceRequested(terms) => Some(terms.quantity),
                 // Changed there.
-                Event::Seen(view) => Some(self.others(order, view) + view.now.as_ref()?.quantity),
+                OrderEvent::Reported(report) => Some(
+                    self.filled_by_predecessors(order, report)
+                        + report.current_terms.as_ref()?.quantity,
+                ),
                 _ => None,
             });
-            let is_surprised = self.surprised.contains(id);
-            let is_right = is_surprised || Some(order.filled) <= most.max();
+            let was_filled_late = self.filled_after_cancel.contains(id);
+            let is_right = was_filled_late || Some(order.filled) <= requested.max();
             assert!(is_right, "too many: {order:?}");
             // It may have ended for another one that came too late.
-            let is_over =
-                |held: &BrokerOrder| held.standing == Standing::Canceled && !order.wants_cancel;
+            let is_over = |broker_order: &BrokerOrder| {
+                broker_order.status == BrokerStatus::Canceled && !order.cancel_requested
+            };
             assert!(
-                held.is_none_or(is_over) || !told_failure,
+                broker_order.is_none_or(is_over) || !failure_notified,
                 "no false failure: {order:?}"
             );
-            match (order.state, held.map(|held| held.standing)) {
-                (State::Filled, _) if is_surprised => assert!(order.filled >= order.wish.quantity),
-                (State::Filled, Some(_)) => assert_eq!(order.filled, order.wish.quantity),
-                (State::Canceled, Some(Standing::Canceled)) => {}
-                (State::Canceled, None) => assert!(order.wants_cancel),
-                (State::Rejected | State::Refused, None) => assert!(told_failure),
-                (State::NotPlaced, None) => assert!(told_failure || order.wants_cancel),
+            match (
+                order.state,
+                broker_order.map(|broker_order| broker_order.status),
+            ) {
+                (OrderState::Filled, _) if was_filled_late => {
+                    assert!(order.filled >= order.request.quantity)
+                }
+                (OrderState::Filled, Some(_)) => assert_eq!(order.filled, order.request.quantity),
+                (OrderState::Canceled, Some(BrokerStatus::Canceled)) => {}
+                (OrderState::Canceled, None) => assert!(order.cancel_requested),
+                (OrderState::Rejected | OrderState::Refused, None) => assert!(failure_notified),
+                (OrderState::NotPlaced, None) => {
+                    assert!(failure_notified || order.cancel_requested)
+                }
                 other => panic!("{other:?}: {order:?}"),
             }
         }
@@ -461,57 +518,57 @@ impl World {
 }
 
 #[test]
-fn no_order_is_doubled_lost_or_wrongly_called_failed() {
-    all_courses(true);
+fn no_order_is_duplicated_lost_or_falsely_failed() {
+    run_scenarios(true);
 }
 
 #[test]
-fn where_names_are_not_known_no_order_is_doubled_either() {
-    all_courses(false);
+fn no_order_is_duplicated_without_client_ids() {
+    run_scenarios(false);
 }
 
-fn all_courses(knows_names: bool) {
+fn run_scenarios(has_client_ids: bool) {
     let (mut states, mut replaced) = (BTreeMap::new(), 0);
-    for seed in 0..COURSES {
-        let mut world = World::at_broker(seed, knows_names);
+    for seed in 0..SCENARIO_COUNT {
+        let mut sim = Simulation::with_broker(seed, has_client_ids);
         for number in 0..4 {
-            world.wants(number);
-            for _ in 0..world.chance.u32(0..40) {
-                world.turn();
-                match world.chance.u32(0..60) {
-                    0 => world.dies(),
-                    1 => world.book.may_send ^= true,
+            sim.submit_order(number);
+            for _ in 0..sim.chance.u32(0..40) {
+                sim.tick();
+                match sim.chance.u32(0..60) {
+                    0 => sim.crash_and_restart(),
+                    1 => sim.book.may_send ^= true,
                     _ => {}
                 }
-                let id = world.chance.u64(0..=number).to_string();
-                let is_open = !world.book.order(&id).unwrap().state.is_final();
-                match world.chance.u32(0..60) {
-                    10..12 => world.changes_in_place(&id),
-                    0 if is_open => world.record(&id, Event::CancelWanted),
-                    1..4 if is_open => world.changes_its_mind(&id),
+                let id = sim.chance.u64(0..=number).to_string();
+                let is_open = !sim.book.order(&id).unwrap().state.is_final();
+                match sim.chance.u32(0..60) {
+                    10..12 => sim.modify_at_broker(&id),
+                    0 if is_open => sim.record(&id, OrderEvent::CancelRequested),
+                    1..4 if is_open => sim.request_replace(&id),
                     _ => {}
                 }
             }
         }
-        (world.is_calm, world.book.may_send) = (true, true);
-        let is_done = |world: &World| {
-            let mut orders = world.book.orders();
-            world.book.news().is_none() && orders.all(|order| order.state.is_final())
+        (sim.faults_disabled, sim.book.may_send) = (true, true);
+        let is_done = |sim: &Simulation| {
+            let mut orders = sim.book.orders();
+            sim.book.next_notification().is_none() && orders.all(|order| order.state.is_final())
         };
         let mut turns = 0;
         // What was not there may still come.
-        while !is_done(&world)
-            || !world.late.is_empty()
+        while !is_done(&sim)
+            || !sim.delayed_requests.is_empty()
             || turns < 200
-            || world.now < world.ended + 150_000
+            || sim.now < sim.last_canceled_at + 150_000
         {
-            world.turn();
+            sim.tick();
             turns += 1;
-            assert!(turns < 5_000, "seed {seed}: {:?}", world.book);
+            assert!(turns < 5_000, "seed {seed}: {:?}", sim.book);
         }
-        world.check();
-        for order in world.book.orders() {
-            replaced += usize::from(order.name() != order.id);
+        sim.check();
+        for order in sim.book.orders() {
+            replaced += usize::from(order.client_id() != order.id);
             *states.entry(format!("{:?}", order.state)).or_insert(0) += 1;
         }
     }
@@ -520,102 +577,108 @@ fn all_courses(knows_names: bool) {
 }
 
 #[test]
-fn views_end_the_same_in_any_order() {
-    let view = |filled, standing| Event::Seen(BrokerOrder::new(filled, standing).view("1"));
-    let views = [
-        view(0, Standing::Open),
-        view(2, Standing::Open),
-        view(4, Standing::Open),
-        view(5, Standing::Filled),
+fn reports_converge_in_any_order() {
+    let report =
+        |filled, status| OrderEvent::Reported(BrokerOrder::new(filled, status).report("1"));
+    let reports = [
+        report(0, BrokerStatus::Open),
+        report(2, BrokerStatus::Open),
+        report(4, BrokerStatus::Open),
+        report(5, BrokerStatus::Filled),
     ];
     for seed in 0..100 {
-        let mut world = World::new(seed);
-        world.wants(1);
-        world.record("1", Event::Sending);
-        let mut shuffled = [views.clone(), views.clone()].concat();
-        world.chance.shuffle(&mut shuffled);
+        let mut sim = Simulation::new(seed);
+        sim.submit_order(1);
+        sim.record("1", OrderEvent::Sending);
+        let mut shuffled = [reports.clone(), reports.clone()].concat();
+        sim.chance.shuffle(&mut shuffled);
         shuffled
             .into_iter()
-            .for_each(|event| world.record("1", event));
-        let order = world.book.order("1").unwrap();
-        assert_eq!(order.state, State::Filled);
+            .for_each(|event| sim.record("1", event));
+        let order = sim.book.order("1").unwrap();
+        assert_eq!(order.state, OrderState::Filled);
         assert_eq!(order.filled, Decimal::from(SHARES));
-        while world.book.news().is_some() {
-            world.tells();
+        while sim.book.next_notification().is_some() {
+            sim.notify();
         }
-        assert_eq!(world.filled_as_told("1"), Decimal::from(SHARES));
+        assert_eq!(sim.notified_quantity("1"), Decimal::from(SHARES));
     }
 }
 
 /// With few requests, each order gets its turn, and something is left for new ones.
 #[test]
-fn no_order_is_forgotten_where_requests_are_few() {
-    let mut world = World::new(1);
-    world.book.rate = 60;
+fn low_rate_limit_starves_no_order() {
+    let mut sim = Simulation::new(1);
+    sim.book.requests_per_minute = 60;
     for number in 0..10 {
-        world.wants(number);
-        world.record(&number.to_string(), Event::Sending);
-        let open = BrokerOrder::new(0, Standing::Open);
-        world.record(&number.to_string(), Event::Seen(open.view("1")));
+        sim.submit_order(number);
+        sim.record(&number.to_string(), OrderEvent::Sending);
+        let open = BrokerOrder::new(0, BrokerStatus::Open);
+        sim.record(&number.to_string(), OrderEvent::Reported(open.report("1")));
     }
-    let (mut looks, end) = (BTreeMap::new(), world.now + 300_000);
-    while world.now < end {
-        if let Next::Do(id, step) = world.book.next(world.now) {
-            world.book.asks(&id, step, world.now);
-            *looks.entry(id).or_insert(0) += 1;
+    let (mut polls, end) = (BTreeMap::new(), sim.now + 300_000);
+    while sim.now < end {
+        if let NextAction::Run(id, step) = sim.book.next_action(sim.now) {
+            sim.book.record_attempt(&id, step, sim.now);
+            *polls.entry(id).or_insert(0) += 1;
         }
-        world.now += 1_000;
+        sim.now += 1_000;
     }
     assert!(
-        looks.len() == 10 && looks.values().all(|looks| (8..12).contains(looks)),
-        "{looks:?}"
+        polls.len() == 10 && polls.values().all(|polls| (8..12).contains(polls)),
+        "{polls:?}"
     );
 }
 
 #[test]
-fn what_waits_in_vain_is_refused_and_what_the_broker_forgot_ends() {
-    let mut world = World::new(1);
-    world.wants(1);
-    world.book.may_send = false;
-    let until = world.book.order("1").unwrap().wish.valid_until;
-    assert_eq!(world.book.next(world.now), Next::At(until + 1));
+fn unsent_order_expires_and_missing_order_becomes_not_placed() {
+    let mut sim = Simulation::new(1);
+    sim.submit_order(1);
+    sim.book.may_send = false;
+    let until = sim.book.order("1").unwrap().request.valid_until;
+    assert_eq!(
+        sim.book.next_action(sim.now),
+        NextAction::WaitUntil(until + 1)
+    );
     assert!(matches!(
-        world.book.next(until + 1),
-        Next::Do(_, Step::Refuse(_))
+        sim.book.next_action(until + 1),
+        NextAction::Run(_, OrderAction::Refuse(_))
     ));
 
-    world.record("1", Event::Sending);
-    world.record(
+    sim.record("1", OrderEvent::Sending);
+    sim.record(
         "1",
-        Event::Seen(BrokerOrder::new(0, Standing::Open).view("1")),
+        OrderEvent::Reported(BrokerOrder::new(0, BrokerStatus::Open).report("1")),
     );
-    world.looks("1");
-    let state = |world: &World| world.book.order("1").unwrap().state;
-    assert_eq!(state(&world), State::Working, "it may come back");
+    sim.poll("1");
+    let state = |sim: &Simulation| sim.book.order("1").unwrap().state;
+    assert_eq!(state(&sim), OrderState::Working, "it may come back");
     // It was there in between.
-    world
-        .broker
-        .insert("1".into(), BrokerOrder::new(0, Standing::Open));
-    world.looks("1");
-    let held = world.broker.remove("1").unwrap();
-    world.now += LATE;
-    world.looks("1");
-    assert_eq!(state(&world), State::Working);
-    world.now += LATE;
-    world.looks("1");
-    assert_eq!(state(&world), State::NotPlaced);
-    world.broker.insert("1".into(), held);
-    world.looks("1");
-    assert_eq!(state(&world), State::Working, "it is back");
+    sim.broker
+        .insert("1".into(), BrokerOrder::new(0, BrokerStatus::Open));
+    sim.poll("1");
+    let broker_order = sim.broker.remove("1").unwrap();
+    sim.now += MAX_IN_FLIGHT_MS;
+    sim.poll("1");
+    assert_eq!(state(&sim), OrderState::Working);
+    sim.now += MAX_IN_FLIGHT_MS;
+    sim.poll("1");
+    assert_eq!(state(&sim), OrderState::NotPlaced);
+    sim.broker.insert("1".into(), broker_order);
+    sim.poll("1");
+    assert_eq!(state(&sim), OrderState::Working, "it is back");
 }
 
 #[test]
-fn another_account_is_asked_nothing() {
-    let mut world = World::new(1);
-    world.wants(1);
-    world.wants(2);
-    world.record("2", Event::Sending);
-    world.book.is_confirmed = false;
-    let until = world.book.order("1").unwrap().wish.valid_until;
-    assert_eq!(world.book.next(world.now), Next::At(until + 1));
+fn unconfirmed_account_gets_no_requests() {
+    let mut sim = Simulation::new(1);
+    sim.submit_order(1);
+    sim.submit_order(2);
+    sim.record("2", OrderEvent::Sending);
+    sim.book.is_confirmed = false;
+    let until = sim.book.order("1").unwrap().request.valid_until;
+    assert_eq!(
+        sim.book.next_action(sim.now),
+        NextAction::WaitUntil(until + 1)
+    );
 }

@@ -4,377 +4,451 @@ use rust_decimal::Decimal;
 
 use super::*;
 use crate::{
-    order::{LATE, Listed, News, NewsKind, Now, Replaced, Standing, Terms},
-    order_types::{Exits, Kind, Side, limit_at, stop_at},
+    order::{
+        BrokerStatus, CurrentTerms, ListedOrder, MAX_IN_FLIGHT_MS, NotificationKind,
+        OrderNotification, ReplaceChain, ReplaceRequest,
+    },
+    order_types::{BracketExits, OrderType, Side, limit_at, stop_at},
 };
 
-fn number(number: i64) -> Decimal {
-    Decimal::from(number)
+fn dec(decimal: i64) -> Decimal {
+    Decimal::from(decimal)
 }
 
 /// Two exits: a limit of 12, and a stop of 8.
-const EXITS: Exits = Exits {
-    profit: Kind::Limit {
+const EXITS: BracketExits = BracketExits {
+    take_profit: OrderType::Limit {
         limit: Decimal::from_parts(12, 0, 0, false, 0),
     },
-    loss: Kind::Stop {
+    stop_loss: OrderType::Stop {
         stop: Decimal::from_parts(8, 0, 0, false, 0),
     },
 };
 
 /// A view of an order for which all shares cost the same.
-fn view(id: &str, filled: i64, price: i64, standing: Standing) -> View {
-    View {
+fn report(id: &str, filled: i64, price: i64, status: BrokerStatus) -> OrderReport {
+    OrderReport {
         id: id.into(),
-        standing,
-        status: format!("{standing:?}"),
-        filled: number(filled),
-        cost: number(filled * price),
-        ..View::default()
+        status,
+        raw_status: format!("{status:?}"),
+        filled: dec(filled),
+        cost: dec(filled * price),
+        ..OrderReport::default()
     }
 }
 
 /// An order in a list, whoever has made it.
-fn listed(name: &str, replaces: Option<&str>, view: View) -> Listed {
-    Listed {
-        name: name.into(),
+fn listed(name: &str, replaces: Option<&str>, report: OrderReport) -> ListedOrder {
+    ListedOrder {
+        client_id: name.into(),
         replaces: replaces.map(str::to_owned),
-        view,
-        ..Listed::default()
+        report,
+        ..ListedOrder::default()
     }
 }
 
 /// What the broker says that an order is for.
-fn now(quantity: i64, stop: Option<i64>) -> Option<Now> {
-    Some(Now {
-        quantity: number(quantity),
+fn terms_at_broker(quantity: i64, stop: Option<i64>) -> Option<CurrentTerms> {
+    Some(CurrentTerms {
+        quantity: dec(quantity),
         limit: None,
-        stop: stop.map(number),
+        stop: stop.map(dec),
     })
 }
 
 /// The orders of an account, and a clock.
-struct Desk {
-    book: Book,
+struct Fixture {
+    book: OrderBook,
     now: u64,
-    told: Vec<News>,
+    notified: Vec<OrderNotification>,
 }
 
-impl Desk {
+impl Fixture {
     /// With order 1 for five shares, which has been sent.
-    fn new(exits: Option<Exits>) -> Self {
-        let mut book = Book::new(NonZeroU32::new(200).unwrap());
+    fn new(exits: Option<BracketExits>) -> Self {
+        let mut book = OrderBook::new(NonZeroU32::new(200).unwrap());
         (book.may_send, book.is_confirmed) = (true, true);
-        let (now, told) = (1_000_000, vec![]);
-        let mut desk = Self { book, now, told };
-        let wish = Wish {
+        let (now, notified) = (1_000_000, vec![]);
+        let mut fixture = Self {
+            book,
+            now,
+            notified,
+        };
+        let request = OrderRequest {
             exits,
             valid_until: now + 60_000,
-            ..Wish::new("AAPL", Side::Buy, Kind::Market, 5)
+            ..OrderRequest::new("AAPL", Side::Buy, OrderType::Market, 5)
         };
-        desk.happens("1", Event::Wanted(wish));
-        desk.happens("1", Event::Sending);
-        desk
+        fixture.apply("1", OrderEvent::Submitted(request));
+        fixture.apply("1", OrderEvent::Sending);
+        fixture
     }
 
-    fn happens(&mut self, order: &str, event: Event) {
+    fn apply(&mut self, order: &str, event: OrderEvent) {
         self.now += 1;
-        let record = Record {
+        let record = JournalRecord {
             at: self.now,
             account: "ann".into(),
             order: order.into(),
             event,
         };
         self.book.apply(&record);
-        while let Some(news) = self.book.news().cloned() {
-            self.told.push(news.clone());
-            let told = Event::Told(news.id);
-            self.book.apply(&Record {
-                event: told,
+        while let Some(notification) = self.book.next_notification().cloned() {
+            self.notified.push(notification.clone());
+            let notified = OrderEvent::Notified(notification.id);
+            self.book.apply(&JournalRecord {
+                event: notified,
                 ..record.clone()
             });
         }
     }
 
     /// A new order for what order 1 was for, changed so, leaves.
-    fn sends(&mut self, order: &str, change: impl FnOnce(&mut Wish)) {
-        let mut wish = self.book.order("1").unwrap().wish.clone();
-        change(&mut wish);
-        self.happens(order, Event::Wanted(wish));
-        self.happens(order, Event::Sending);
+    fn send_order(&mut self, order: &str, change: impl FnOnce(&mut OrderRequest)) {
+        let mut request = self.book.order("1").unwrap().request.clone();
+        change(&mut request);
+        self.apply(order, OrderEvent::Submitted(request));
+        self.apply(order, OrderEvent::Sending);
     }
 
     /// Other terms, for 5 s.
-    fn terms(&self, kind: Kind, quantity: i64) -> Terms {
-        Terms {
+    fn replace_request(&self, kind: OrderType, quantity: i64) -> ReplaceRequest {
+        ReplaceRequest {
             kind,
-            quantity: number(quantity),
+            quantity: dec(quantity),
             valid_until: self.now + 5_000,
         }
     }
 
     /// Something else is wanted of an order.
-    fn wants(&mut self, order: &str, kind: Kind, quantity: i64) {
-        let terms = self.terms(kind, quantity);
-        self.happens(order, Event::ReplaceWanted(terms));
+    fn request_replace(&mut self, order: &str, kind: OrderType, quantity: i64) {
+        let replace_request = self.replace_request(kind, quantity);
+        self.apply(order, OrderEvent::ReplaceRequested(replace_request));
     }
 
     /// The broker is asked, and says this.
-    fn looks(&mut self, order: &str, view: View) {
+    fn poll(&mut self, order: &str, report: OrderReport) {
         self.now += 1;
-        if let Some(event) = self.book.looked(order, Some(view), self.now) {
-            self.happens(order, event);
+        if let Some(event) = self.book.on_poll_result(order, Some(report), self.now) {
+            self.apply(order, event);
         }
     }
 
-    fn state(&self, order: &str) -> State {
+    fn state(&self, order: &str) -> OrderState {
         self.book.order(order).unwrap().state
     }
 }
 
 /// Waits for what is to be done.
-fn next(desk: &mut Desk) -> (String, Step) {
+fn next_action(fixture: &mut Fixture) -> (String, OrderAction) {
     loop {
-        match desk.book.next(desk.now) {
-            Next::Do(id, step) => {
-                desk.book.asks(&id, step, desk.now);
+        match fixture.book.next_action(fixture.now) {
+            NextAction::Run(id, step) => {
+                fixture.book.record_attempt(&id, step, fixture.now);
                 return (id, step);
             }
-            Next::At(at) => desk.now = at,
-            Next::Nothing => panic!("nothing is to be done: {:?}", desk.book),
+            NextAction::WaitUntil(at) => fixture.now = at,
+            NextAction::Idle => panic!("nothing is to be done: {:?}", fixture.book),
         }
     }
 }
 
 /// Goes on until something else is to be done than to look.
-fn acts(desk: &mut Desk) -> Step {
+fn next_non_poll_action(fixture: &mut Fixture) -> OrderAction {
     loop {
-        match next(desk) {
-            (id, Step::Recall(which)) => {
-                let former = desk.book.order(&id).unwrap().recalled(which).unwrap();
-                let event = desk.book.recalled(&id, which, former.seen, desk.now);
+        match next_action(fixture) {
+            (id, OrderAction::PollPredecessor(which)) => {
+                let predecessor = fixture
+                    .book
+                    .order(&id)
+                    .unwrap()
+                    .as_predecessor(which)
+                    .unwrap();
+                let event = fixture.book.on_predecessor_poll(
+                    &id,
+                    which,
+                    predecessor.last_report,
+                    fixture.now,
+                );
                 assert_eq!(event, None);
             }
-            (_, Step::Look) => {}
+            (_, OrderAction::Poll) => {}
             (_, step) => return step,
         }
     }
 }
 
 #[test]
-fn an_end_with_less_than_is_known_is_old() {
-    let mut desk = Desk::new(None);
-    desk.happens("1", Event::Seen(view("a", 4, 10, Standing::Open)));
-    desk.happens("1", Event::Seen(view("a", 2, 10, Standing::Canceled)));
-    assert_eq!(desk.state("1"), State::Working);
+fn stale_final_report_with_fewer_fills_is_ignored() {
+    let mut fixture = Fixture::new(None);
+    fixture.apply(
+        "1",
+        OrderEvent::Reported(report("a", 4, 10, BrokerStatus::Open)),
+    );
+    fixture.apply(
+        "1",
+        OrderEvent::Reported(report("a", 2, 10, BrokerStatus::Canceled)),
+    );
+    assert_eq!(fixture.state("1"), OrderState::Working);
 }
 
 /// What users add up is what they hold, also if a trade is taken back, and no id comes twice.
 #[test]
-fn what_the_broker_takes_back_is_told_once_it_is_certain() {
-    let mut desk = Desk::new(None);
-    desk.looks("1", view("a", 5, 10, Standing::Filled));
+fn fill_correction_is_notified_once_confirmed() {
+    let mut fixture = Fixture::new(None);
+    fixture.poll("1", report("a", 5, 10, BrokerStatus::Filled));
     for (filled, price) in [(3, 10), (3, 11)] {
-        let corrected = view("a", filled, price, Standing::Open);
-        let told = desk.told.len();
-        desk.looks("1", corrected.clone());
-        desk.now += LATE / 2;
-        desk.looks("1", corrected.clone());
-        assert_eq!(desk.told.len(), told, "it may be an old answer");
-        desk.now += LATE / 2;
-        desk.looks("1", corrected);
-        assert_eq!(desk.told.len(), told + 1);
-        assert_eq!(desk.state("1"), State::Working);
+        let corrected = report("a", filled, price, BrokerStatus::Open);
+        let count = fixture.notified.len();
+        fixture.poll("1", corrected.clone());
+        fixture.now += MAX_IN_FLIGHT_MS / 2;
+        fixture.poll("1", corrected.clone());
+        assert_eq!(fixture.notified.len(), count, "it may be an old answer");
+        fixture.now += MAX_IN_FLIGHT_MS / 2;
+        fixture.poll("1", corrected);
+        assert_eq!(fixture.notified.len(), count + 1);
+        assert_eq!(fixture.state("1"), OrderState::Working);
     }
-    desk.looks("1", view("a", 5, 11, Standing::Filled));
+    fixture.poll("1", report("a", 5, 11, BrokerStatus::Filled));
     let (mut shares, mut cost) = (Decimal::ZERO, Decimal::ZERO);
     let mut ids = BTreeSet::new();
-    for news in &desk.told {
-        assert!(ids.insert(&news.id), "{news:?}");
-        let (NewsKind::Filled(traded) | NewsKind::Corrected(traded)) = &news.what else {
-            panic!("{news:?}");
+    for notification in &fixture.notified {
+        assert!(ids.insert(&notification.id), "{notification:?}");
+        let (NotificationKind::Filled(traded) | NotificationKind::Corrected(traded)) =
+            &notification.kind
+        else {
+            panic!("{notification:?}");
         };
         (shares, cost) = (shares + traded.quantity, cost + traded.cost);
         assert_eq!(shares, traded.filled);
     }
-    assert_eq!((shares, cost), (number(5), number(55)));
+    assert_eq!((shares, cost), (dec(5), dec(55)));
 }
 
 /// The views of both exits, as they stand under their entry.
-fn exits(profit: (i64, Standing), loss: (i64, Standing)) -> View {
-    View {
+fn bracket_report(profit: (i64, BrokerStatus), loss: (i64, BrokerStatus)) -> OrderReport {
+    OrderReport {
         legs: vec![
-            view("p", profit.0, 12, profit.1),
-            view("l", loss.0, 8, loss.1),
+            report("p", profit.0, 12, profit.1),
+            report("l", loss.0, 8, loss.1),
         ],
-        ..view("a", 5, 10, Standing::Filled)
+        ..report("a", 5, 10, BrokerStatus::Filled)
     }
 }
 
 #[test]
-fn a_position_that_has_lost_its_stop_is_told_once() {
-    let open = (0, Standing::Open);
-    let warn = |desk: &Desk| matches!(desk.book.next(desk.now), Next::Do(_, Step::Warn(_)));
+fn lost_stop_is_notified_once() {
+    let open = (0, BrokerStatus::Open);
+    let warn = |fixture: &Fixture| {
+        matches!(
+            fixture.book.next_action(fixture.now),
+            NextAction::Run(_, OrderAction::CheckUnprotected(_))
+        )
+    };
     let bought = || {
-        let mut desk = Desk::new(Some(EXITS));
-        desk.happens("1", Event::Seen(exits(open, open)));
-        assert!(!warn(&desk));
-        desk
+        let mut fixture = Fixture::new(Some(EXITS));
+        fixture.apply("1", OrderEvent::Reported(bracket_report(open, open)));
+        assert!(!warn(&fixture));
+        fixture
     };
     // The profit is taken, and the broker ends the stop: whichever is seen first.
-    let mut desk = bought();
-    desk.looks("1.loss", view("l", 0, 8, Standing::Canceled));
-    assert!(!warn(&desk));
-    desk.looks("1.profit", view("p", 5, 12, Standing::Filled));
-    assert!(!warn(&desk));
+    let mut fixture = bought();
+    fixture.poll("1.loss", report("l", 0, 8, BrokerStatus::Canceled));
+    assert!(!warn(&fixture));
+    fixture.poll("1.profit", report("p", 5, 12, BrokerStatus::Filled));
+    assert!(!warn(&fixture));
 
     // Only the stop is gone.
-    let mut desk = bought();
-    desk.looks("1.loss", view("l", 0, 8, Standing::Canceled));
-    desk.looks("1.profit", view("p", 2, 12, Standing::Open));
-    let Next::Do(id, Step::Warn(held)) = desk.book.next(desk.now) else {
-        panic!("{:?}", desk.book);
+    let mut fixture = bought();
+    fixture.poll("1.loss", report("l", 0, 8, BrokerStatus::Canceled));
+    fixture.poll("1.profit", report("p", 2, 12, BrokerStatus::Open));
+    let NextAction::Run(id, OrderAction::CheckUnprotected(held)) =
+        fixture.book.next_action(fixture.now)
+    else {
+        panic!("{:?}", fixture.book);
     };
-    assert_eq!((id.as_str(), held), ("1.loss", number(3)));
-    desk.happens(&id, Event::Unprotected(held));
-    assert!(!warn(&desk));
-    assert_eq!(desk.told.last().unwrap().what, NewsKind::Unprotected(held));
+    assert_eq!((id.as_str(), held), ("1.loss", dec(3)));
+    fixture.apply(&id, OrderEvent::Unprotected(held));
+    assert!(!warn(&fixture));
+    assert_eq!(
+        fixture.notified.last().unwrap().kind,
+        NotificationKind::Unprotected(held)
+    );
 
     // Both have ended in the evening.
-    let mut desk = bought();
-    let over = (0, Standing::Expired);
-    desk.happens("1", Event::Seen(exits(over, over)));
-    assert!(warn(&desk));
+    let mut fixture = bought();
+    let over = (0, BrokerStatus::Expired);
+    fixture.apply("1", OrderEvent::Reported(bracket_report(over, over)));
+    assert!(warn(&fixture));
 
     // Whoever takes back the one exit loses the other, and may not know it.
-    let mut desk = bought();
-    desk.happens("1.profit", Event::CancelWanted);
-    desk.looks("1.profit", view("p", 0, 12, Standing::Canceled));
-    desk.looks("1.loss", view("l", 0, 8, Standing::Canceled));
-    assert!(warn(&desk));
-    desk.now += NEW + 1;
-    assert!(!warn(&desk), "it is no news any more");
+    let mut fixture = bought();
+    fixture.apply("1.profit", OrderEvent::CancelRequested);
+    fixture.poll("1.profit", report("p", 0, 12, BrokerStatus::Canceled));
+    fixture.poll("1.loss", report("l", 0, 8, BrokerStatus::Canceled));
+    assert!(warn(&fixture));
+    fixture.now += RECENT_WINDOW_MS + 1;
+    assert!(!warn(&fixture), "it is no news any more");
 
     // Its owner wanted that.
-    let mut desk = bought();
-    desk.happens("1.loss", Event::CancelWanted);
-    desk.looks("1.loss", view("l", 0, 8, Standing::Canceled));
-    desk.looks("1.profit", view("p", 0, 12, Standing::Canceled));
-    assert!(!warn(&desk));
+    let mut fixture = bought();
+    fixture.apply("1.loss", OrderEvent::CancelRequested);
+    fixture.poll("1.loss", report("l", 0, 8, BrokerStatus::Canceled));
+    fixture.poll("1.profit", report("p", 0, 12, BrokerStatus::Canceled));
+    assert!(!warn(&fixture));
 }
 
 #[test]
-fn a_replaced_order_has_exits_of_its_own() {
-    let mut desk = Desk::new(Some(EXITS));
-    let open = (0, Standing::Open);
-    let waiting = |standing| View {
-        legs: exits(open, open).legs,
-        ..view("a", 0, 10, standing)
+fn replacement_order_gets_new_exits() {
+    let mut fixture = Fixture::new(Some(EXITS));
+    let open = (0, BrokerStatus::Open);
+    let waiting = |status| OrderReport {
+        legs: bracket_report(open, open).legs,
+        ..report("a", 0, 10, status)
     };
-    desk.looks("1", waiting(Standing::Open));
-    let terms = desk.terms(Kind::Market, 3);
-    assert!(desk.book.order("1").unwrap().is_fixed(&terms).is_none());
-    desk.happens("1", Event::ReplaceWanted(terms));
-    assert_eq!(desk.book.next(desk.now), Next::Do("1".into(), Step::Cancel));
-    // The program has died in between, and has to look at all three.
-    desk.book.loaded(desk.now);
-    assert!(desk.book.is_settling());
-    desk.looks("1", waiting(Standing::Canceled));
-    assert_eq!(acts(&mut desk), Step::Send);
-    let order = desk.book.order("1").unwrap();
-    assert_eq!(order.name().as_str(), "1/2");
-    assert_eq!(order.quantity(), number(3));
-    assert_eq!(desk.book.orders().count(), 1);
-    desk.happens("1", Event::Sending);
-    let other = View {
-        id: "b".into(),
-        filled: number(3),
-        cost: number(30),
-        ..exits(open, open)
-    };
-    desk.looks("1", other);
-    assert_eq!(desk.state("1"), State::Filled);
-    assert_eq!(desk.state("1.loss"), State::Working);
+    fixture.poll("1", waiting(BrokerStatus::Open));
+    let replace_request = fixture.replace_request(OrderType::Market, 3);
     assert!(
-        desk.told.iter().all(|news| news.id == "1:3"),
+        fixture
+            .book
+            .order("1")
+            .unwrap()
+            .replace_blocker(&replace_request)
+            .is_none()
+    );
+    fixture.apply("1", OrderEvent::ReplaceRequested(replace_request));
+    assert_eq!(
+        fixture.book.next_action(fixture.now),
+        NextAction::Run("1".into(), OrderAction::Cancel)
+    );
+    // The program has died in between, and has to look at all three.
+    fixture.book.finish_replay(fixture.now);
+    assert!(fixture.book.is_reconciling());
+    fixture.poll("1", waiting(BrokerStatus::Canceled));
+    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Send);
+    let order = fixture.book.order("1").unwrap();
+    assert_eq!(order.client_id().as_str(), "1/2");
+    assert_eq!(order.quantity(), dec(3));
+    assert_eq!(fixture.book.orders().count(), 1);
+    fixture.apply("1", OrderEvent::Sending);
+    let other = OrderReport {
+        id: "b".into(),
+        filled: dec(3),
+        cost: dec(30),
+        ..bracket_report(open, open)
+    };
+    fixture.poll("1", other);
+    assert_eq!(fixture.state("1"), OrderState::Filled);
+    assert_eq!(fixture.state("1.loss"), OrderState::Working);
+    assert!(
+        fixture
+            .notified
+            .iter()
+            .all(|notification| notification.id == "1:3"),
         "{:?}",
-        desk.told
+        fixture.notified
     );
 }
 
 /// Somebody has changed it in the broker's own app.
 #[test]
-fn an_order_that_was_replaced_at_the_broker_is_what_it_has_become() {
-    let mut desk = Desk::new(None);
-    desk.looks("1", view("a", 2, 10, Standing::Open));
-    let replaced = Replaced {
-        filled: number(2),
-        cost: number(20),
-        quantity: number(4),
+fn order_replaced_at_broker_adopts_new_terms() {
+    let mut fixture = Fixture::new(None);
+    fixture.poll("1", report("a", 2, 10, BrokerStatus::Open));
+    let replaced = ReplaceChain {
+        filled: dec(2),
+        cost: dec(20),
+        quantity: dec(4),
         limit: None,
         stop: None,
     };
-    let replaced = View {
-        replaced: Some(replaced.into()),
-        ..view("b", 2, 10, Standing::Open)
+    let replaced = OrderReport {
+        replace_chain: Some(replaced.into()),
+        ..report("b", 2, 10, BrokerStatus::Open)
     };
-    desk.looks("1", replaced.clone());
-    assert_eq!(desk.book.order("1").unwrap().wish.quantity, number(4));
+    fixture.poll("1", replaced.clone());
+    assert_eq!(fixture.book.order("1").unwrap().request.quantity, dec(4));
     // The list has its own share only.
-    let listed = |filled| listed("new", Some("a"), view("b", filled, 10, Standing::Filled));
-    assert_eq!(desk.book.reviewed(&[listed(0)], desk.now), []);
-    let new = desk.book.reviewed(&[listed(2)], desk.now);
-    let [(_, Event::Seen(view))] = &new[..] else {
+    let listed = |filled| {
+        listed(
+            "new",
+            Some("a"),
+            report("b", filled, 10, BrokerStatus::Filled),
+        )
+    };
+    assert_eq!(
+        fixture
+            .book
+            .reconcile_closed_orders(&[listed(0)], fixture.now),
+        []
+    );
+    let new = fixture
+        .book
+        .reconcile_closed_orders(&[listed(2)], fixture.now);
+    let [(_, OrderEvent::Reported(report))] = &new[..] else {
         panic!("{new:?}");
     };
-    assert_eq!((view.filled, view.cost), (number(4), number(40)));
+    assert_eq!((report.filled, report.cost), (dec(4), dec(40)));
 
     // A former release has not noted what belongs to which.
-    let old = View {
-        replaced: None,
-        after: None,
+    let old = OrderReport {
+        replace_chain: None,
+        predecessor: None,
         ..replaced
     };
-    let mut desk = Desk::new(None);
-    desk.looks("1", old);
-    assert_eq!(desk.book.reviewed(&[listed(0)], desk.now), []);
-    desk.now += LATE;
-    assert_eq!(desk.book.reviewed(&[listed(0)], desk.now), []);
+    let mut fixture = Fixture::new(None);
+    fixture.poll("1", old);
+    assert_eq!(
+        fixture
+            .book
+            .reconcile_closed_orders(&[listed(0)], fixture.now),
+        []
+    );
+    fixture.now += MAX_IN_FLIGHT_MS;
+    assert_eq!(
+        fixture
+            .book
+            .reconcile_closed_orders(&[listed(0)], fixture.now),
+        []
+    );
 }
 
 #[test]
-fn what_others_have_ordered_is_told_apart() {
-    let mut desk = Desk::new(None);
-    let listed = |id, name, replaces| listed(name, replaces, view(id, 0, 0, Standing::Open));
+fn external_orders_are_distinguished_from_own() {
+    let mut fixture = Fixture::new(None);
+    let listed = |id, name, replaces| listed(name, replaces, report(id, 0, 0, BrokerStatus::Open));
     let all = vec![listed("a", "1", None), listed("x", "other", None)];
-    let strange = |desk: &Desk, all: &[Listed]| {
-        let strange = desk.book.strange(all.to_vec());
-        strange
+    let external = |fixture: &Fixture, all: &[ListedOrder]| {
+        let external = fixture.book.filter_external(all.to_vec());
+        external
             .into_iter()
-            .map(|listed| listed.view.id)
+            .map(|listed| listed.report.id)
             .collect::<Vec<_>>()
     };
     // Its answer is still under way.
-    assert_eq!(strange(&desk, &all), ["x"]);
-    desk.looks("1", view("a", 0, 0, Standing::Open));
-    assert_eq!(strange(&desk, &all), ["x"]);
-    assert_eq!(strange(&desk, &[listed("b", "new", Some("a"))]), [""; 0]);
+    assert_eq!(external(&fixture, &all), ["x"]);
+    fixture.poll("1", report("a", 0, 0, BrokerStatus::Open));
+    assert_eq!(external(&fixture, &all), ["x"]);
+    assert_eq!(
+        external(&fixture, &[listed("b", "new", Some("a"))]),
+        [""; 0]
+    );
 }
 
 #[test]
-fn what_ended_long_ago_leaves_with_its_exits_once_all_is_told() {
-    let mut desk = Desk::new(Some(EXITS));
-    let (open, filled) = ((0, Standing::Open), (5, Standing::Filled));
-    desk.looks("1", exits(filled, open));
-    let later = desk.now + 1_000;
-    assert_eq!(desk.book.ended_before(later).len(), 0);
-    desk.looks("1.loss", view("l", 0, 8, Standing::Canceled));
-    assert_eq!(desk.book.ended_before(desk.now - 1).len(), 0);
-    let old = desk.book.ended_before(later);
+fn finished_order_is_archived_with_its_exits() {
+    let mut fixture = Fixture::new(Some(EXITS));
+    let (open, filled) = ((0, BrokerStatus::Open), (5, BrokerStatus::Filled));
+    fixture.poll("1", bracket_report(filled, open));
+    let later = fixture.now + 1_000;
+    assert_eq!(fixture.book.archivable_before(later).len(), 0);
+    fixture.poll("1.loss", report("l", 0, 8, BrokerStatus::Canceled));
+    assert_eq!(fixture.book.archivable_before(fixture.now - 1).len(), 0);
+    let old = fixture.book.archivable_before(later);
     assert_eq!(old.len(), 3);
-    desk.book.forget(&old);
-    assert_eq!(desk.book.next(later), Next::Nothing);
-    assert_eq!(desk.book.orders().count(), 0);
+    fixture.book.forget(&old);
+    assert_eq!(fixture.book.next_action(later), NextAction::Idle);
+    assert_eq!(fixture.book.orders().count(), 0);
 }
 
 mod broker_quirks;

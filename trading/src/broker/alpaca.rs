@@ -21,20 +21,21 @@ use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::Message;
 
 use self::parse::{
-    is_meant, listed, live, position, replaced, restriction, traded, understood, view,
+    active_legs, matches_order, parse_listed_order, parse_position, parse_report, parse_response,
+    parse_restriction, replace_chain, sum_fills_after,
 };
 use super::{
-    Broker, Changed, Credentials, Failure, Funds, PLAY, Position, decimal, perhaps,
-    rate_limit::Limit,
+    AccountSnapshot, Broker, BrokerError, Credentials, Position, SIMULATED_HEADER, UpdateCallback,
+    decimal_or_zero, parse_decimal, rate_limit::RequestLimiter,
 };
 use crate::{
-    client::Client,
+    client::HttpClient,
     fees::Charge,
     fill::FillPage,
-    hours::Hours,
-    logins::Login,
-    order::{Fills, Listed, Order, Touched, View},
-    order_types::{Exits, Kind, Trail},
+    hours::MarketHours,
+    logins::BrokerLogin,
+    order::{FillTotals, ListedOrder, Order, OrderReport, StreamUpdate},
+    order_types::{BracketExits, OrderType, TrailOffset},
     timestamp,
 };
 
@@ -46,49 +47,54 @@ mod parse;
 mod transfers;
 
 /// A stream that is silent for longer is dead: it answers pings.
-const SILENCE: Duration = Duration::from_secs(30);
+const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Of orders that have ended, the newer ones are looked at again.
-const DAY: Duration = Duration::from_secs(24 * 3_600);
+const CLOSED_ORDERS_WINDOW: Duration = Duration::from_secs(24 * 3_600);
 
 /// How requests are authenticated.
 pub(crate) enum Auth {
     Key(Credentials),
-    OAuth(Arc<Login>),
+    OAuth(Arc<BrokerLogin>),
 }
 
 pub(crate) struct Alpaca {
-    client: Client,
+    client: HttpClient,
     url: String,
     auth: Auth,
-    limit: Limit,
+    rate_limiter: RequestLimiter,
     /// Whether it is an exchange with play money.
-    is_play: AtomicBool,
+    is_simulated: AtomicBool,
 }
 
 impl Alpaca {
     /// `url` is where its API begins, `rate` how many requests it takes in a minute.
-    pub(crate) fn new(client: Client, url: &str, auth: Auth, rate: NonZeroU32) -> Self {
+    pub(crate) fn new(client: HttpClient, url: &str, auth: Auth, rate: NonZeroU32) -> Self {
         Self {
             client,
             url: url.trim_end_matches('/').to_owned(),
             auth,
-            limit: Limit::new(rate, Duration::from_secs(60)),
-            is_play: AtomicBool::new(false),
+            rate_limiter: RequestLimiter::new(rate, Duration::from_secs(60)),
+            is_simulated: AtomicBool::new(false),
         }
     }
 
-    async fn ask(&self, method: Method, path: &str, body: Option<Value>) -> Result<Value, Failure> {
-        self.ask_at(&self.url, method, path, body).await
+    async fn request(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<Value>,
+    ) -> Result<Value, BrokerError> {
+        self.request_at(&self.url, method, path, body).await
     }
 
-    async fn ask_at(
+    async fn request_at(
         &self,
         url: &str,
         method: Method,
         path: &str,
         body: Option<Value>,
-    ) -> Result<Value, Failure> {
+    ) -> Result<Value, BrokerError> {
         let full = format!("{url}{path}");
         let bearer;
         let login = match &self.auth {
@@ -103,94 +109,108 @@ impl Alpaca {
                 vec![("Authorization", &*bearer)]
             }
         };
-        let answer = self
+        let response = self
             .client
             .send(method, &full, &login, body.as_ref())
             .await?;
-        self.is_play
-            .store(answer.headers.contains_key(PLAY), Relaxed);
-        let answer = understood(&answer);
-        match (&answer, &self.auth) {
+        self.is_simulated
+            .store(response.headers.contains_key(SIMULATED_HEADER), Relaxed);
+        let response = parse_response(&response);
+        match (&response, &self.auth) {
             // Market data has a limit and a scope of its own.
             _ if url != self.url => {}
-            (Err(Failure::Busy(pause)), _) => self.limit.pause(*pause),
-            (Err(Failure::Login(why)), Auth::OAuth(login)) => return Err(login.is_over(why)),
+            (Err(BrokerError::RateLimited(delay)), _) => self.rate_limiter.pause(*delay),
+            (Err(BrokerError::Unauthorized(reason)), Auth::OAuth(login)) => {
+                return Err(login.mark_revoked(reason));
+            }
             (Ok(_), Auth::OAuth(login)) => login.mark_valid(),
             _ => {}
         }
-        answer
+        response
     }
 
-    async fn order(&self, id: &str) -> Result<Value, Failure> {
+    async fn get_order(&self, id: &str) -> Result<Value, BrokerError> {
         let path = format!("/v2/orders/{id}?nested=true");
-        self.ask(Method::GET, &path, None).await
+        self.request(Method::GET, &path, None).await
     }
 
     /// What was filled of an order since it was seen, if its trades tell that. Its average price says little of a part.
-    async fn part(&self, view: &View, seen: &View) -> Option<Fills> {
-        let is_later = !seen.filled.is_zero() && view.filled > seen.filled;
-        if !is_later || view.replaced.is_some() {
+    async fn fills_since(
+        &self,
+        report: &OrderReport,
+        last_report: &OrderReport,
+    ) -> Option<FillTotals> {
+        let is_later = !last_report.filled.is_zero() && report.filled > last_report.filled;
+        if !is_later || report.replace_chain.is_some() {
             return None;
         }
         self.ready().await;
         let path = "/v2/account/activities/FILL?direction=desc&page_size=100";
-        let trades = self.ask(Method::GET, path, None).await.ok()?;
-        Some(traded(&trades, &view.id, seen.filled))
+        let trades = self.request(Method::GET, path, None).await.ok()?;
+        Some(sum_fills_after(&trades, &report.id, last_report.filled))
     }
 
     /// An order together with those that it has replaced and that have replaced it, and its exits.
-    async fn whole(&self, found: Value, seen: Option<&View>) -> Result<View, Failure> {
-        let (found, mut whole) = self.follow(found, seen).await?;
-        let known = seen.map(|seen| &seen.legs[..]).unwrap_or_default();
-        for leg in live(&found) {
-            let seen = known.iter().find(|known| leg["id"] == json!(known.id));
-            whole.legs.push(self.follow(leg.clone(), seen).await?.1);
+    async fn report_with_legs(
+        &self,
+        found: Value,
+        last_report: Option<&OrderReport>,
+    ) -> Result<OrderReport, BrokerError> {
+        let (found, mut full_report) = self.follow_replacements(found, last_report).await?;
+        let known = last_report
+            .map(|last_report| &last_report.legs[..])
+            .unwrap_or_default();
+        for leg in active_legs(&found) {
+            let last_report = known.iter().find(|known| leg["id"] == json!(known.id));
+            full_report
+                .legs
+                .push(self.follow_replacements(leg.clone(), last_report).await?.1);
         }
-        Ok(whole)
+        Ok(full_report)
     }
 
     /// The last in a row of orders that have replaced each other, with what all have filled.
-    async fn follow(
+    async fn follow_replacements(
         &self,
         mut found: Value,
-        seen: Option<&View>,
-    ) -> Result<(Value, View), Failure> {
-        let mut view = view(&found)?;
-        let known = seen.filter(|seen| seen.id == view.id);
-        let known = known.and_then(|seen| seen.replaced.as_ref());
+        last_report: Option<&OrderReport>,
+    ) -> Result<(Value, OrderReport), BrokerError> {
+        let mut report = parse_report(&found)?;
+        let known = last_report.filter(|last_report| last_report.id == report.id);
+        let known = known.and_then(|last_report| last_report.replace_chain.as_ref());
         let mut earlier = match known {
-            Some(known) => Fills {
+            Some(known) => FillTotals {
                 quantity: known.filled,
                 cost: known.cost,
             },
-            None => self.before(&found).await?,
+            None => self.predecessor_fills(&found).await?,
         };
         // Until then, the old one may still be filled.
         while found["status"] == "replaced"
             && let Some(next) = found["replaced_by"].as_str()
         {
-            earlier = earlier + view.fills();
+            earlier = earlier + report.fills();
             self.ready().await;
-            found = self.order(next).await?;
-            view = self::view(&found)?;
+            found = self.get_order(next).await?;
+            report = self::parse_report(&found)?;
         }
         if found["replaces"].is_string() {
-            view.replaced = Some(replaced(&found, earlier).into());
-            let Fills { quantity, cost } = earlier + view.fills();
-            (view.filled, view.cost) = (quantity, cost);
+            report.replace_chain = Some(replace_chain(&found, earlier).into());
+            let FillTotals { quantity, cost } = earlier + report.fills();
+            (report.filled, report.cost) = (quantity, cost);
         }
-        Ok((found, view))
+        Ok((found, report))
     }
 
     /// What the orders have filled that this one has replaced.
-    async fn before(&self, found: &Value) -> Result<Fills, Failure> {
-        let mut fills = Fills::default();
-        let mut before = found["replaces"].as_str().map(str::to_owned);
-        while let Some(id) = before {
+    async fn predecessor_fills(&self, found: &Value) -> Result<FillTotals, BrokerError> {
+        let mut fills = FillTotals::default();
+        let mut previous_id = found["replaces"].as_str().map(str::to_owned);
+        while let Some(id) = previous_id {
             self.ready().await;
-            let found = self.order(&id).await?;
-            fills = fills + view(&found)?.fills();
-            before = found["replaces"].as_str().map(str::to_owned);
+            let found = self.get_order(&id).await?;
+            fills = fills + parse_report(&found)?.fills();
+            previous_id = found["replaces"].as_str().map(str::to_owned);
         }
         Ok(fills)
     }
@@ -199,189 +219,211 @@ impl Alpaca {
 #[async_trait]
 impl Broker for Alpaca {
     async fn ready(&self) {
-        self.limit.ready().await;
+        self.rate_limiter.ready().await;
     }
 
-    fn shut_out(&self) -> Option<Duration> {
-        self.limit.shut_out()
+    fn rate_limited_for(&self) -> Option<Duration> {
+        self.rate_limiter.paused_for()
     }
 
     /// Its documents: «if the existing open order is filled before the replacing order reaches the execution venue, the
     /// replacing order is rejected». An order that is filled in part is replaced by one for all of it, as people report:
     /// so only those of which nothing is filled are changed.
-    async fn change(&self, order: &Order, kind: Kind) -> Result<(), Failure> {
-        let Some(seen) = &order.seen else {
-            return Err(Failure::Rejected("the order is not known yet".into()));
+    async fn modify_order(&self, order: &Order, kind: OrderType) -> Result<(), BrokerError> {
+        let Some(last_report) = &order.last_report else {
+            return Err(BrokerError::Rejected("the order is not known yet".into()));
         };
-        let mut wanted = json!({});
+        let mut body = json!({});
         for (name, value) in [("limit_price", kind.limit()), ("stop_price", kind.stop())] {
             if let Some(value) = value {
-                wanted[name] = json!(value);
+                body[name] = json!(value);
             }
         }
-        let path = format!("/v2/orders/{}", seen.id);
-        let next = self.ask(Method::PATCH, &path, Some(wanted)).await?;
+        let path = format!("/v2/orders/{}", last_report.id);
+        let next = self.request(Method::PATCH, &path, Some(body)).await?;
         match next["id"].as_str() {
-            Some(id) if id != seen.id => Ok(()),
-            _ => Err(Failure::Rejected("the broker has not replaced it".into())),
+            Some(id) if id != last_report.id => Ok(()),
+            _ => Err(BrokerError::Rejected(
+                "the broker has not replaced it".into(),
+            )),
         }
     }
 
-    async fn send(&self, order: &Order) -> Result<View, Failure> {
-        let wish = &order.wish;
-        let mut wanted = json!({
-            "client_order_id": order.name(),
-            "symbol": wish.symbol,
+    async fn send_order(&self, order: &Order) -> Result<OrderReport, BrokerError> {
+        let request = &order.request;
+        let mut body = json!({
+            "client_order_id": order.client_id(),
+            "symbol": request.symbol,
             "qty": order.quantity(),
-            "side": wish.side.name(),
-            "type": wish.kind.name(),
-            "limit_price": wish.kind.limit(),
-            "stop_price": wish.kind.stop(),
-            "time_in_force": wish.holds.name(),
+            "side": request.side.name(),
+            "type": request.kind.name(),
+            "limit_price": request.kind.limit(),
+            "stop_price": request.kind.stop(),
+            "time_in_force": request.time_in_force.name(),
         });
-        if let Some(Exits { profit, loss }) = wish.exits {
-            wanted["order_class"] = json!("bracket");
-            wanted["take_profit"] = json!({ "limit_price": profit.limit() });
-            wanted["stop_loss"] = json!({"stop_price": loss.stop(), "limit_price": loss.limit()});
+        if let Some(BracketExits {
+            take_profit,
+            stop_loss,
+        }) = request.exits
+        {
+            body["order_class"] = json!("bracket");
+            body["take_profit"] = json!({ "limit_price": take_profit.limit() });
+            body["stop_loss"] =
+                json!({"stop_price": stop_loss.stop(), "limit_price": stop_loss.limit()});
         }
-        match wish.kind.trail() {
-            Some(Trail::Amount(amount)) => wanted["trail_price"] = json!(amount),
-            Some(Trail::Percent(percent)) => wanted["trail_percent"] = json!(percent),
+        match request.kind.trail() {
+            Some(TrailOffset::Amount(amount)) => body["trail_price"] = json!(amount),
+            Some(TrailOffset::Percent(percent)) => body["trail_percent"] = json!(percent),
             None => {}
         }
-        if let Some(loss) = wish.or_stop {
-            wanted["order_class"] = json!("oco");
-            wanted["take_profit"] = json!({ "limit_price": wish.kind.limit() });
-            wanted["stop_loss"] = json!({"stop_price": loss.stop(), "limit_price": loss.limit()});
+        if let Some(loss) = request.oco_stop {
+            body["order_class"] = json!("oco");
+            body["take_profit"] = json!({ "limit_price": request.kind.limit() });
+            body["stop_loss"] = json!({"stop_price": loss.stop(), "limit_price": loss.limit()});
         }
-        let taken = self.ask(Method::POST, "/v2/orders", Some(wanted)).await?;
-        self.whole(taken, None).await
+        let accepted = self.request(Method::POST, "/v2/orders", Some(body)).await?;
+        self.report_with_legs(accepted, None).await
     }
 
-    async fn look(&self, order: &Order, _: &HashSet<String>) -> Result<Option<View>, Failure> {
-        if let Some(seen) = &order.seen {
-            return match self.order(&seen.id).await? {
+    async fn poll_order(
+        &self,
+        order: &Order,
+        _: &HashSet<String>,
+    ) -> Result<Option<OrderReport>, BrokerError> {
+        if let Some(last_report) = &order.last_report {
+            return match self.get_order(&last_report.id).await? {
                 Value::Null => Ok(None),
                 found => {
-                    let view = self.whole(found, Some(seen)).await?;
-                    let part = self.part(&view, seen).await;
-                    Ok(Some(View { part, ..view }))
+                    let report = self.report_with_legs(found, Some(last_report)).await?;
+                    let part = self.fills_since(&report, last_report).await;
+                    Ok(Some(OrderReport {
+                        new_fills: part,
+                        ..report
+                    }))
                 }
             };
         }
         let query = form_urlencoded::Serializer::new(String::new())
-            .append_pair("client_order_id", &order.name())
+            .append_pair("client_order_id", &order.client_id())
             .finish();
         let path = format!("/v2/orders:by_client_order_id?{query}");
-        let mut found = self.ask(Method::GET, &path, None).await?;
+        let mut found = self.request(Method::GET, &path, None).await?;
         if found.is_null() {
             return Ok(None);
         }
-        if !is_meant(&found, order) {
-            return Err(Failure::Taken);
+        if !matches_order(&found, order) {
+            return Err(BrokerError::DuplicateClientId);
         }
         if order.has_exits()
             && let Some(id) = found["id"].as_str()
         {
             // The exits are shown only to whoever asks by the broker's name.
             self.ready().await;
-            found = self.order(id).await?;
+            found = self.get_order(id).await?;
         }
-        self.whole(found, None).await.map(Some)
+        self.report_with_legs(found, None).await.map(Some)
     }
 
-    async fn cancel(&self, id: &str) -> Result<(), Failure> {
+    async fn cancel_order(&self, id: &str) -> Result<(), BrokerError> {
         let path = format!("/v2/orders/{id}");
-        self.ask(Method::DELETE, &path, None).await.map(drop)
+        self.request(Method::DELETE, &path, None).await.map(drop)
     }
 
-    async fn positions(&self) -> Result<Vec<Position>, Failure> {
+    async fn positions(&self) -> Result<Vec<Position>, BrokerError> {
         self.ready().await;
-        let positions = self.ask(Method::GET, "/v2/positions", None).await?;
-        let missing = || Failure::Unclear("the answer is no list of positions".into());
+        let positions = self.request(Method::GET, "/v2/positions", None).await?;
+        let missing = || BrokerError::Indeterminate("the answer is no list of positions".into());
         let positions = positions.as_array().ok_or_else(missing)?;
-        Ok(positions.iter().map(position).collect())
+        Ok(positions.iter().map(parse_position).collect())
     }
 
-    async fn funds(&self) -> Result<Funds, Failure> {
+    async fn account_snapshot(&self) -> Result<AccountSnapshot, BrokerError> {
         self.ready().await;
-        let account = self.ask(Method::GET, "/v2/account", None).await?;
+        let account = self.request(Method::GET, "/v2/account", None).await?;
         let positions = self.positions().await?;
         let number = account["account_number"].as_str();
-        let missing = || Failure::Unclear("the answer is no account: is `url` right?".into());
+        let missing =
+            || BrokerError::Indeterminate("the answer is no account: is `url` right?".into());
         let number = number.ok_or_else(missing)?;
-        let total = decimal(&account["equity"]);
-        let equities = perhaps(&account["equity"]).zip(perhaps(&account["last_equity"]));
-        let day_change = equities.map(|(now, before)| now - before);
-        Ok(Funds {
-            number: number.to_owned(),
+        let total_value = decimal_or_zero(&account["equity"]);
+        let equities =
+            parse_decimal(&account["equity"]).zip(parse_decimal(&account["last_equity"]));
+        let day_change = equities.map(|(now, previous_id)| now - previous_id);
+        Ok(AccountSnapshot {
+            account_number: number.to_owned(),
             // So the broker marks accounts on paper.
             is_live: !number.starts_with("PA"),
-            is_play: self.is_play.load(Relaxed),
-            cash: decimal(&account["cash"]),
-            power: perhaps(&account["buying_power"]),
-            total,
+            is_simulated: self.is_simulated.load(Relaxed),
+            cash: decimal_or_zero(&account["cash"]),
+            buying_power: parse_decimal(&account["buying_power"]),
+            total_value,
             day_change: day_change.unwrap_or_default(),
             lacks_day_change: day_change.is_none(),
             positions,
-            ..Funds::default()
+            ..AccountSnapshot::default()
         })
     }
 
-    async fn restriction(&self) -> Result<Option<String>, Failure> {
+    async fn restriction(&self) -> Result<Option<String>, BrokerError> {
         self.ready().await;
-        let account = self.ask(Method::GET, "/v2/account", None).await?;
-        Ok(restriction(&account))
+        let account = self.request(Method::GET, "/v2/account", None).await?;
+        Ok(parse_restriction(&account))
     }
 
-    async fn price(&self, symbol: &str) -> Result<Option<Decimal>, Failure> {
+    async fn last_price(&self, symbol: &str) -> Result<Option<Decimal>, BrokerError> {
         self.ready().await;
-        self.last_price(symbol).await
+        self.fetch_last_price(symbol).await
     }
 
-    async fn net_deposits_today(&self) -> Result<Decimal, Failure> {
+    async fn net_deposits_today(&self) -> Result<Decimal, BrokerError> {
         self.net_deposits(timestamp::now_ms()).await
     }
 
-    async fn hours(&self) -> Result<Option<Hours>, Failure> {
+    async fn market_hours(&self) -> Result<Option<MarketHours>, BrokerError> {
         self.ready().await;
-        self.market_hours().await
+        self.fetch_market_hours().await
     }
 
-    async fn fills(&self, since_ms: u64, page: Option<&str>) -> Result<FillPage, Failure> {
+    async fn fills(&self, since_ms: u64, page: Option<&str>) -> Result<FillPage, BrokerError> {
         self.fill_page(since_ms, page).await
     }
 
-    async fn charges(&self, since: u64) -> Result<Vec<Charge>, Failure> {
-        self.charged(since).await
+    async fn charges(&self, since: u64) -> Result<Vec<Charge>, BrokerError> {
+        self.fetch_charges(since).await
     }
 
     fn charges_by_day(&self) -> bool {
         true
     }
 
-    async fn ping(&self) -> Result<(), Failure> {
-        self.ask(Method::GET, "/v2/clock", None).await.map(drop)
+    async fn ping(&self) -> Result<(), BrokerError> {
+        self.request(Method::GET, "/v2/clock", None).await.map(drop)
     }
 
-    async fn list(&self, is_open: bool) -> Result<Vec<Listed>, Failure> {
+    async fn list_orders(&self, is_open: bool) -> Result<Vec<ListedOrder>, BrokerError> {
         self.ready().await;
         let path = match is_open {
             true => "/v2/orders?status=open&limit=500".to_owned(),
             false => {
-                let since = timestamp::written(OffsetDateTime::now_utc() - DAY);
+                let since =
+                    timestamp::format_rfc3339(OffsetDateTime::now_utc() - CLOSED_ORDERS_WINDOW);
                 format!("/v2/orders?status=closed&limit=500&after={since}")
             }
         };
-        let found = self.ask(Method::GET, &path, None).await?;
-        found.as_array().into_iter().flatten().map(listed).collect()
+        let found = self.request(Method::GET, &path, None).await?;
+        found
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(parse_listed_order)
+            .collect()
     }
 
-    async fn listen(&self, changed: &Changed<'_>) -> Result<(), Failure> {
+    async fn stream_updates(&self, on_update: &UpdateCallback<'_>) -> Result<(), BrokerError> {
         self.ready().await;
         let mut stream = self
             .client
-            .socket(&format!("{}/stream", self.url), None)
+            .connect_websocket(&format!("{}/stream", self.url), None)
             .await?;
         let login = match &self.auth {
             Auth::Key(Credentials { key, secret }) => {
@@ -392,34 +434,36 @@ impl Broker for Alpaca {
             }
         };
         let listen = json!({"action": "listen", "data": {"streams": ["trade_updates"]}});
-        for said in [login, listen] {
-            stream.send(Message::text(said.to_string())).await?;
+        for payload in [login, listen] {
+            stream.send(Message::text(payload.to_string())).await?;
         }
-        let mut was_asked = false;
+        let mut ping_sent = false;
         loop {
-            let message = match timeout(SILENCE, stream.next()).await {
+            let message = match timeout(STREAM_IDLE_TIMEOUT, stream.next()).await {
                 Ok(Some(message)) => message?,
-                Err(_) if !was_asked => {
-                    was_asked = true;
+                Err(_) if !ping_sent => {
+                    ping_sent = true;
                     stream.send(Message::Ping(Bytes::new())).await?;
                     continue;
                 }
                 Ok(None) | Err(_) => return Ok(()),
             };
-            was_asked = false;
-            let said: Value = serde_json::from_slice(&message.into_data()).unwrap_or_default();
-            match said["stream"].as_str() {
+            ping_sent = false;
+            let payload: Value = serde_json::from_slice(&message.into_data()).unwrap_or_default();
+            match payload["stream"].as_str() {
                 // What happened before is not told.
-                Some("listening") => changed(None),
-                Some("authorization") if said["data"]["status"] == "unauthorized" => {
-                    return Err(Failure::Login("the stream is not authorized".into()));
+                Some("listening") => on_update(None),
+                Some("authorization") if payload["data"]["status"] == "unauthorized" => {
+                    return Err(BrokerError::Unauthorized(
+                        "the stream is not authorized".into(),
+                    ));
                 }
                 Some("trade_updates") => {
-                    let order = &said["data"]["order"];
+                    let order = &payload["data"]["order"];
                     let text = |name: &str| order[name].as_str().unwrap_or_default();
-                    changed(Some(Touched {
-                        name: text("client_order_id"),
-                        id: text("id"),
+                    on_update(Some(StreamUpdate {
+                        client_id: text("client_order_id"),
+                        broker_id: text("id"),
                     }));
                 }
                 _ => {}

@@ -32,21 +32,24 @@ use tokio::{
 use tokio_tungstenite::tungstenite::Message;
 
 use self::{
-    api_client::Link,
-    lookup::{Lists, is_number},
-    orders::no_exit,
-    portfolio::{funds, position, today},
-    responses::{OrderAnswer, said},
+    api_client::IbkrClient,
+    lookup::{ListCache, is_order_id},
+    orders::missing_exit_report,
+    portfolio::{parse_daily_pnl, parse_ledger, parse_position},
+    responses::{OrderResponse, parse_order_response},
 };
-use super::{Broker, Changed, Failure, Funds, PLAY, Position, choose, id_text};
+use super::{
+    AccountSnapshot, Broker, BrokerError, Position, SIMULATED_HEADER, UpdateCallback, parse_id,
+    select_account,
+};
 use crate::{
-    client::Client,
+    client::HttpClient,
     fees::Charge,
     fill::FillPage,
-    hours::Hours,
-    limits::Limits,
-    order::{Listed, Order, Touched, View},
-    order_types::Kind,
+    hours::MarketHours,
+    limits::RiskLimits,
+    order::{ListedOrder, Order, OrderReport, StreamUpdate},
+    order_types::OrderType,
     timestamp::now_ms,
 };
 
@@ -63,68 +66,68 @@ mod reconcile;
 mod responses;
 mod tickets;
 
-pub(crate) use auth::Program;
+pub(crate) use auth::IbkrCredentials;
 
 /// A session ends unless somebody says now and then that it is wanted.
-const TICKLE: Duration = Duration::from_secs(50);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(50);
 /// Questions that one order may raise.
-const QUESTIONS: usize = 20;
+const MAX_CONFIRMATIONS: usize = 20;
 /// Positions that a page has, and pages that are read.
-const PAGES: (usize, usize) = (100, 100);
+const POSITIONS_PAGE_SIZE_AND_MAX_PAGES: (usize, usize) = (100, 100);
 
 pub(crate) struct Ibkr {
-    link: Link,
+    client: IbkrClient,
     /// The account that is meant, if the login has several.
-    pub(crate) chosen: Option<String>,
+    pub(crate) selected_account: Option<String>,
     /// What its owner allows answers some of the broker's questions.
-    pub(crate) limits: Limits,
+    pub(crate) limits: RiskLimits,
     /// The account's number, and whether it is on paper.
     account: OnceCell<(String, bool)>,
     /// The numbers of contracts, by their symbols.
     contracts: Mutex<HashMap<String, u64>>,
-    lists: Lists,
+    list_cache: ListCache,
     /// The currency that the account is kept in.
     currency: Mutex<Option<String>>,
     /// What was won today, as its stream says.
-    profit: Mutex<Option<Decimal>>,
+    daily_pnl: Mutex<Option<Decimal>>,
 }
 
 impl Ibkr {
     /// `url` is where its API begins, `rate` how many requests it takes in a minute.
     pub(crate) fn new(
-        client: Client,
+        client: HttpClient,
         url: &str,
-        program: Option<Program>,
+        credentials: Option<IbkrCredentials>,
         rate: NonZeroU32,
     ) -> Self {
         Self {
-            link: Link::new(client, url, program, rate),
-            chosen: None,
-            limits: Limits::default(),
+            client: IbkrClient::new(client, url, credentials, rate),
+            selected_account: None,
+            limits: RiskLimits::default(),
             account: OnceCell::new(),
             contracts: Mutex::default(),
-            lists: Lists::default(),
+            list_cache: ListCache::default(),
             currency: Mutex::default(),
-            profit: Mutex::default(),
+            daily_pnl: Mutex::default(),
         }
     }
 
-    async fn account(&self) -> Result<&(String, bool), Failure> {
+    async fn account(&self) -> Result<&(String, bool), BrokerError> {
         let account = self.account.get_or_try_init(async || {
-            let found = self.link.accounts().await?;
+            let found = self.client.accounts().await?;
             self.ready().await;
             let all = found["accounts"].as_array().into_iter().flatten();
             let all = all.filter_map(Value::as_str).map(str::to_owned);
             let all: Vec<String> = all.collect();
-            let number = choose(&all, self.chosen.as_deref())?;
-            Ok::<_, Failure>((number.to_owned(), found["isPaper"] == true))
+            let number = select_account(&all, self.selected_account.as_deref())?;
+            Ok::<_, BrokerError>((number.to_owned(), found["isPaper"] == true))
         });
         let account = account.await?;
-        self.link.select(&account.0).await?;
+        self.client.select_account(&account.0).await?;
         Ok(account)
     }
 
-    async fn contract(&self, symbol: &str) -> Result<u64, Failure> {
+    async fn contract_id(&self, symbol: &str) -> Result<u64, BrokerError> {
         let mut contracts = self.contracts.lock().await;
         if let Some(known) = contracts.get(symbol) {
             return Ok(*known);
@@ -134,22 +137,23 @@ impl Ibkr {
         let query = form_urlencoded::Serializer::new(String::new())
             .append_pair("symbols", &name)
             .finish();
-        let found = self.link.get(&format!("/trsrv/stocks?{query}")).await?;
+        let found = self.client.get(&format!("/trsrv/stocks?{query}")).await?;
         self.ready().await;
         if found[&name].is_null() {
-            let why = format!("the broker does not say what {symbol} is");
-            return Err(Failure::Unclear(why));
+            let reason = format!("the broker does not say what {symbol} is");
+            return Err(BrokerError::Indeterminate(reason));
         }
-        let number = tickets::contract(symbol, &found[&name]).map_err(Failure::Rejected)?;
+        let number =
+            tickets::find_us_contract(symbol, &found[&name]).map_err(BrokerError::Rejected)?;
         contracts.insert(symbol.to_owned(), number);
         Ok(number)
     }
 
     /// What an order is sent to, and what is sent.
-    async fn written(&self, order: &Order) -> Result<(String, Value), Failure> {
+    async fn order_path_and_body(&self, order: &Order) -> Result<(String, Value), BrokerError> {
         let account = &self.account().await?.0;
-        let contract = self.contract(&order.wish.symbol).await?;
-        let body = tickets::tickets(order, account, contract).map_err(Failure::Rejected)?;
+        let contract = self.contract_id(&order.request.symbol).await?;
+        let body = tickets::order_body(order, account, contract).map_err(BrokerError::Rejected)?;
         Ok((format!("/iserver/account/{account}/orders"), body))
     }
 
@@ -160,63 +164,76 @@ impl Ibkr {
         path: &str,
         body: &Value,
         order: &Order,
-        read: impl Fn(&Value) -> Result<OrderAnswer, Failure> + Send + Sync,
-    ) -> Result<(View, Vec<String>), Failure> {
-        let alone = self.link.alone().await;
-        let mut answer = alone.post(path, body).await.map_err(refused)?;
-        for _ in 0..QUESTIONS {
-            let question = match read(&answer)? {
-                OrderAnswer::Refused(why) => return Err(Failure::Rejected(why)),
-                OrderAnswer::Taken(view, refused) => return Ok((*view, refused)),
-                OrderAnswer::Asked(question) => question,
+        read: impl Fn(&Value) -> Result<OrderResponse, BrokerError> + Send + Sync,
+    ) -> Result<(OrderReport, Vec<String>), BrokerError> {
+        let exclusive = self.client.exclusive().await;
+        let mut response = exclusive
+            .post(path, body)
+            .await
+            .map_err(unsent_if_rejected_early)?;
+        for _ in 0..MAX_CONFIRMATIONS {
+            let prompt = match read(&response)? {
+                OrderResponse::Rejected(reason) => return Err(BrokerError::Rejected(reason)),
+                OrderResponse::Accepted(report, leg_errors) => return Ok((*report, leg_errors)),
+                OrderResponse::NeedsConfirmation(prompt) => prompt,
             };
             self.ready().await;
-            let path = format!("/iserver/reply/{}", question.id);
-            let is_yes = question.is_answered_with_yes(&self.limits, order.only_closes());
-            let reply = alone.post(&path, &json!({ "confirmed": is_yes })).await;
-            if !is_yes {
+            let path = format!("/iserver/reply/{}", prompt.id);
+            let is_confirmed = prompt.should_confirm(&self.limits, order.only_closes());
+            let reply = exclusive
+                .post(&path, &json!({ "confirmed": is_confirmed }))
+                .await;
+            if !is_confirmed {
                 // Without a yes, it is not taken.
-                return Err(Failure::Rejected(question.text));
+                return Err(BrokerError::Rejected(prompt.text));
             }
-            answer = match reply {
+            response = match reply {
                 // Something has made the question void: this one can be sent again.
-                Err(Failure::Rejected(why)) => return Err(Failure::Unclear(why)),
+                Err(BrokerError::Rejected(reason)) => {
+                    return Err(BrokerError::Indeterminate(reason));
+                }
                 reply => reply?,
             };
         }
-        Err(Failure::Unclear("the broker asks on and on".into()))
+        Err(BrokerError::Indeterminate(
+            "the broker asks on and on".into(),
+        ))
     }
 
     /// All that the account holds.
-    async fn held(&self, account: &str) -> Result<Vec<Value>, Failure> {
+    async fn fetch_positions(&self, account: &str) -> Result<Vec<Value>, BrokerError> {
         let rows = |found: Value| match found {
             Value::Array(rows) => Ok(rows),
-            _ => Err(Failure::Unclear(
+            _ => Err(BrokerError::Indeterminate(
                 "the broker does not say what is held".into(),
             )),
         };
         let path = format!("/portfolio2/{account}/positions");
-        match self.link.get(&path).await {
+        match self.client.get(&path).await {
             // Older gateways have pages alone.
-            Err(Failure::Unclear(_)) => {}
+            Err(BrokerError::Indeterminate(_)) => {}
             found => return rows(found?),
         }
         let path = format!("/portfolio/{account}/positions");
-        let (empties, nothing) = (format!("{path}/invalidate"), json!({}));
+        let (invalidate_path, empty_body) = (format!("{path}/invalidate"), json!({}));
         self.ready().await;
         // They come from a cache; if that cannot be emptied, they are older.
-        drop(self.link.ask(Method::POST, &empties, &nothing).await);
+        drop(
+            self.client
+                .request(Method::POST, &invalidate_path, &empty_body)
+                .await,
+        );
         let mut all = vec![];
-        for page in 0..PAGES.1 {
+        for page in 0..POSITIONS_PAGE_SIZE_AND_MAX_PAGES.1 {
             self.ready().await;
-            let found = rows(self.link.get(&format!("{path}/{page}")).await?)?;
-            let is_last = found.len() < PAGES.0;
+            let found = rows(self.client.get(&format!("{path}/{page}")).await?)?;
+            let is_last = found.len() < POSITIONS_PAGE_SIZE_AND_MAX_PAGES.0;
             all.extend(found);
             if is_last {
                 return Ok(all);
             }
         }
-        Err(Failure::Unclear(
+        Err(BrokerError::Indeterminate(
             "the broker lists positions on and on".into(),
         ))
     }
@@ -225,96 +242,119 @@ impl Ibkr {
 #[async_trait]
 impl Broker for Ibkr {
     async fn ready(&self) {
-        self.link.limit.ready().await;
+        self.client.rate_limiter.ready().await;
     }
 
-    fn shut_out(&self) -> Option<Duration> {
-        self.link.limit.shut_out()
+    fn rate_limited_for(&self) -> Option<Duration> {
+        self.client.rate_limiter.paused_for()
     }
 
-    async fn send(&self, order: &Order) -> Result<View, Failure> {
-        let (path, body) = self.written(order).await.map_err(unsent)?;
-        let (view, refused) = self
-            .submit(&path, &body, order, |answer| said(answer, order))
+    async fn send_order(&self, order: &Order) -> Result<OrderReport, BrokerError> {
+        let (path, body) = self.order_path_and_body(order).await.map_err(into_unsent)?;
+        let (report, leg_errors) = self
+            .submit(&path, &body, order, |response| {
+                parse_order_response(response, order)
+            })
             .await?;
-        if refused.len() > 1 {
-            let legs = refused.iter().map(|why| no_exit(why)).collect();
-            return Ok(View { legs, ..view });
+        if leg_errors.len() > 1 {
+            let legs = leg_errors
+                .iter()
+                .map(|reason| missing_exit_report(reason))
+                .collect();
+            return Ok(OrderReport { legs, ..report });
         }
-        if !refused.is_empty() {
-            self.lists.refuse(order.name(), refused);
+        if !leg_errors.is_empty() {
+            self.list_cache
+                .record_leg_errors(order.client_id(), leg_errors);
         }
-        Ok(view)
+        Ok(report)
     }
 
     /// It stays the same order there, with the same number.
-    async fn change(&self, order: &Order, kind: Kind) -> Result<(), Failure> {
-        let seen = order.seen.as_ref().filter(|seen| is_number(&seen.id));
-        let missing = || Failure::Unclear("the order is not known yet".into());
-        let id = &seen.ok_or_else(missing)?.id;
+    async fn modify_order(&self, order: &Order, kind: OrderType) -> Result<(), BrokerError> {
+        let report = order
+            .last_report
+            .as_ref()
+            .filter(|report| is_order_id(&report.id));
+        let missing = || BrokerError::Indeterminate("the order is not known yet".into());
+        let id = &report.ok_or_else(missing)?.id;
         let account = &self.account().await?.0;
-        let contract = self.contract(&order.wish.symbol).await?;
-        let body = tickets::changed(order, kind, account, contract).map_err(Failure::Rejected)?;
+        let contract = self.contract_id(&order.request.symbol).await?;
+        let body =
+            tickets::modify_body(order, kind, account, contract).map_err(BrokerError::Rejected)?;
         let path = format!("/iserver/account/{account}/order/{id}");
-        let answered = self.submit(&path, &body, order, responses::changed).await;
-        self.lists.forget().await;
-        answered.map(drop)
+        let result = self
+            .submit(&path, &body, order, responses::modify_outcome)
+            .await;
+        self.list_cache.invalidate().await;
+        result.map(drop)
     }
 
-    async fn look(&self, order: &Order, taken: &HashSet<String>) -> Result<Option<View>, Failure> {
-        self.find(order, taken).await
+    async fn poll_order(
+        &self,
+        order: &Order,
+        claimed: &HashSet<String>,
+    ) -> Result<Option<OrderReport>, BrokerError> {
+        self.find_order(order, claimed).await
     }
 
-    async fn cancel(&self, id: &str) -> Result<(), Failure> {
-        if !is_number(id) {
-            let why = format!("the broker has no order {id}");
-            return Err(Failure::Rejected(why));
+    async fn cancel_order(&self, id: &str) -> Result<(), BrokerError> {
+        if !is_order_id(id) {
+            let reason = format!("the broker has no order {id}");
+            return Err(BrokerError::Rejected(reason));
         }
         let account = &self.account().await?.0;
         let path = format!("/iserver/account/{account}/order/{id}");
-        let answer = self.link.ask(Method::DELETE, &path, &Value::Null).await?;
-        match answer["error"].as_str() {
-            Some(why) => Err(Failure::Rejected(why.to_owned())),
+        let response = self
+            .client
+            .request(Method::DELETE, &path, &Value::Null)
+            .await?;
+        match response["error"].as_str() {
+            Some(reason) => Err(BrokerError::Rejected(reason.to_owned())),
             None => Ok(()),
         }
     }
 
-    async fn positions(&self) -> Result<Vec<Position>, Failure> {
+    async fn positions(&self) -> Result<Vec<Position>, BrokerError> {
         self.ready().await;
         let number = &self.account().await?.0;
-        if let Some(accounts) = self.link.portfolios().await? {
+        if let Some(accounts) = self.client.portfolios().await? {
             let mut accounts = accounts.as_array().into_iter().flatten();
-            let ours = accounts.find(|account| account["accountId"] == **number);
-            let currency = ours.and_then(|account| account["currency"].as_str());
+            let own = accounts.find(|account| account["accountId"] == **number);
+            let currency = own.and_then(|account| account["currency"].as_str());
             *self.currency.lock().await = currency.map(str::to_owned);
         }
-        self.held(number).await?.iter().map(position).collect()
+        self.fetch_positions(number)
+            .await?
+            .iter()
+            .map(parse_position)
+            .collect()
     }
 
-    async fn funds(&self) -> Result<Funds, Failure> {
+    async fn account_snapshot(&self) -> Result<AccountSnapshot, BrokerError> {
         let positions = self.positions().await?;
         let (number, is_paper) = self.account().await?;
         self.ready().await;
         let path = format!("/portfolio/{number}/ledger");
-        let funds = funds(&self.link.get(&path).await?)?;
-        let profit = *self.profit.lock().await;
-        Ok(Funds {
-            number: number.clone(),
+        let funds = parse_ledger(&self.client.get(&path).await?)?;
+        let daily_pnl = *self.daily_pnl.lock().await;
+        Ok(AccountSnapshot {
+            account_number: number.clone(),
             is_live: !is_paper,
-            is_play: self.link.is_play(),
+            is_simulated: self.client.is_simulated(),
             currency: funds.currency.or(self.currency.lock().await.clone()),
-            day_change: profit.unwrap_or_default(),
-            lacks_day_change: profit.is_none(),
-            power: self.buying_power(number).await,
+            day_change: daily_pnl.unwrap_or_default(),
+            lacks_day_change: daily_pnl.is_none(),
+            buying_power: self.buying_power(number).await,
             positions,
             ..funds
         })
     }
 
-    async fn restriction(&self) -> Result<Option<String>, Failure> {
+    async fn restriction(&self) -> Result<Option<String>, BrokerError> {
         self.ready().await;
         let path = format!("/iserver/account/{}/summary", self.account().await?.0);
-        let summary = self.link.get(&path).await?;
+        let summary = self.client.get(&path).await?;
         // "If the account is currently non-tradeable, a status message will be displayed" (Web API, OpenAPI 2.28).
         let status = summary["status"]
             .as_str()
@@ -322,21 +362,21 @@ impl Broker for Ibkr {
         Ok(status.map(str::to_owned))
     }
 
-    async fn price(&self, symbol: &str) -> Result<Option<Decimal>, Failure> {
+    async fn last_price(&self, symbol: &str) -> Result<Option<Decimal>, BrokerError> {
         self.ready().await;
-        self.last_price(symbol).await
+        self.fetch_last_price(symbol).await
     }
 
-    async fn instrument_id(&self, symbol: &str) -> Result<Option<String>, Failure> {
-        Ok(Some(self.contract(symbol).await?.to_string()))
+    async fn instrument_id(&self, symbol: &str) -> Result<Option<String>, BrokerError> {
+        Ok(Some(self.contract_id(symbol).await?.to_string()))
     }
 
-    async fn hours(&self) -> Result<Option<Hours>, Failure> {
+    async fn market_hours(&self) -> Result<Option<MarketHours>, BrokerError> {
         self.ready().await;
-        self.market_hours().await
+        self.fetch_market_hours().await
     }
 
-    async fn fills(&self, _: u64, _: Option<&str>) -> Result<FillPage, Failure> {
+    async fn fills(&self, _: u64, _: Option<&str>) -> Result<FillPage, BrokerError> {
         let fills = self.recent_fills().await?;
         Ok(FillPage { fills, next: None })
     }
@@ -346,62 +386,68 @@ impl Broker for Ibkr {
         7 * 24 * 3_600_000
     }
 
-    async fn charges(&self, _: u64) -> Result<Vec<Charge>, Failure> {
+    async fn charges(&self, _: u64) -> Result<Vec<Charge>, BrokerError> {
         let account = &self.account().await?.0;
         // It has seven days, and no more.
-        fees::charges(&self.trades().await?, account, now_ms())
+        fees::parse_charges(&self.trades().await?, account, now_ms())
     }
 
-    async fn ping(&self) -> Result<(), Failure> {
+    async fn ping(&self) -> Result<(), BrokerError> {
         let path = format!("/portfolio/{}/positions/0", self.account().await?.0);
-        self.link.get(&path).await.map(drop)
+        self.client.get(&path).await.map(drop)
     }
 
-    async fn list(&self, is_open: bool) -> Result<Vec<Listed>, Failure> {
-        let all = self.orders(|orders| orders.is_whole).await?.listed()?;
-        let is_meant = |listed: &Listed| listed.view.is_open() == is_open;
-        Ok(all.into_iter().filter(is_meant).collect())
+    async fn list_orders(&self, is_open: bool) -> Result<Vec<ListedOrder>, BrokerError> {
+        let all = self
+            .orders(|orders| orders.is_complete)
+            .await?
+            .to_listed_orders()?;
+        let is_match = |listed: &ListedOrder| listed.report.is_open() == is_open;
+        Ok(all.into_iter().filter(is_match).collect())
     }
 
-    async fn listen(&self, changed: &Changed<'_>) -> Result<(), Failure> {
+    async fn stream_updates(&self, on_update: &UpdateCallback<'_>) -> Result<(), BrokerError> {
         self.ready().await;
-        let mut stream = self.link.stream().await?;
-        for wanted in ["sor+{}", "spl+{}"] {
-            stream.send(Message::text(wanted)).await?;
+        let mut stream = self.client.open_stream().await?;
+        for topic in ["sor+{}", "spl+{}"] {
+            stream.send(Message::text(topic)).await?;
         }
         let account = &self.account().await?.0;
         // What happened before is not told.
-        changed(None);
-        let mut tickled = Instant::now();
+        on_update(None);
+        let mut last_keepalive = Instant::now();
         loop {
-            let message = match timeout(TICKLE, stream.next()).await {
+            let message = match timeout(KEEPALIVE_INTERVAL, stream.next()).await {
                 Ok(None) => return Ok(()),
                 Ok(Some(message)) => Some(message?),
                 Err(_) => None,
             };
-            if tickled.elapsed() >= TICKLE {
-                tickled = Instant::now();
+            if last_keepalive.elapsed() >= KEEPALIVE_INTERVAL {
+                last_keepalive = Instant::now();
                 stream.send(Message::text("tic")).await?;
                 self.ready().await;
-                self.link.tickle().await?;
+                self.client.tickle().await?;
             }
             let Some(message) = message else { continue };
-            let said: Value = serde_json::from_slice(&message.into_data()).unwrap_or_default();
-            match said["topic"].as_str() {
-                Some("sts") if said["args"]["authenticated"] == false => {
-                    return Err(Failure::Unclear("the session has ended".into()));
+            let payload: Value = serde_json::from_slice(&message.into_data()).unwrap_or_default();
+            match payload["topic"].as_str() {
+                Some("sts") if payload["args"]["authenticated"] == false => {
+                    return Err(BrokerError::Indeterminate("the session has ended".into()));
                 }
                 Some("sor") => {
-                    for order in said["args"].as_array().into_iter().flatten() {
+                    for order in payload["args"].as_array().into_iter().flatten() {
                         // That is all that most of these have.
-                        let id = id_text(&order["orderId"]).unwrap_or_default();
-                        let name = order["order_ref"].as_str().unwrap_or_default();
-                        changed(Some(Touched { name, id: &id }));
+                        let id = parse_id(&order["orderId"]).unwrap_or_default();
+                        let client_id = order["order_ref"].as_str().unwrap_or_default();
+                        on_update(Some(StreamUpdate {
+                            client_id,
+                            broker_id: &id,
+                        }));
                     }
                 }
                 Some("spl") => {
-                    if let Some(profit) = today(account, &said["args"]) {
-                        *self.profit.lock().await = Some(profit);
+                    if let Some(daily_pnl) = parse_daily_pnl(account, &payload["args"]) {
+                        *self.daily_pnl.lock().await = Some(daily_pnl);
                     }
                 }
                 _ => {}
@@ -411,17 +457,19 @@ impl Broker for Ibkr {
 }
 
 /// What has failed before an order could leave. What is wrong with the order itself stays so.
-fn unsent(failure: Failure) -> Failure {
-    match failure {
-        Failure::Rejected(_) | Failure::Person { .. } => failure,
-        other => Failure::Unsent(other.to_string()),
+fn into_unsent(error: BrokerError) -> BrokerError {
+    match error {
+        BrokerError::Rejected(_) | BrokerError::ActionRequired { .. } => error,
+        other => BrokerError::Unsent(other.to_string()),
     }
 }
 
 /// The same of the request itself, where the broker has refused to look at it.
-fn refused(failure: Failure) -> Failure {
-    match failure {
-        Failure::Busy(_) | Failure::Login(_) => Failure::Unsent(failure.to_string()),
+fn unsent_if_rejected_early(error: BrokerError) -> BrokerError {
+    match error {
+        BrokerError::RateLimited(_) | BrokerError::Unauthorized(_) => {
+            BrokerError::Unsent(error.to_string())
+        }
         other => other,
     }
 }

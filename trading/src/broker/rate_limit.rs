@@ -8,51 +8,51 @@ use tokio::time::{Instant, sleep};
 use crate::locks::lock;
 
 /// One in so many requests may come at once, the others are spread evenly: so none of a broker's minutes has too many.
-const AT_ONCE: u32 = 20;
+const BURST_DIVISOR: u32 = 20;
 
-pub(super) struct Limit {
-    limit: DefaultDirectRateLimiter,
+pub(super) struct RequestLimiter {
+    limiter: DefaultDirectRateLimiter,
     /// Until when the broker takes nothing more.
-    busy: Mutex<Option<Instant>>,
+    paused_until: Mutex<Option<Instant>>,
 }
 
-impl Limit {
+impl RequestLimiter {
     /// For so many requests within a time, whenever that begins.
-    pub(super) fn new(most: NonZeroU32, within: Duration) -> Self {
-        let burst = NonZeroU32::new(most.get() / AT_ONCE).unwrap_or(NonZeroU32::MIN);
-        let spread = (most.get() - burst.get()).max(1);
-        let quota = Quota::with_period(within / spread).expect("it is above 0");
-        let limit = RateLimiter::direct(quota.allow_burst(burst));
+    pub(super) fn new(max_requests: NonZeroU32, window: Duration) -> Self {
+        let burst = NonZeroU32::new(max_requests.get() / BURST_DIVISOR).unwrap_or(NonZeroU32::MIN);
+        let spread = (max_requests.get() - burst.get()).max(1);
+        let quota = Quota::with_period(window / spread).expect("it is above 0");
+        let limiter = RateLimiter::direct(quota.allow_burst(burst));
         // What may come at once may have come a moment before the start.
-        let _ = limit.check_n(burst);
+        let _ = limiter.check_n(burst);
         Self {
-            limit,
-            busy: Mutex::default(),
+            limiter,
+            paused_until: Mutex::default(),
         }
     }
 
     /// Ready once the broker takes a request.
     pub(super) async fn ready(&self) {
         loop {
-            if let Some(left) = self.shut_out() {
-                sleep(left).await;
+            if let Some(remaining) = self.paused_for() {
+                sleep(remaining).await;
             }
-            self.limit.until_ready().await;
+            self.limiter.until_ready().await;
             // Somebody else may have been refused meanwhile.
-            if self.shut_out().is_none() {
+            if self.paused_for().is_none() {
                 return;
             }
         }
     }
 
     /// How long the broker will take nothing, if that is so.
-    pub(super) fn shut_out(&self) -> Option<Duration> {
-        let left = (*lock(&self.busy))?.saturating_duration_since(Instant::now());
-        (!left.is_zero()).then_some(left)
+    pub(super) fn paused_for(&self) -> Option<Duration> {
+        let remaining = (*lock(&self.paused_until))?.saturating_duration_since(Instant::now());
+        (!remaining.is_zero()).then_some(remaining)
     }
 
     /// The broker takes nothing more for so long.
     pub(super) fn pause(&self, pause: Duration) {
-        *lock(&self.busy) = Some(Instant::now() + pause);
+        *lock(&self.paused_until) = Some(Instant::now() + pause);
     }
 }

@@ -21,22 +21,28 @@ use serde_json::Value;
 use tokio::sync::OnceCell;
 
 use self::{
-    api_client::{Link, unsent},
-    parse::{all, funds, id, listed_group, restriction, view},
-    replacements::named,
-    search::{AROUND, Search, is_akin, is_like},
+    api_client::{SchwabClient, into_unsent},
+    parse::{
+        flatten_orders, order_id, parse_account, parse_listed_group, parse_report,
+        parse_restriction,
+    },
+    replacements::order_id_from_location,
+    search::{MAX_CLOCK_SKEW_MS, OrderSearch, is_same_trade, matches_order},
     seen_orders::SeenOrders,
-    tickets::written,
+    tickets::order_body,
 };
-use super::{Broker, Changed, Credentials, Failure, Funds, choose, rate_limit::Limit};
+use super::{
+    AccountSnapshot, Broker, BrokerError, Credentials, UpdateCallback, rate_limit::RequestLimiter,
+    select_account,
+};
 use crate::{
-    client::{Client, ClientResponse},
+    client::{ClientResponse, HttpClient},
     fees::Charge,
     fill::FillPage,
-    hours::Hours,
-    logins::Login,
-    order::{Listed, Order, Standing, View},
-    order_types::Kind,
+    hours::MarketHours,
+    logins::BrokerLogin,
+    order::{BrokerStatus, ListedOrder, Order, OrderReport},
+    order_types::OrderType,
     timestamp,
 };
 
@@ -53,217 +59,247 @@ mod stream;
 mod tickets;
 mod transfers;
 
-pub(crate) use api_client::{accounts, tokens};
-pub(crate) use tickets::holds;
+pub(crate) use api_client::{fetch_account_numbers, request_tokens};
+pub(crate) use tickets::schwab_duration;
 
 /// Orders may be open for so long.
-const OPEN: Duration = Duration::from_secs(180 * 24 * 3_600);
+const MAX_ORDER_LIFETIME: Duration = Duration::from_secs(180 * 24 * 3_600);
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
 pub(crate) struct Schwab {
-    link: Link,
+    client: SchwabClient,
     /// The account that is meant, as the settings say.
-    pub(crate) chosen: Option<String>,
+    pub(crate) selected_account: Option<String>,
     /// What stands for the account in paths.
-    account: OnceCell<String>,
+    account_hash: OnceCell<String>,
     seen_orders: SeenOrders,
 }
 
 impl Schwab {
     /// `url` is where its API begins, `rate` how many requests it takes in a minute.
     pub(crate) fn new(
-        client: Client,
+        client: HttpClient,
         url: &str,
-        program: Credentials,
-        login: Arc<Login>,
+        credentials: Credentials,
+        login: Arc<BrokerLogin>,
         rate: NonZeroU32,
     ) -> Self {
-        let limit = Limit::new(rate, Duration::from_secs(60));
+        let limit = RequestLimiter::new(rate, Duration::from_secs(60));
         Self {
-            link: Link::new(client, url, program, login, limit),
-            chosen: None,
-            account: OnceCell::new(),
+            client: SchwabClient::new(client, url, credentials, login, limit),
+            selected_account: None,
+            account_hash: OnceCell::new(),
             seen_orders: SeenOrders::default(),
         }
     }
 
     /// The path of the account.
-    async fn account(&self) -> Result<String, Failure> {
-        let found = self.account.get_or_try_init(async || {
-            let all = self.link.numbers().await?;
+    async fn account_path(&self) -> Result<String, BrokerError> {
+        let found = self.account_hash.get_or_try_init(async || {
+            let all = self.client.account_numbers().await?;
             self.ready().await;
             let numbers: Vec<String> = all.iter().map(|(number, _)| number.clone()).collect();
             // The one that it was before, or that its user has chosen.
-            let chosen = self.chosen.clone().or_else(|| self.link.login.account());
-            let chosen = choose(&numbers, chosen.as_deref())?;
-            let found = all.iter().find(|(number, _)| number == chosen);
+            let selected = self
+                .selected_account
+                .clone()
+                .or_else(|| self.client.login.account_number());
+            let selected = select_account(&numbers, selected.as_deref())?;
+            let found = all.iter().find(|(number, _)| number == selected);
             let found = found.map(|(_, hash)| hash.clone());
-            found.ok_or_else(|| Failure::Unclear("this login has no account".into()))
+            found.ok_or_else(|| BrokerError::Indeterminate("this login has no account".into()))
         });
         Ok(format!("/trader/v1/accounts/{}", found.await?))
     }
 
     /// An order by its number; none, if the broker says that there is none.
-    async fn order(&self, number: &str) -> Result<Option<Value>, Failure> {
-        let path = format!("{}/orders/{number}", self.account().await?);
-        match self.link.json(&path).await {
+    async fn get_order(&self, number: &str) -> Result<Option<Value>, BrokerError> {
+        let path = format!("{}/orders/{number}", self.account_path().await?);
+        match self.client.get_json(&path).await {
             Ok(found) => {
-                self.seen_orders.saw(all(&found).into_iter().filter_map(id));
+                self.seen_orders
+                    .record_listed(flatten_orders(&found).into_iter().filter_map(order_id));
                 Ok(Some(found))
             }
-            Err(Failure::Rejected(_)) => Ok(None),
-            Err(failure) => Err(failure),
+            Err(BrokerError::Rejected(_)) => Ok(None),
+            Err(error) => Err(error),
         }
     }
 
     /// Orders that were entered since, by the broker's clock.
-    async fn since(&self, from: u64) -> Result<Vec<Value>, Failure> {
-        let (from, to) = (moment(from), moment(self.link.clock.now() + AROUND));
-        let account = self.account().await?;
+    async fn orders_since(&self, from: u64) -> Result<Vec<Value>, BrokerError> {
+        let (from, to) = (
+            format_query_time(from),
+            format_query_time(self.client.clock.now() + MAX_CLOCK_SKEW_MS),
+        );
+        let account = self.account_path().await?;
         let path = format!("{account}/orders?fromEnteredTime={from}&toEnteredTime={to}");
-        let found = self.link.json(&path).await?;
+        let found = self.client.get_json(&path).await?;
         Ok(found.as_array().cloned().unwrap_or_default())
     }
 
     /// All orders that were entered within this time until now.
-    async fn last(&self, ago: Duration) -> Result<Vec<Value>, Failure> {
-        let ago = u64::try_from(ago.as_millis()).unwrap_or(u64::MAX);
-        let found = self.since(self.link.clock.now().saturating_sub(ago));
+    async fn recent_orders(&self, max_age: Duration) -> Result<Vec<Value>, BrokerError> {
+        let max_age = u64::try_from(max_age.as_millis()).unwrap_or(u64::MAX);
+        let found = self.orders_since(self.client.clock.now().saturating_sub(max_age));
         let found = found.await?;
-        let ids = found.iter().flat_map(all).filter_map(id);
-        self.seen_orders.saw_all(ids);
+        let ids = found.iter().flat_map(flatten_orders).filter_map(order_id);
+        self.seen_orders.record_full_listing(ids);
         Ok(found)
     }
 
     /// Looks for an order by what it looks like.
-    async fn search(
+    async fn search_order(
         &self,
         order: &Order,
-        taken: &HashSet<String>,
-    ) -> Result<Option<View>, Failure> {
-        let sent = self.link.clock.theirs(order.sent);
-        let found = self.since(sent.saturating_sub(AROUND)).await?;
-        let search = Search {
+        claimed: &HashSet<String>,
+    ) -> Result<Option<OrderReport>, BrokerError> {
+        let sent_at = self.client.clock.to_broker_time(order.sent_at);
+        let found = self
+            .orders_since(sent_at.saturating_sub(MAX_CLOCK_SKEW_MS))
+            .await?;
+        let search = OrderSearch {
             order,
-            taken,
-            sent,
-            now: self.link.clock.now(),
+            claimed,
+            sent_at,
+            now: self.client.clock.now(),
         };
-        let it = search.of(&found, &self.seen_orders.before(&order.name()))?;
-        it.map(view).transpose()
+        let it = search.find_in(&found, &self.seen_orders.baseline_for(&order.client_id()))?;
+        it.map(parse_report).transpose()
     }
 
     /// The order that the broker has just taken. Its answer may name another one, which was triggered at that moment, or
     /// none, as when it is filled at once (both are reported of the API that Schwab took over).
-    async fn taken(&self, order: &Order, answer: &ClientResponse) -> Result<Option<View>, Failure> {
+    async fn find_accepted_order(
+        &self,
+        order: &Order,
+        response: &ClientResponse,
+    ) -> Result<Option<OrderReport>, BrokerError> {
         // What it had before is another one.
-        let before = |number: &String| self.seen_orders.before(&order.name()).had(number);
-        let number = named(answer).filter(|number| !before(number));
-        let mut akin = None;
+        let before = |number: &String| {
+            self.seen_orders
+                .baseline_for(&order.client_id())
+                .was_listed_before(number)
+        };
+        let number = order_id_from_location(response).filter(|number| !before(number));
+        let mut similar = None;
         if let Some(number) = number
-            && let Some(found) = self.order(&number).await?
+            && let Some(found) = self.get_order(&number).await?
         {
-            if is_like(&found, order) {
-                return view(&found).map(Some);
+            if matches_order(&found, order) {
+                return parse_report(&found).map(Some);
             }
-            akin = Some(found).filter(|found| is_akin(found, order));
+            similar = Some(found).filter(|found| is_same_trade(found, order));
         }
-        match self.search(order, &HashSet::new()).await? {
-            Some(view) => Ok(Some(view)),
+        match self.search_order(order, &HashSet::new()).await? {
+            Some(report) => Ok(Some(report)),
             // The broker has changed it on its way.
-            None => akin.as_ref().map(view).transpose(),
+            None => similar.as_ref().map(parse_report).transpose(),
         }
     }
 }
 
 /// A time in ms since 1970, as queries have it.
-fn moment(ms: u64) -> String {
-    let text = timestamp::written(timestamp::at(ms / 1_000 * 1_000));
+fn format_query_time(ms: u64) -> String {
+    let text = timestamp::format_rfc3339(timestamp::from_ms(ms / 1_000 * 1_000));
     // It wants milliseconds.
     text.replace('Z', ".000Z")
 }
 
 #[async_trait]
 impl Broker for Schwab {
-    fn is_repeatable(&self) -> bool {
+    fn has_idempotent_orders(&self) -> bool {
         false
     }
 
-    fn sells_short(&self) -> bool {
+    fn allows_short_sales(&self) -> bool {
         // That would be another instruction, which it is never given.
         false
     }
 
     async fn ready(&self) {
-        self.link.limit.ready().await;
+        self.client.rate_limiter.ready().await;
     }
 
-    fn shut_out(&self) -> Option<Duration> {
-        self.link.limit.shut_out()
+    fn rate_limited_for(&self) -> Option<Duration> {
+        self.client.rate_limiter.paused_for()
     }
 
-    async fn send(&self, order: &Order) -> Result<View, Failure> {
-        let body = written(order).map_err(Failure::Rejected)?;
-        let path = format!("{}/orders", self.account().await.map_err(unsent)?);
-        if !self.seen_orders.is_whole() {
+    async fn send_order(&self, order: &Order) -> Result<OrderReport, BrokerError> {
+        let body = order_body(order).map_err(BrokerError::Rejected)?;
+        let path = format!("{}/orders", self.account_path().await.map_err(into_unsent)?);
+        if !self.seen_orders.has_full_listing() {
             // Once: later lists are there already.
-            self.last(DAY).await.map_err(unsent)?;
+            self.recent_orders(DAY).await.map_err(into_unsent)?;
         }
-        self.seen_orders.leaves(&order.name());
-        let answer = self.link.ask(Method::POST, &path, Some(&body)).await?;
+        self.seen_orders.record_send(&order.client_id());
+        let response = self
+            .client
+            .request(Method::POST, &path, Some(&body))
+            .await?;
         // The broker has it now, so no failure may say that nothing was done.
-        let late = || "the broker has taken it, and does not show it yet".to_owned();
-        match self.taken(order, &answer).await {
-            Ok(view) => view.ok_or_else(|| Failure::Unclear(late())),
-            Err(why) => Err(Failure::Unclear(format!("{}: {why}", late()))),
+        let not_visible_yet = || "the broker has taken it, and does not show it yet".to_owned();
+        match self.find_accepted_order(order, &response).await {
+            Ok(report) => report.ok_or_else(|| BrokerError::Indeterminate(not_visible_yet())),
+            Err(reason) => Err(BrokerError::Indeterminate(format!(
+                "{}: {reason}",
+                not_visible_yet()
+            ))),
         }
     }
 
-    async fn look(&self, order: &Order, taken: &HashSet<String>) -> Result<Option<View>, Failure> {
-        let known = order.seen.as_ref().map(|seen| &seen.id);
-        match known.or(order.chosen.as_ref()) {
-            Some(number) => self.follow(order, number, taken).await,
-            None => self.search(order, taken).await,
+    async fn poll_order(
+        &self,
+        order: &Order,
+        claimed: &HashSet<String>,
+    ) -> Result<Option<OrderReport>, BrokerError> {
+        let known = order.last_report.as_ref().map(|report| &report.id);
+        match known.or(order.resolved_broker_id.as_ref()) {
+            Some(number) => self.follow_replacements(order, number, claimed).await,
+            None => self.search_order(order, claimed).await,
         }
     }
 
-    async fn change(&self, order: &Order, kind: Kind) -> Result<(), Failure> {
-        self.replace(order, kind).await
+    async fn modify_order(&self, order: &Order, kind: OrderType) -> Result<(), BrokerError> {
+        self.replace_group(order, kind).await
     }
 
-    async fn cancel(&self, id: &str) -> Result<(), Failure> {
-        let path = format!("{}/orders/{id}", self.account().await?);
-        self.link.ask(Method::DELETE, &path, None).await.map(drop)
+    async fn cancel_order(&self, id: &str) -> Result<(), BrokerError> {
+        let path = format!("{}/orders/{id}", self.account_path().await?);
+        self.client
+            .request(Method::DELETE, &path, None)
+            .await
+            .map(drop)
     }
 
-    async fn funds(&self) -> Result<Funds, Failure> {
+    async fn account_snapshot(&self) -> Result<AccountSnapshot, BrokerError> {
         self.ready().await;
-        let path = format!("{}?fields=positions", self.account().await?);
-        let answer = self.link.ask(Method::GET, &path, None).await?;
-        funds(&answer)
+        let path = format!("{}?fields=positions", self.account_path().await?);
+        let response = self.client.request(Method::GET, &path, None).await?;
+        parse_account(&response)
     }
 
-    async fn restriction(&self) -> Result<Option<String>, Failure> {
+    async fn restriction(&self) -> Result<Option<String>, BrokerError> {
         self.ready().await;
-        let account = self.account().await?;
-        Ok(restriction(&self.link.json(&account).await?))
+        let account = self.account_path().await?;
+        Ok(parse_restriction(&self.client.get_json(&account).await?))
     }
 
-    async fn price(&self, symbol: &str) -> Result<Option<Decimal>, Failure> {
+    async fn last_price(&self, symbol: &str) -> Result<Option<Decimal>, BrokerError> {
         self.ready().await;
-        self.last_price(symbol).await
+        self.fetch_last_price(symbol).await
     }
 
-    async fn net_deposits_today(&self) -> Result<Decimal, Failure> {
+    async fn net_deposits_today(&self) -> Result<Decimal, BrokerError> {
         self.net_deposits().await
     }
 
-    async fn hours(&self) -> Result<Option<Hours>, Failure> {
+    async fn market_hours(&self) -> Result<Option<MarketHours>, BrokerError> {
         self.ready().await;
-        self.market_hours().await
+        self.fetch_market_hours().await
     }
 
-    async fn fills(&self, since_ms: u64, page: Option<&str>) -> Result<FillPage, Failure> {
+    async fn fills(&self, since_ms: u64, page: Option<&str>) -> Result<FillPage, BrokerError> {
         self.fill_page(since_ms, page).await
     }
 
@@ -272,25 +308,28 @@ impl Broker for Schwab {
         4 * 24 * 3_600_000
     }
 
-    async fn charges(&self, since: u64) -> Result<Vec<Charge>, Failure> {
-        self.charged(since).await
+    async fn charges(&self, since: u64) -> Result<Vec<Charge>, BrokerError> {
+        self.fetch_charges(since).await
     }
 
-    async fn ping(&self) -> Result<(), Failure> {
-        self.link.numbers().await.map(drop)
+    async fn ping(&self) -> Result<(), BrokerError> {
+        self.client.account_numbers().await.map(drop)
     }
 
-    async fn list(&self, is_open: bool) -> Result<Vec<Listed>, Failure> {
+    async fn list_orders(&self, is_open: bool) -> Result<Vec<ListedOrder>, BrokerError> {
         self.ready().await;
-        let found = self.last(if is_open { OPEN } else { DAY }).await?;
-        let groups = found.iter().map(listed_group);
+        let found = self
+            .recent_orders(if is_open { MAX_ORDER_LIFETIME } else { DAY })
+            .await?;
+        let groups = found.iter().map(parse_listed_group);
         let all = groups.collect::<Result<Vec<_>, _>>()?.concat();
-        let is_meant = |listed: &Listed| (listed.view.standing == Standing::Open) == is_open;
-        Ok(all.into_iter().filter(is_meant).collect())
+        let is_match =
+            |listed: &ListedOrder| (listed.report.status == BrokerStatus::Open) == is_open;
+        Ok(all.into_iter().filter(is_match).collect())
     }
 
-    async fn listen(&self, changed: &Changed<'_>) -> Result<(), Failure> {
+    async fn stream_updates(&self, on_update: &UpdateCallback<'_>) -> Result<(), BrokerError> {
         self.ready().await;
-        stream::listen(&self.link, &self.seen_orders, changed).await
+        stream::stream_updates(&self.client, &self.seen_orders, on_update).await
     }
 }

@@ -14,39 +14,39 @@ use tidings_base::{
 };
 
 use super::{
-    Config, EX_USAGE, Failed,
-    api_client::{ask, encoded, line, text},
+    CliError, ConfigArg, EX_USAGE,
+    api_client::{api_request, display_value, encode_path_segment, format_order},
 };
 
 #[derive(Subcommand)]
-pub(super) enum Account {
+pub(super) enum AccountCommand {
     /// List all accounts with their states
-    List(Config),
+    List(ConfigArg),
     /// Add an account; it is stored encrypted with token_key
-    Add(Box<Add>),
+    Add(Box<AddArgs>),
     /// Replace the key of an account
     Rekey {
         #[command(flatten)]
-        account: Named,
+        account: AccountArgs,
         #[command(flatten)]
-        key: Key,
+        key: KeyArgs,
     },
     /// Delete the user's key or login, and keep the account; open orders stay at the broker
-    Disconnect(Named),
+    Disconnect(AccountArgs),
     /// Remove an account; open orders stay at the broker
-    Remove(Named),
+    Remove(AccountArgs),
 }
 
 #[derive(Args)]
-pub(super) struct Named {
+pub(super) struct AccountArgs {
     /// The account
     name: String,
     #[command(flatten)]
-    config: Config,
+    config: ConfigArg,
 }
 
 #[derive(Args)]
-pub(super) struct Key {
+pub(super) struct KeyArgs {
     /// The key, or the client id of an OAuth application
     #[arg(long, requires = "secret_file")]
     key: Option<String>,
@@ -68,9 +68,9 @@ pub(super) struct Key {
 }
 
 #[derive(Args)]
-pub(super) struct Add {
+pub(super) struct AddArgs {
     #[command(flatten)]
-    account: Named,
+    account: AccountArgs,
     /// The broker
     #[arg(long, value_parser = ["alpaca", "schwab", "ibkr"])]
     broker: String,
@@ -84,7 +84,7 @@ pub(super) struct Add {
     #[arg(long)]
     url: Option<String>,
     #[command(flatten)]
-    key: Key,
+    key: KeyArgs,
     /// Alpaca: the user logs in, and key and secret are those of your application
     #[arg(long)]
     oauth: bool,
@@ -96,41 +96,41 @@ pub(super) struct Add {
     limits: Option<Value>,
 }
 
-pub(super) async fn account(command: Account) -> Result<(), Failed> {
+pub(super) async fn account(command: AccountCommand) -> Result<(), CliError> {
     match command {
-        Account::List(Config { config }) => {
-            let accounts = ask(&config, Method::GET, "accounts", None).await?;
+        AccountCommand::List(ConfigArg { config }) => {
+            let accounts = api_request(&config, Method::GET, "accounts", None).await?;
             let accounts = accounts.as_array().map(Vec::as_slice).unwrap_or_default();
             accounts.iter().for_each(print_account);
             if accounts.is_empty() {
-                say!("there is no account: `tidings-trader account add` adds one");
+                outln!("there is no account: `tidings-trader account add` adds one");
             }
         }
-        Account::Add(options) => add(*options).await?,
-        Account::Rekey { account, key } => {
+        AccountCommand::Add(options) => add(*options).await?,
+        AccountCommand::Rekey { account, key } => {
             let fields = without_nulls(key.fields()?);
             if fields == json!({}) {
                 let message = "give the new key: --key with --secret-file";
-                return Err(Failed(EX_USAGE, message.into()));
+                return Err(CliError(EX_USAGE, message.into()));
             }
             print_account(&account.request(Method::PATCH, "", Some(fields)).await?);
         }
-        Account::Disconnect(account) => {
+        AccountCommand::Disconnect(account) => {
             let response = account.request(Method::POST, "/disconnect", None).await?;
-            say!("{} is disconnected", account.name);
+            outln!("{} is disconnected", account.name);
             print_open_orders(&response);
         }
-        Account::Remove(account) => {
+        AccountCommand::Remove(account) => {
             let response = account.request(Method::DELETE, "", None).await?;
-            say!("{} is removed", account.name);
+            outln!("{} is removed", account.name);
             print_open_orders(&response);
         }
     }
     Ok(())
 }
 
-async fn add(options: Add) -> Result<(), Failed> {
-    let Named { name, config } = &options.account;
+async fn add(options: AddArgs) -> Result<(), CliError> {
+    let AccountArgs { name, config } = &options.account;
     let needs_login = options.oauth || options.broker == "schwab";
     let mut fields = options.key.fields()?;
     for (field, value) in [
@@ -146,28 +146,30 @@ async fn add(options: Add) -> Result<(), Failed> {
         fields[field] = value;
     }
     let fields = Some(without_nulls(fields));
-    ask(&config.config, Method::POST, "accounts", fields).await?;
+    api_request(&config.config, Method::POST, "accounts", fields).await?;
     match needs_login {
-        true => say!("{name} is added; its user logs in with `tidings-trader login {name}`"),
-        false => say!("{name} is added; `tidings-trader account list` shows whether its key works"),
+        true => outln!("{name} is added; its user logs in with `tidings-trader login {name}`"),
+        false => {
+            outln!("{name} is added; `tidings-trader account list` shows whether its key works")
+        }
     }
     Ok(())
 }
 
-impl Named {
+impl AccountArgs {
     async fn request(
         &self,
         method: Method,
         suffix: &str,
         body: Option<Value>,
-    ) -> Result<Value, Failed> {
-        let path = format!("accounts/{}{suffix}", encoded(&self.name));
-        ask(&self.config.config, method, &path, body).await
+    ) -> Result<Value, CliError> {
+        let path = format!("accounts/{}{suffix}", encode_path_segment(&self.name));
+        api_request(&self.config.config, method, &path, body).await
     }
 }
 
-impl Key {
-    fn fields(&self) -> Result<Value, Failed> {
+impl KeyArgs {
+    fn fields(&self) -> Result<Value, CliError> {
         let read = |path: &Path| {
             let mut bytes = Vec::new();
             let file = match path == Path::new("-") {
@@ -178,7 +180,7 @@ impl Key {
             };
             let file =
                 file.map_err(|error| format!("--secret-file {}: {error}", redact_path(path)))?;
-            secret::warning(&file.text).inspect(|what| say!("warning: --secret-file: {what}"));
+            secret::warning(&file.text).inspect(|what| outln!("warning: --secret-file: {what}"));
             Ok::<_, String>(file.text)
         };
         let secret = self.secret_file.as_deref().map(read).transpose()?;
@@ -201,23 +203,24 @@ fn without_nulls(mut object: Value) -> Value {
 
 fn print_account(account: &Value) {
     let [name, user, broker, environment, state] =
-        ["name", "user", "broker", "environment", "state"].map(|field| text(&account[field]));
+        ["name", "user", "broker", "environment", "state"]
+            .map(|field| display_value(&account[field]));
     let state = match (account["reason"].as_str(), &*state) {
         (Some(reason), _) => format!("{state} ({reason})"),
         (None, "asked") => "waiting for the broker".into(),
         (None, _) => state,
     };
-    say!("{name}  user {user}, {broker}, {environment}: {state}");
+    outln!("{name}  user {user}, {broker}, {environment}: {state}");
 }
 
 fn print_open_orders(response: &Value) {
     for id in response["canceledOrders"].as_array().into_iter().flatten() {
-        say!(
+        outln!(
             "canceled, as it was not sent: {}",
             id.as_str().unwrap_or_default()
         );
     }
     for order in response["openOrders"].as_array().into_iter().flatten() {
-        say!("stays at the broker: {}", line(order));
+        outln!("stays at the broker: {}", format_order(order));
     }
 }

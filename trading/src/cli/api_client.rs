@@ -16,17 +16,17 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rust_decimal::Decimal;
 use serde_json::{Value, json};
 
-use super::{Config, Failed};
+use super::{CliError, ConfigArg};
 use crate::{
-    client::{Client, NoAnswer},
+    client::{HttpClient, TransportError},
     settings::Settings,
 };
 
 /// From one look at a new order to the next.
-const PAUSE: Duration = Duration::from_millis(100);
+const ORDER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Subcommand)]
-pub(super) enum Order {
+pub(super) enum OrderCommand {
     /// Buy shares
     Buy(OrderArgs),
     /// Sell shares
@@ -45,7 +45,7 @@ pub(super) enum Order {
         #[arg(long, value_name = "PRICE")]
         stop: Option<Decimal>,
         #[command(flatten)]
-        config: Config,
+        config: ConfigArg,
     },
     /// Say which order at the broker one is, where the broker cannot tell
     Settle {
@@ -55,14 +55,14 @@ pub(super) enum Order {
         #[arg(long, value_name = "ID")]
         broker_id: Option<String>,
         #[command(flatten)]
-        config: Config,
+        config: ConfigArg,
     },
     /// Want an order to end
     Cancel {
         /// The order's id
         order: String,
         #[command(flatten)]
-        config: Config,
+        config: ConfigArg,
     },
     /// List orders, the newest first
     List {
@@ -73,7 +73,7 @@ pub(super) enum Order {
         #[arg(long)]
         all: bool,
         #[command(flatten)]
-        config: Config,
+        config: ConfigArg,
     },
 }
 
@@ -123,47 +123,58 @@ pub(super) struct OrderArgs {
     #[arg(long, value_name = "SECONDS")]
     wait: Option<u64>,
     #[command(flatten)]
-    config: Config,
+    config: ConfigArg,
 }
 
-pub(super) async fn order(order: Order) -> Result<(), Failed> {
+pub(super) async fn order(order: OrderCommand) -> Result<(), CliError> {
     match order {
-        Order::Buy(wanted) => place("buy", wanted).await,
-        Order::Sell(wanted) => place("sell", wanted).await,
-        Order::Cancel { order, config } => {
-            change(&config, Method::DELETE, &encoded(&order), None).await
+        OrderCommand::Buy(args) => place_order("buy", args).await,
+        OrderCommand::Sell(args) => place_order("sell", args).await,
+        OrderCommand::Cancel { order, config } => {
+            send_order_command(&config, Method::DELETE, &encode_path_segment(&order), None).await
         }
-        Order::Replace {
+        OrderCommand::Replace {
             order,
             quantity,
             limit,
             stop,
             config,
         } => {
-            let wanted = json!({"quantity": quantity, "limitPrice": limit, "stopPrice": stop});
-            change(&config, Method::PATCH, &encoded(&order), Some(wanted)).await
+            let args = json!({"quantity": quantity, "limitPrice": limit, "stopPrice": stop});
+            send_order_command(
+                &config,
+                Method::PATCH,
+                &encode_path_segment(&order),
+                Some(args),
+            )
+            .await
         }
-        Order::Settle {
+        OrderCommand::Settle {
             order,
             broker_id,
             config,
         } => {
-            let path = format!("{}/settle", encoded(&order));
+            let path = format!("{}/settle", encode_path_segment(&order));
             let settled = json!({ "brokerId": broker_id });
-            change(&config, Method::POST, &path, Some(settled)).await
+            send_order_command(&config, Method::POST, &path, Some(settled)).await
         }
-        Order::List {
+        OrderCommand::List {
             account,
             all,
             config,
         } => {
             let state = if all { "all" } else { "open" };
-            let path = format!("accounts/{}/orders?state={state}", encoded(&account));
-            let orders = ask(&config.config, Method::GET, &path, None).await?;
+            let path = format!(
+                "accounts/{}/orders?state={state}",
+                encode_path_segment(&account)
+            );
+            let orders = api_request(&config.config, Method::GET, &path, None).await?;
             let orders = orders.as_array().map(Vec::as_slice).unwrap_or_default();
-            orders.iter().for_each(|order| say!("{}", line(order)));
+            orders
+                .iter()
+                .for_each(|order| outln!("{}", format_order(order)));
             if orders.is_empty() && !all {
-                say!("no order is open; --all shows those that have ended");
+                outln!("no order is open; --all shows those that have ended");
             }
             Ok(())
         }
@@ -171,20 +182,20 @@ pub(super) async fn order(order: Order) -> Result<(), Failed> {
 }
 
 /// Asks for something to be done with an order, and tells how it is then.
-async fn change(
-    Config { config }: &Config,
+async fn send_order_command(
+    ConfigArg { config }: &ConfigArg,
     method: Method,
     path: &str,
     body: Option<Value>,
-) -> Result<(), Failed> {
-    let order = ask(config, method, &format!("orders/{path}"), body).await?;
-    say!("{}", line(&order));
+) -> Result<(), CliError> {
+    let order = api_request(config, method, &format!("orders/{path}"), body).await?;
+    outln!("{}", format_order(&order));
     Ok(())
 }
 
-async fn place(side: &str, wanted: OrderArgs) -> Result<(), Failed> {
-    let trails = wanted.trail.or(wanted.trail_percent).is_some();
-    let kind = match (&wanted.limit, &wanted.stop) {
+async fn place_order(side: &str, args: OrderArgs) -> Result<(), CliError> {
+    let trails = args.trail.or(args.trail_percent).is_some();
+    let kind = match (&args.limit, &args.stop) {
         _ if trails => "trailing_stop",
         (None, None) => "market",
         (Some(_), None) => "limit",
@@ -192,51 +203,51 @@ async fn place(side: &str, wanted: OrderArgs) -> Result<(), Failed> {
         (Some(_), Some(_)) => "stop_limit",
     };
     let body = json!({
-        "id": wanted.id,
-        "symbol": wanted.symbol,
+        "id": args.id,
+        "symbol": args.symbol,
         "side": side,
         "type": kind,
-        "quantity": wanted.quantity,
-        "limitPrice": wanted.limit,
-        "stopPrice": wanted.stop,
-        "trailAmount": wanted.trail,
-        "trailPercent": wanted.trail_percent,
-        "orStop": wanted.or_stop.map(|price| json!({ "stopPrice": price })),
-        "closeOnly": wanted.may_open.then_some(false),
-        "timeInForce": wanted.time,
-        "takeProfit": wanted.take_profit.map(|price| json!({ "limitPrice": price })),
-        "stopLoss": wanted.stop_loss.map(|price| json!({ "stopPrice": price })),
-        "validFor": wanted.valid_for,
+        "quantity": args.quantity,
+        "limitPrice": args.limit,
+        "stopPrice": args.stop,
+        "trailAmount": args.trail,
+        "trailPercent": args.trail_percent,
+        "orStop": args.or_stop.map(|price| json!({ "stopPrice": price })),
+        "closeOnly": args.may_open.then_some(false),
+        "timeInForce": args.time,
+        "takeProfit": args.take_profit.map(|price| json!({ "limitPrice": price })),
+        "stopLoss": args.stop_loss.map(|price| json!({ "stopPrice": price })),
+        "validFor": args.valid_for,
     });
-    let path = format!("accounts/{}/orders", encoded(&wanted.account));
-    let config = &wanted.config.config;
-    let mut order = ask(config, Method::POST, &path, Some(body)).await?;
+    let path = format!("accounts/{}/orders", encode_path_segment(&args.account));
+    let config = &args.config.config;
+    let mut order = api_request(config, Method::POST, &path, Some(body)).await?;
     let path = format!(
         "orders/{}",
-        encoded(order["id"].as_str().unwrap_or_default())
+        encode_path_segment(order["id"].as_str().unwrap_or_default())
     );
-    let until = Instant::now() + Duration::from_secs(wanted.wait.unwrap_or_default());
+    let until = Instant::now() + Duration::from_secs(args.wait.unwrap_or_default());
     let is = |order: &Value, states: &[&str]| states.iter().any(|state| order["state"] == *state);
     while is(&order, &["queued", "unknown", "working"]) && Instant::now() < until {
-        tokio::time::sleep(PAUSE).await;
-        order = ask(config, Method::GET, &path, None).await?;
+        tokio::time::sleep(ORDER_POLL_INTERVAL).await;
+        order = api_request(config, Method::GET, &path, None).await?;
     }
-    say!("{}", line(&order));
-    match wanted.wait.is_some() && !is(&order, &["filled"]) {
+    outln!("{}", format_order(&order));
+    match args.wait.is_some() && !is(&order, &["filled"]) {
         true => Err("the order is not filled".to_owned().into()),
         false => Ok(()),
     }
 }
 
 /// Has the user log in, and takes in with what the browser comes back.
-pub(super) async fn login(config: &Path, account: &str) -> Result<(), Failed> {
-    let path = format!("accounts/{}/login", encoded(account));
-    let begun = ask(config, Method::POST, &path, None).await?;
-    say!(
+pub(super) async fn login(config: &Path, account: &str) -> Result<(), CliError> {
+    let path = format!("accounts/{}/login", encode_path_segment(account));
+    let started = api_request(config, Method::POST, &path, None).await?;
+    outln!(
         "Log in here:\n\n  {}\n",
-        begun["url"].as_str().unwrap_or_default()
+        started["url"].as_str().unwrap_or_default()
     );
-    say!("Then paste the address at which you end, also if that page cannot be reached:");
+    outln!("Then paste the address at which you end, also if that page cannot be reached:");
     let mut line = String::new();
     std::io::stdin()
         .read_line(&mut line)
@@ -248,36 +259,36 @@ pub(super) async fn login(config: &Path, account: &str) -> Result<(), Failed> {
     let parts = form_urlencoded::parse(query.as_bytes()).into_owned();
     let parts: BTreeMap<String, String> = parts.collect();
     let Some(state) = parts.get("state") else {
-        let why = "that is not where the browser has ended: that address has `state=` in it";
-        return Err(why.to_owned().into());
+        let message = "that is not where the browser has ended: that address has `state=` in it";
+        return Err(message.to_owned().into());
     };
-    let back = json!({
+    let callback = json!({
         "state": state,
         "code": parts.get("code"),
         "error": parts.get("error"),
     });
-    let account = ask(config, Method::POST, "login", Some(back)).await?;
-    let name = text(&account["name"]);
+    let account = api_request(config, Method::POST, "login", Some(callback)).await?;
+    let name = display_value(&account["name"]);
     match account["loginEnds"].as_str() {
-        Some(ends) => say!("{name} is logged in until {ends}"),
-        None => say!("{name} is logged in"),
+        Some(ends) => outln!("{name} is logged in until {ends}"),
+        None => outln!("{name} is logged in"),
     }
     Ok(())
 }
 
 /// Tells an order's story.
-pub(super) async fn why(config: &Path, order: &str) -> Result<(), Failed> {
-    let answer = ask(
+pub(super) async fn print_history(config: &Path, order: &str) -> Result<(), CliError> {
+    let response = api_request(
         config,
         Method::GET,
-        &format!("orders/{}/story", encoded(order)),
+        &format!("orders/{}/story", encode_path_segment(order)),
         None,
     )
     .await?;
-    say!("{}", line(&answer["order"]));
-    for event in answer["story"].as_array().into_iter().flatten() {
+    outln!("{}", format_order(&response["order"]));
+    for event in response["story"].as_array().into_iter().flatten() {
         let text = |name: &str| event[name].as_str().unwrap_or_default().to_owned();
-        say!(
+        outln!(
             "  {:<24}  {:<10}  {}",
             text("time"),
             text("event"),
@@ -288,37 +299,37 @@ pub(super) async fn why(config: &Path, order: &str) -> Result<(), Failed> {
 }
 
 /// Has the running executor read its settings anew.
-pub(super) async fn reload(config: &Path) -> Result<(), Failed> {
-    let answer = ask(config, Method::POST, "reload", None).await?;
+pub(super) async fn reload(config: &Path) -> Result<(), CliError> {
+    let response = api_request(config, Method::POST, "reload", None).await?;
     let list = |name: &str| {
-        let keys = answer[name].as_array().into_iter().flatten();
+        let keys = response[name].as_array().into_iter().flatten();
         let keys: Vec<&str> = keys.filter_map(Value::as_str).collect();
         keys.join(", ")
     };
     match list("applied") {
-        none if none.is_empty() => say!("nothing has changed that could be taken over"),
-        keys => say!("taken over: {keys}"),
+        none if none.is_empty() => outln!("nothing has changed that could be taken over"),
+        keys => outln!("taken over: {keys}"),
     }
     match list("restart") {
         none if none.is_empty() => {}
-        keys => say!("changed, and in need of a restart: {keys}"),
+        keys => outln!("changed, and in need of a restart: {keys}"),
     }
     Ok(())
 }
 
 /// A value, as people read it.
-pub(super) fn text(value: &Value) -> String {
+pub(super) fn display_value(value: &Value) -> String {
     match value {
-        Value::String(text) => text.clone(),
+        Value::String(display_text) => display_text.clone(),
         Value::Null => String::new(),
         other => other.to_string().trim_end_matches(".0").to_owned(),
     }
 }
 
 /// An order in a line.
-pub(super) fn line(order: &Value) -> String {
-    let text = |name: &str| text(&order[name]);
-    let mut line = format!(
+pub(super) fn format_order(order: &Value) -> String {
+    let text = |name: &str| display_value(&order[name]);
+    let mut order_line = format!(
         "{}  {} {} {} {}",
         text("id"),
         text("side"),
@@ -333,7 +344,7 @@ pub(super) fn line(order: &Value) -> String {
         ("money", "for"),
     ] {
         if !order[name].is_null() {
-            line += &format!(", {word} {}", text(name));
+            order_line += &format!(", {word} {}", text(name));
         }
     }
     let state = match text("state").as_str() {
@@ -345,33 +356,33 @@ pub(super) fn line(order: &Value) -> String {
         state if order["elsewhere"] == true => format!("{state}, made elsewhere"),
         state => state.replace('_', " "),
     };
-    line += &format!(": {state}, {} filled", text("filled"));
+    order_line += &format!(": {state}, {} filled", text("filled"));
     if !order["reason"].is_null() {
-        line += &format!(" ({})", text("reason"));
+        order_line += &format!(" ({})", text("reason"));
     }
-    line
+    order_line
 }
 
 /// An id, as a path has it.
-pub(super) fn encoded(id: &str) -> String {
+pub(super) fn encode_path_segment(id: &str) -> String {
     utf8_percent_encode(id, NON_ALPHANUMERIC).to_string()
 }
 
-pub(super) async fn ask(
+pub(super) async fn api_request(
     config: &Path,
     method: Method,
     path: &str,
     body: Option<Value>,
-) -> Result<Value, Failed> {
+) -> Result<Value, CliError> {
     let (listen, key) = Settings::address_and_key(config)?;
     let url = format!("http://{listen}/api/v1/{path}");
     let login = [("Authorization", &*format!("Bearer {}", key.expose()))];
-    let client = Client::new();
-    let answer = client.send(method, &url, &login, body.as_ref()).await;
-    let answer = answer.map_err(|error| unreachable(listen, &error))?;
-    match answer.status.is_success() {
-        true => Ok(answer.json()),
-        false => Err(api_error(&answer.body)),
+    let client = HttpClient::new();
+    let response = client.send(method, &url, &login, body.as_ref()).await;
+    let response = response.map_err(|error| connect_error(listen, &error))?;
+    match response.status.is_success() {
+        true => Ok(response.json()),
+        false => Err(api_error(&response.body)),
     }
 }
 
@@ -380,13 +391,13 @@ pub(super) async fn download(
     config: &Path,
     path: &str,
     out: &mut impl Write,
-) -> Result<(), Failed> {
+) -> Result<(), CliError> {
     let (listen, key) = Settings::address_and_key(config)?;
     let url = format!("http://{listen}/api/v1/{path}");
     let login = [("Authorization", &*format!("Bearer {}", key.expose()))];
-    let client = Client::new();
+    let client = HttpClient::new();
     let response = client.download(&url, &login).await;
-    let response = response.map_err(|error| unreachable(listen, &error))?;
+    let response = response.map_err(|error| connect_error(listen, &error))?;
     let incomplete = |error| format!("the response is incomplete: {error}");
     if !response.status().is_success() {
         let body = response.into_body().collect().await.map_err(incomplete)?;
@@ -403,11 +414,11 @@ pub(super) async fn download(
     Ok(())
 }
 
-fn unreachable(listen: SocketAddr, error: &NoAnswer) -> String {
+fn connect_error(listen: SocketAddr, error: &TransportError) -> String {
     format!("nobody answers at {listen}: {error}. Does `tidings-trader serve` run?")
 }
 
-fn api_error(body: &[u8]) -> Failed {
+fn api_error(body: &[u8]) -> CliError {
     let body: Value = serde_json::from_slice(body).unwrap_or_default();
     let message = body["error"]["message"].as_str();
     message.unwrap_or("the request failed").to_owned().into()

@@ -15,21 +15,21 @@ use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 use uuid::Uuid;
 
-use super::{Failed, api_client::ask};
-use crate::{broker::Funds, client::Client, serve::broker, settings::Settings};
+use super::{CliError, api_client::api_request};
+use crate::{broker::AccountSnapshot, client::HttpClient, serve::build_broker, settings::Settings};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often it dies.
-const DEATHS: u32 = 5;
+const KILLS_PER_ORDER: u32 = 5;
 
 /// An executor with a folder of its own, on the accounts of the settings.
-struct Tried {
+struct TraderProcess {
     settings: std::path::PathBuf,
     child: Child,
 }
 
-impl Tried {
-    fn start(settings: &Path) -> Result<Self, Failed> {
+impl TraderProcess {
+    fn start(settings: &Path) -> Result<Self, CliError> {
         let program = std::env::current_exe().map_err(|error| error.to_string())?;
         let child = Command::new(program)
             .args(["serve", "--with-parent", "--config"])
@@ -43,32 +43,37 @@ impl Tried {
         })
     }
 
-    async fn dies(&mut self) -> Result<(), Failed> {
+    async fn kill_and_restart(&mut self) -> Result<(), CliError> {
         self.child.kill().await.map_err(|error| error.to_string())?;
         *self = Self::start(&self.settings)?;
         Ok(())
     }
 
     /// Asks until it answers: it may just have died.
-    async fn ask(&self, method: Method, path: &str, body: Option<Value>) -> Result<Value, Failed> {
-        let begun = Instant::now();
+    async fn request_with_retry(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<Value>,
+    ) -> Result<Value, CliError> {
+        let started_at = Instant::now();
         loop {
-            match ask(&self.settings, method.clone(), path, body.clone()).await {
-                Err(_) if begun.elapsed() < PATIENCE => {
+            match api_request(&self.settings, method.clone(), path, body.clone()).await {
+                Err(_) if started_at.elapsed() < STEP_TIMEOUT => {
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
-                answer => return answer,
+                response => return response,
             }
         }
     }
 }
 
-pub(super) async fn drill(config: &Path, account: &str, symbol: &str) -> Result<(), Failed> {
+pub(super) async fn drill(config: &Path, account: &str, symbol: &str) -> Result<(), CliError> {
     let settings = Settings::load(config)?;
     let found = settings.accounts.get(account);
     let found = found.ok_or_else(|| format!("the settings file has no account {account:?}"))?;
     let (data, key) = (&*settings.data_dir, settings.token_key.as_ref());
-    let (broker, oauth_account) = broker(&Client::new(), account, found, data, key);
+    let (broker, oauth_account) = build_broker(&HttpClient::new(), account, found, data, key);
     if oauth_account.is_some() {
         return Err(
             "a second program would end the user's login: drill with a key at Alpaca, or at Interactive Brokers"
@@ -77,48 +82,49 @@ pub(super) async fn drill(config: &Path, account: &str, symbol: &str) -> Result<
         );
     }
     let funds = broker
-        .funds()
+        .account_snapshot()
         .await
-        .map_err(|failure| failure.to_string())?;
+        .map_err(|error| error.to_string())?;
     if funds.is_live {
         return Err(format!(
             "{} is about real money: nothing is drilled there",
-            funds.number
+            funds.account_number
         )
         .into());
     }
-    say!("✓ {} is on paper, or play money", funds.number);
-    let held = |funds: &Funds| crate::broker::held(&funds.positions, symbol, None);
+    outln!("✓ {} is on paper, or play money", funds.account_number);
+    let held =
+        |funds: &AccountSnapshot| crate::broker::held_quantity(&funds.positions, symbol, None);
     let before = held(&funds);
-    let folder = std::env::temp_dir().join(format!("tidings-drill-{}", std::process::id()));
-    fs::create_dir(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;
-    let holds = async |more: Decimal| {
+    let dir = std::env::temp_dir().join(format!("tidings-drill-{}", std::process::id()));
+    fs::create_dir(&dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+    let verify_position = async |expected: Decimal| {
         broker.ready().await;
         let funds = broker
-            .funds()
+            .account_snapshot()
             .await
-            .map_err(|failure| failure.to_string())?;
+            .map_err(|error| error.to_string())?;
         match held(&funds) - before {
-            found if found == more => Ok(()),
+            found if found == expected => Ok(()),
             found => Err(format!(
-                "✗ the account holds {found} more than before, not {more}"
+                "✗ the account holds {found} more than before, not {expected}"
             )),
         }
     };
-    let done = tried(config, &folder, account, symbol, &holds).await;
+    let result = run_round_trip(config, &dir, account, symbol, &verify_position).await;
     // What is left there is of no use.
-    let _ = fs::remove_dir_all(&folder);
-    done
+    let _ = fs::remove_dir_all(&dir);
+    result
 }
 
 /// Buys a share and sells it again; `holds` looks at the broker whether so many more are held.
-async fn tried(
+async fn run_round_trip(
     config: &Path,
-    folder: &Path,
+    dir: &Path,
     account: &str,
     symbol: &str,
-    holds: &impl AsyncFn(Decimal) -> Result<(), String>,
-) -> Result<(), Failed> {
+    verify_position: &impl AsyncFn(Decimal) -> Result<(), String>,
+) -> Result<(), CliError> {
     let text = tidings_base::text_file::read(config).map_err(|error| error.to_string())?;
     let mut table: toml::Table = text
         .parse()
@@ -126,41 +132,40 @@ async fn tried(
     let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|free| free.local_addr());
     let free = free.map_err(|error| error.to_string())?;
     table.insert("listen".into(), free.to_string().into());
-    table.insert(
-        "data_dir".into(),
-        folder.to_string_lossy().into_owned().into(),
-    );
-    let settings = folder.join("trader.toml");
+    table.insert("data_dir".into(), dir.to_string_lossy().into_owned().into());
+    let settings = dir.join("trader.toml");
     fs::write(&settings, table.to_string()).map_err(|error| error.to_string())?;
 
-    let mut tried = Tried::start(&settings)?;
+    let mut trader = TraderProcess::start(&settings)?;
     let id = format!("drill-{}", Uuid::from_u128(fastrand::u128(..)));
     let path = format!("accounts/{account}/orders");
-    for (side, more) in [("buy", Decimal::ONE), ("sell", Decimal::ZERO)] {
+    for (side, expected) in [("buy", Decimal::ONE), ("sell", Decimal::ZERO)] {
         let id = format!("{id}-{side}");
         let order = json!({"id": id, "symbol": symbol, "side": side, "type": "market", "quantity": 1,
                            "validFor": 600});
-        tried.ask(Method::POST, &path, Some(order)).await?;
-        for _ in 0..DEATHS {
+        trader
+            .request_with_retry(Method::POST, &path, Some(order))
+            .await?;
+        for _ in 0..KILLS_PER_ORDER {
             tokio::time::sleep(Duration::from_millis(fastrand::u64(0..60))).await;
-            tried.dies().await?;
+            trader.kill_and_restart().await?;
         }
-        say!("✓ {side}: the executor was killed {DEATHS} times in the middle of it");
-        let begun = Instant::now();
+        outln!("✓ {side}: the executor was killed {KILLS_PER_ORDER} times in the middle of it");
+        let started_at = Instant::now();
         loop {
-            let order = tried
-                .ask(Method::GET, &format!("orders/{id}"), None)
+            let order = trader
+                .request_with_retry(Method::GET, &format!("orders/{id}"), None)
                 .await?;
             match order["state"].as_str() {
                 Some("filled") if order["filled"] == 1.0 => break,
-                Some(state) if begun.elapsed() > PATIENCE => {
+                Some(state) if started_at.elapsed() > STEP_TIMEOUT => {
                     return Err(format!("✗ {side}: it is {state}: see `why`").into());
                 }
                 _ => tokio::time::sleep(Duration::from_millis(100)).await,
             }
         }
-        holds(more).await?;
-        say!("✓ {side}: one share was traded, once");
+        verify_position(expected).await?;
+        outln!("✓ {side}: one share was traded, once");
     }
     Ok(())
 }

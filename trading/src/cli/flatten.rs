@@ -10,15 +10,15 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use super::{
-    Config, Failed,
-    api_client::{ask, encoded, line},
+    CliError, ConfigArg,
+    api_client::{api_request, encode_path_segment, format_order},
 };
 
 /// From one look at what is left to the next.
-const PAUSE: Duration = Duration::from_secs(1);
+const STATUS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Args)]
-pub(super) struct Flatten {
+pub(super) struct FlattenArgs {
     /// The account
     #[arg(long, value_name = "NAME")]
     account: String,
@@ -32,57 +32,57 @@ pub(super) struct Flatten {
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     wait: u64,
     #[command(flatten)]
-    config: Config,
+    config: ConfigArg,
 }
 
 /// Leaves an account, and tells how that goes.
-pub(super) async fn flatten(options: Flatten) -> Result<(), Failed> {
+pub(super) async fn flatten(options: FlattenArgs) -> Result<(), CliError> {
     let config = &options.config.config;
-    let path = format!("accounts/{}/flatten", encoded(&options.account));
+    let path = format!("accounts/{}/flatten", encode_path_segment(&options.account));
     if options.stop {
-        let exit = ask(config, Method::DELETE, &path, None).await?;
-        say!("{}", told(&exit));
+        let status = api_request(config, Method::DELETE, &path, None).await?;
+        outln!("{}", format_status(&status));
         return Ok(());
     }
-    let wanted = json!({ "cancelOnly": options.cancel_only });
-    let mut exit = ask(config, Method::POST, &path, Some(wanted)).await?;
+    let body = json!({ "cancelOnly": options.cancel_only });
+    let mut status = api_request(config, Method::POST, &path, Some(body)).await?;
     let until = Instant::now() + Duration::from_secs(options.wait);
     let mut last = String::new();
     loop {
-        let text = told(&exit);
+        let text = format_status(&status);
         if text != last {
-            say!("{text}");
+            outln!("{text}");
             last = text;
         }
-        if exit["state"] == "ended" || Instant::now() >= until {
+        if status["state"] == "ended" || Instant::now() >= until {
             break;
         }
-        tokio::time::sleep(PAUSE).await;
-        exit = ask(config, Method::GET, &path, None).await?;
+        tokio::time::sleep(STATUS_POLL_INTERVAL).await;
+        status = api_request(config, Method::GET, &path, None).await?;
     }
-    for order in exit["orders"].as_array().into_iter().flatten() {
-        say!("{}", line(order));
+    for order in status["orders"].as_array().into_iter().flatten() {
+        outln!("{}", format_order(order));
     }
-    match (exit["state"].as_str(), exit["reason"].as_str()) {
+    match (status["state"].as_str(), status["reason"].as_str()) {
         (Some("ended"), None) => Ok(()),
         (Some("ended"), Some(left)) => Err(left.to_owned().into()),
         _ => {
             let account = &options.account;
-            let why = format!(
+            let reason = format!(
                 "it is not over, and goes on: ask again with the same command, or end it with `tidings-trader flatten \
                  --account {account} --stop`"
             );
-            Err(why.into())
+            Err(reason.into())
         }
     }
 }
 
-fn told(exit: &Value) -> String {
-    let what = match exit["cancelOnly"].as_bool() {
+fn format_status(status: &Value) -> String {
+    let what = match status["cancelOnly"].as_bool() {
         Some(true) => "all orders are canceled",
         _ => "all orders are canceled, all positions closed",
     };
-    match (exit["state"].as_str(), exit["reason"].as_str()) {
+    match (status["state"].as_str(), status["reason"].as_str()) {
         (Some("ended"), None) => what.to_owned(),
         (Some("ended"), Some(left)) => format!("over: {left}"),
         (_, Some(waits)) => format!("under way: {waits}"),
@@ -95,36 +95,42 @@ pub(super) async fn halt(
     config: &Path,
     account: Option<String>,
     cancel: bool,
-) -> Result<(), Failed> {
-    let (mut body, option) = scope(account);
+) -> Result<(), CliError> {
+    let (mut body, option) = account_selector(account);
     body["cancel"] = json!(cancel);
-    ask(config, Method::POST, "halt", Some(body)).await?;
-    say!(
+    api_request(config, Method::POST, "halt", Some(body)).await?;
+    outln!(
         "nothing new is sent until `tidings-trader resume{option}`; orders that wait longer than they may have failed"
     );
     match cancel {
-        true => say!("all open orders are being canceled; positions stay"),
+        true => outln!("all open orders are being canceled; positions stay"),
         false => {
-            say!("orders at the broker stay: `tidings-trader halt{option} --cancel` ends them")
+            outln!("orders at the broker stay: `tidings-trader halt{option} --cancel` ends them")
         }
     }
-    say!("`tidings-trader flatten --account NAME` closes positions, also while halted");
+    outln!("`tidings-trader flatten --account NAME` closes positions, also while halted");
     Ok(())
 }
 
 /// Sends new orders again.
-pub(super) async fn resume(config: &Path, account: Option<String>) -> Result<(), Failed> {
-    let response = ask(config, Method::POST, "resume", Some(scope(account).0)).await?;
-    say!("new orders are sent");
+pub(super) async fn resume(config: &Path, account: Option<String>) -> Result<(), CliError> {
+    let response = api_request(
+        config,
+        Method::POST,
+        "resume",
+        Some(account_selector(account).0),
+    )
+    .await?;
+    outln!("new orders are sent");
     let halted = response["haltedAccounts"].as_array().into_iter().flatten();
     for name in halted.filter_map(Value::as_str) {
-        say!("{name} stays halted until `tidings-trader resume --account {name}`");
+        outln!("{name} stays halted until `tidings-trader resume --account {name}`");
     }
     Ok(())
 }
 
 /// The request body and the command-line option that select an account, or all.
-fn scope(account: Option<String>) -> (Value, String) {
+fn account_selector(account: Option<String>) -> (Value, String) {
     match account {
         Some(name) => (json!({ "account": name }), format!(" --account {name}")),
         None => (json!({}), String::new()),

@@ -5,40 +5,40 @@ use std::{collections::BTreeMap, env, path::PathBuf, process::Stdio};
 use serde_json::Value;
 use tokio::process::Command;
 
-const PROGRAM: &str = "tidings";
+const NODE_PROGRAM: &str = "tidings";
 /// The variables, what they are for, and what the program calls that.
-const VARIABLES: [(&str, &str, &str); 2] = [
+const CHECKED_VARIABLES: [(&str, &str, &str); 2] = [
     ("DATABASE_URL", "database", "mongodb"),
     ("SESSION_SECRET", "sessions", "settings"),
 ];
 
 /// What was found out about a variable.
-pub(super) struct Found {
-    pub(super) what: &'static str,
+pub(super) struct VariableCheck {
+    pub(super) subject: &'static str,
     /// None, if nobody could look.
-    pub(super) is_good: Option<bool>,
+    pub(super) passed: Option<bool>,
     pub(super) detail: String,
 }
 
 /// Looks at each of the variables.
-pub(super) async fn look(variables: &BTreeMap<String, String>) -> Vec<Found> {
-    let given: Vec<(&str, &String)> = VARIABLES
+pub(super) async fn check_variables(variables: &BTreeMap<String, String>) -> Vec<VariableCheck> {
+    let given: Vec<(&str, &String)> = CHECKED_VARIABLES
         .iter()
         .filter_map(|(name, ..)| Some((*name, variables.get(*name).filter(|it| !it.is_empty())?)))
         .collect();
-    let said = match given.is_empty() {
+    let report = match given.is_empty() {
         true => Ok(Value::Null),
-        false => ask(&given).await,
+        false => run_doctor(&given).await,
     };
-    let found = VARIABLES.iter().map(|(name, what, about)| {
-        let (is_good, detail) = match &said {
+    let found = CHECKED_VARIABLES.iter().map(|(name, subject, about)| {
+        let (passed, detail) = match &report {
             _ if !given.iter().any(|(given, _)| given == name) => (None, format!("{name} not set")),
-            Err(why) => (None, why.clone()),
-            Ok(said) => read(said, about),
+            Err(reason) => (None, reason.clone()),
+            Ok(report) => parse_finding(report, about),
         };
-        Found {
-            what,
-            is_good,
+        VariableCheck {
+            subject,
+            passed,
             detail,
         }
     });
@@ -46,30 +46,31 @@ pub(super) async fn look(variables: &BTreeMap<String, String>) -> Vec<Found> {
 }
 
 /// Has the program look at a node that does not exist yet, with these variables.
-async fn ask(given: &[(&str, &String)]) -> Result<Value, String> {
-    let missing = || format!("`{PROGRAM}` is not installed here");
-    let beside = env::current_exe().map(|path| path.with_file_name(PROGRAM));
+async fn run_doctor(given: &[(&str, &String)]) -> Result<Value, String> {
+    let missing = || format!("`{NODE_PROGRAM}` is not installed here");
+    let sibling = env::current_exe().map(|path| path.with_file_name(NODE_PROGRAM));
     let path = env::var_os("PATH").unwrap_or_default();
-    let others = env::split_paths(&path).map(|folder| folder.join(PROGRAM));
-    let mut all = beside.into_iter().chain(others);
+    let others = env::split_paths(&path).map(|dir| dir.join(NODE_PROGRAM));
+    let mut all = sibling.into_iter().chain(others);
     let program: PathBuf = all.find(|it| it.is_file()).ok_or_else(missing)?;
-    let nowhere = env::temp_dir().join(format!("tidings-validate-{}", std::process::id()));
+    let unused_dir = env::temp_dir().join(format!("tidings-validate-{}", std::process::id()));
     let output = Command::new(program)
         .args(["doctor", "--json", "--data-dir"])
-        .arg(nowhere)
+        .arg(unused_dir)
         .envs(given.iter().copied())
         .stdin(Stdio::null())
         .output()
         .await
         .map_err(|error| error.to_string())?;
-    serde_json::from_slice(&output.stdout).map_err(|_| format!("`{PROGRAM} doctor` says nothing"))
+    serde_json::from_slice(&output.stdout)
+        .map_err(|_| format!("`{NODE_PROGRAM} doctor` says nothing"))
 }
 
 /// What it says about something; nothing is wrong with settings that it does not mention.
-fn read(said: &Value, about: &str) -> (Option<bool>, String) {
-    let all = said["findings"].as_array().into_iter().flatten();
-    let its = |about: &str| all.clone().find(|it| it["about"] == about);
-    match (its(about), its("settings")) {
+fn parse_finding(report: &Value, about: &str) -> (Option<bool>, String) {
+    let all = report["findings"].as_array().into_iter().flatten();
+    let finding_for = |about: &str| all.clone().find(|it| it["about"] == about);
+    match (finding_for(about), finding_for("settings")) {
         (Some(found), _) => {
             let text = found["what"].as_str().unwrap_or_default();
             let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -87,13 +88,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_mentioned_is_good_unless_nobody_looked() {
+    fn unmentioned_check_passes_unless_settings_failed() {
         let finding = |about: &str, mark: &str| json!({"findings": [{"about": about, "mark": mark, "what": "a\n  b"}]});
         let wrong = finding("settings", "problem");
-        assert_eq!(read(&wrong, "settings"), (Some(false), "a b".into()));
-        assert_eq!(read(&wrong, "mongodb").0, None);
+        assert_eq!(
+            parse_finding(&wrong, "settings"),
+            (Some(false), "a b".into())
+        );
+        assert_eq!(parse_finding(&wrong, "mongodb").0, None);
         let good = finding("mongodb", "ok");
-        assert_eq!(read(&good, "mongodb").0, Some(true));
-        assert_eq!(read(&good, "settings").0, Some(true));
+        assert_eq!(parse_finding(&good, "mongodb").0, Some(true));
+        assert_eq!(parse_finding(&good, "settings").0, Some(true));
     }
 }

@@ -5,33 +5,33 @@ use std::path::Path;
 use hyper::Method;
 use serde_json::Value;
 
-use super::{Failed, api_client::ask};
+use super::{CliError, api_client::api_request};
 
 /// Prints a tick for each step that was seen to be done, and what comes next for the others.
-pub(super) async fn onboard(config: &Path, user: &str) -> Result<(), Failed> {
-    let accounts = ask(config, Method::GET, "accounts", None).await?;
+pub(super) async fn onboard(config: &Path, user: &str) -> Result<(), CliError> {
+    let accounts = api_request(config, Method::GET, "accounts", None).await?;
     let accounts = accounts.as_array().map(Vec::as_slice).unwrap_or_default();
-    let theirs: Vec<&Value> = accounts
+    let user_accounts: Vec<&Value> = accounts
         .iter()
         .filter(|account| account["user"] == user)
         .collect();
-    if theirs.is_empty() {
+    if user_accounts.is_empty() {
         return Err(
             format!("{user} has no account: `tidings-trader account add` or [accounts.{user}] in the settings makes one").into(),
         );
     }
-    let health = ask(config, Method::GET, "health", None).await?;
+    let health = api_request(config, Method::GET, "health", None).await?;
     let mut is_done = true;
-    let mut step = |is_so: bool, what: &str, next: &str| {
-        is_done &= is_so;
-        match is_so {
-            true => say!("  ✓ {what}"),
-            false => say!("  ✗ {what}: {next}"),
+    let mut step = |is_complete: bool, what: &str, next: &str| {
+        is_done &= is_complete;
+        match is_complete {
+            true => outln!("  ✓ {what}"),
+            false => outln!("  ✗ {what}: {next}"),
         }
     };
-    for account in theirs {
+    for account in user_accounts {
         let name = account["name"].as_str().unwrap_or_default();
-        say!(
+        outln!(
             "{name} ({})",
             account["environment"].as_str().unwrap_or_default()
         );
@@ -48,15 +48,15 @@ pub(super) async fn onboard(config: &Path, user: &str) -> Result<(), Failed> {
         step(account["isShown"] == true, "portfolio in step", wait);
     }
     let discord = &health["discord"];
-    let trouble = discord["trouble"]
+    let last_error = discord["trouble"]
         .as_str()
         .unwrap_or("nothing was told yet");
     match discord["configured"] == true {
         true => {
             let works = discord["sent"].as_u64() > Some(0) && discord["trouble"].is_null();
-            step(works, "Discord", trouble);
+            step(works, "Discord", last_error);
         }
-        false => say!("  – Discord: discord_url is not set"),
+        false => outln!("  – Discord: discord_url is not set"),
     }
     match is_done {
         true => Ok(()),

@@ -2,28 +2,28 @@
 
 use std::{collections::BTreeMap, num::NonZeroU32, path::Path, sync::Arc};
 
-use super::{EX_USAGE, Failed};
+use super::{CliError, EX_USAGE};
 use crate::{
     broker::{
         Broker, Credentials,
         alpaca::{Alpaca, Auth},
-        ibkr::{Ibkr, Program},
+        ibkr::{Ibkr, IbkrCredentials},
         schwab::Schwab,
     },
-    client::Client,
-    logins::Login,
+    client::HttpClient,
+    logins::BrokerLogin,
 };
 
 /// A broker that can be asked, or why it cannot.
-pub(super) type Staged = Result<Box<dyn Broker>, String>;
+pub(super) type BrokerResult = Result<Box<dyn Broker>, String>;
 
 /// Reads `NAME=value` lines, as shells and other tools write them.
-pub(super) fn read(path: &Path) -> Result<BTreeMap<String, String>, Failed> {
+pub(super) fn read_env_file(path: &Path) -> Result<BTreeMap<String, String>, CliError> {
     let text = tidings_base::text_file::read(path);
-    let text = text.map_err(|error| Failed(EX_USAGE, format!("{}: {error}", path.display())))?;
-    parse(&text).map_err(|line| {
+    let text = text.map_err(|error| CliError(EX_USAGE, format!("{}: {error}", path.display())))?;
+    parse_env(&text).map_err(|line| {
         let path = path.display();
-        Failed(
+        CliError(
             EX_USAGE,
             format!("{path}, line {line}: that is not NAME=value"),
         )
@@ -31,7 +31,7 @@ pub(super) fn read(path: &Path) -> Result<BTreeMap<String, String>, Failed> {
 }
 
 /// The variables; an error is the number of a line that has none.
-fn parse(text: &str) -> Result<BTreeMap<String, String>, usize> {
+fn parse_env(text: &str) -> Result<BTreeMap<String, String>, usize> {
     let mut variables = BTreeMap::new();
     // Some editors begin a file with a mark.
     let text = text.trim_start_matches('\u{feff}');
@@ -61,19 +61,19 @@ fn parse(text: &str) -> Result<BTreeMap<String, String>, usize> {
 }
 
 /// The brokers of the plan, in its order; without their limits, only an exchange with play money may be asked.
-pub(super) fn brokers(
+pub(super) fn brokers_from_env(
     variables: &BTreeMap<String, String>,
     is_limited: bool,
-) -> Vec<(&'static str, Staged)> {
-    let client = Client::new();
+) -> Vec<(&'static str, BrokerResult)> {
+    let client = HttpClient::new();
     let text = |name: &str| {
         variables
             .get(name)
             .filter(|value| !value.is_empty())
             .cloned()
     };
-    let free = |rate| if is_limited { rate } else { 10_000_000 };
-    let rate = |rate| NonZeroU32::new(free(rate)).expect("it is above 0");
+    let effective_rate = |rate| if is_limited { rate } else { 10_000_000 };
+    let rate = |rate| NonZeroU32::new(effective_rate(rate)).expect("it is above 0");
     let missing = |names: &[&str]| {
         let missing: Vec<&str> = names
             .iter()
@@ -82,50 +82,50 @@ pub(super) fn brokers(
             .collect();
         Err(format!("{} not set", missing.join(" and ")))
     };
-    let both = |key: &str, secret: &str| {
-        let both = text(key).zip(text(secret));
-        both.map(|(key, secret)| Credentials { key, secret })
+    let credentials = |key: &str, secret: &str| {
+        let credentials = text(key).zip(text(secret));
+        credentials.map(|(key, secret)| Credentials { key, secret })
     };
 
-    let ibkr: Staged = match (
-        both("IBKR_CLIENT_ID", "IBKR_CLIENT_SECRET"),
+    let ibkr: BrokerResult = match (
+        credentials("IBKR_CLIENT_ID", "IBKR_CLIENT_SECRET"),
         text("IBKR_BASE_URL"),
     ) {
         (None, None) => missing(&["IBKR_CLIENT_ID", "IBKR_CLIENT_SECRET"]),
-        (program, url) => {
+        (credentials, url) => {
             let part = |name| text(name).unwrap_or_default();
             // A gateway, where a person has logged in, needs neither.
-            let program = program.filter(|_| text("IBKR_CREDENTIAL").is_some());
-            let program = program.map(|program| Program {
-                id: program.key,
-                key: program.secret,
+            let credentials = credentials.filter(|_| text("IBKR_CREDENTIAL").is_some());
+            let credentials = credentials.map(|credentials| IbkrCredentials {
+                client_id: credentials.key,
+                private_key: credentials.secret,
                 key_id: part("IBKR_KEY_ID"),
                 user: part("IBKR_CREDENTIAL"),
                 ip: part("IBKR_IP"),
             });
             // A gateway takes fewer than the broker itself.
-            let most = if program.is_some() { 3_000 } else { 600 };
+            let max_rate = if credentials.is_some() { 3_000 } else { 600 };
             let url = url.unwrap_or_else(|| "https://api.ibkr.com/v1/api".into());
-            let mut ibkr = Ibkr::new(client.clone(), &url, program, rate(most));
-            ibkr.chosen = text("IBKR_ACCOUNT");
+            let mut ibkr = Ibkr::new(client.clone(), &url, credentials, rate(max_rate));
+            ibkr.selected_account = text("IBKR_ACCOUNT");
             Ok(Box::new(ibkr))
         }
     };
-    let schwab: Staged = match (
-        both("SCHWAB_CLIENT_ID", "SCHWAB_CLIENT_SECRET"),
+    let schwab: BrokerResult = match (
+        credentials("SCHWAB_CLIENT_ID", "SCHWAB_CLIENT_SECRET"),
         text("SCHWAB_REFRESH_TOKEN"),
     ) {
         (None, _) => missing(&["SCHWAB_CLIENT_ID", "SCHWAB_CLIENT_SECRET"]),
         (_, None) => missing(&["SCHWAB_REFRESH_TOKEN"]),
-        (Some(program), Some(token)) => {
+        (Some(credentials), Some(token)) => {
             let url = text("SCHWAB_BASE_URL").unwrap_or_else(|| "https://api.schwabapi.com".into());
-            let login = Arc::new(Login::given(&token));
-            let mut schwab = Schwab::new(client.clone(), &url, program, login, rate(120));
-            schwab.chosen = text("SCHWAB_ACCOUNT");
+            let login = Arc::new(BrokerLogin::from_token(&token));
+            let mut schwab = Schwab::new(client.clone(), &url, credentials, login, rate(120));
+            schwab.selected_account = text("SCHWAB_ACCOUNT");
             Ok(Box::new(schwab))
         }
     };
-    let alpaca: Staged = match both("ALPACA_API_KEY", "ALPACA_SECRET_KEY") {
+    let alpaca: BrokerResult = match credentials("ALPACA_API_KEY", "ALPACA_SECRET_KEY") {
         None => missing(&["ALPACA_API_KEY", "ALPACA_SECRET_KEY"]),
         Some(login) => {
             let url = text("ALPACA_BASE_URL")
@@ -144,9 +144,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_read_as_people_save_them() {
+    fn parses_common_env_file_syntax() {
         let text = "\u{feff}# staging\r\nA=1\r\n\r\nexport B = \"two words\" # why\nC='x#y'\nD=x#y # z\nE=\nF=\"a\\nb\"";
-        let found = parse(text).unwrap();
+        let found = parse_env(text).unwrap();
         let found: Vec<(&str, &str)> = found
             .iter()
             .map(|(name, value)| (&**name, &**value))
@@ -160,19 +160,19 @@ mod tests {
             ("F", "a\nb"),
         ];
         assert_eq!(found, expected);
-        assert_eq!(parse("A=1\nno\n"), Err(2));
+        assert_eq!(parse_env("A=1\nno\n"), Err(2));
     }
 
     proptest! {
         #[test]
-        fn any_text_is_read_or_refused(text in any::<String>()) {
-            let _ = parse(&text);
+        fn parser_never_panics(text in any::<String>()) {
+            let _ = parse_env(&text);
         }
 
         #[test]
-        fn a_plain_value_is_itself(value in "[!-&(-\\[\\]-~]{1,20}") {
+        fn unquoted_value_round_trips(value in "[!-&(-\\[\\]-~]{1,20}") {
             let value = value.replace('"', "_");
-            prop_assert_eq!(&parse(&format!("A={value}")).unwrap()["A"], &value);
+            prop_assert_eq!(&parse_env(&format!("A={value}")).unwrap()["A"], &value);
         }
     }
 }

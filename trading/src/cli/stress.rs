@@ -10,15 +10,15 @@ use std::{
 use clap::{Args, ValueEnum};
 use tokio::task::JoinSet;
 
-use super::{Failed, staging, validate::environment};
-use crate::broker::{Broker, Failure};
+use super::{CliError, staging, validate::environment_name};
+use crate::broker::{Broker, BrokerError};
 
 /// What must succeed, in a hundred, and how soon 95 of a hundred are answered.
-const SUCCESS: usize = 95;
-const SOON: Duration = Duration::from_secs(3);
+const MIN_SUCCESS_PERCENT: usize = 95;
+const MAX_P95_LATENCY: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Which {
+enum StressTarget {
     /// 50 requests a second for 10 s
     Ibkr,
     /// 120 requests a minute for 60 s
@@ -27,7 +27,7 @@ enum Which {
     Alpaca,
 }
 
-impl Which {
+impl StressTarget {
     /// Requests, and the time over which they are spread.
     fn load(self) -> (u32, Duration) {
         match self {
@@ -47,9 +47,9 @@ impl Which {
 }
 
 #[derive(Args)]
-pub(super) struct Stress {
+pub(super) struct StressArgs {
     /// The broker, and with it the load
-    broker: Which,
+    broker: StressTarget,
     /// The variables of the environment; `docs/brokers.md` names them
     #[arg(long, value_name = "FILE", default_value = ".env.staging")]
     env_file: PathBuf,
@@ -59,77 +59,90 @@ pub(super) struct Stress {
 }
 
 /// What came of all requests.
-struct Report {
-    answers: Vec<Result<Duration, Failure>>,
+struct StressReport {
+    results: Vec<Result<Duration, BrokerError>>,
 }
 
-impl Report {
+impl StressReport {
     fn succeeded(&self) -> usize {
-        self.answers.iter().filter(|answer| answer.is_ok()).count()
+        self.results.iter().filter(|result| result.is_ok()).count()
     }
 
     /// How soon so many of a hundred were answered.
-    fn within(&self, of_hundred: usize) -> Duration {
-        let mut times: Vec<Duration> = self.answers.iter().flatten().copied().collect();
+    fn latency_percentile(&self, percent: usize) -> Duration {
+        let mut times: Vec<Duration> = self.results.iter().flatten().copied().collect();
         times.sort();
-        let at = (times.len() * of_hundred).div_ceil(100).max(1) - 1;
+        let at = (times.len() * percent).div_ceil(100).max(1) - 1;
         times.get(at).copied().unwrap_or_default()
     }
 
-    fn line(&self) -> String {
-        let busy = |answer: &&Result<_, Failure>| matches!(answer, Err(Failure::Busy(_)));
-        let refused = self.answers.iter().filter(busy).count();
+    fn summary(&self) -> String {
+        let busy =
+            |result: &&Result<_, BrokerError>| matches!(result, Err(BrokerError::RateLimited(_)));
+        let rate_limited = self.results.iter().filter(busy).count();
         format!(
-            "{} of {} succeeded, P50 {} ms, P95 {} ms; {refused} were answered 429",
+            "{} of {} succeeded, P50 {} ms, P95 {} ms; {rate_limited} were answered 429",
             self.succeeded(),
-            self.answers.len(),
-            self.within(50).as_millis(),
-            self.within(95).as_millis(),
+            self.results.len(),
+            self.latency_percentile(50).as_millis(),
+            self.latency_percentile(95).as_millis(),
         )
     }
 }
 
-pub(super) async fn stress(options: Stress) -> Result<(), Failed> {
-    let variables = staging::read(&options.env_file)?;
-    let (count, over) = options.broker.load();
-    let seconds = options.seconds.map_or(over, Duration::from_secs).min(over);
-    let count = count * seconds.as_secs() as u32 / over.as_secs() as u32;
+pub(super) async fn stress(options: StressArgs) -> Result<(), CliError> {
+    let variables = staging::read_env_file(&options.env_file)?;
+    let (count, duration) = options.broker.load();
+    let seconds = options
+        .seconds
+        .map_or(duration, Duration::from_secs)
+        .min(duration);
+    let count = count * seconds.as_secs() as u32 / duration.as_secs() as u32;
     let find = |is_limited| {
-        let mut all = staging::brokers(&variables, is_limited).into_iter();
+        let mut all = staging::brokers_from_env(&variables, is_limited).into_iter();
         let found = all.find(|(name, _)| *name == options.broker.name());
         found.map_or_else(|| Err("it is not known".to_owned()), |(_, staged)| staged)
     };
     let broker: Arc<dyn Broker> = find(true)?.into();
     let funds = broker
-        .funds()
+        .account_snapshot()
         .await
-        .map_err(|failure| failure.to_string())?;
-    let place = environment(&funds);
-    say!(
-        "{} at {place}: {count} requests in {} s",
+        .map_err(|error| error.to_string())?;
+    let env_name = environment_name(&funds);
+    outln!(
+        "{} at {env_name}: {count} requests in {} s",
         options.broker.name(),
         seconds.as_secs()
     );
-    let report = run(&broker, count, seconds, true).await;
-    say!("with our limit: {}", report.line());
-    if place == "exchange" {
+    let report = run_load(&broker, count, seconds, true).await;
+    outln!("with our limit: {}", report.summary());
+    if env_name == "exchange" {
         // Elsewhere, somebody would be shut out.
-        let free: Arc<dyn Broker> = find(false)?.into();
-        let report = run(&free, count * 2, seconds, false).await;
-        say!("twice as many without it: {}", report.line());
+        let unlimited: Arc<dyn Broker> = find(false)?.into();
+        let report = run_load(&unlimited, count * 2, seconds, false).await;
+        outln!("twice as many without it: {}", report.summary());
     }
-    let is_good = report.succeeded() * 100 >= report.answers.len() * SUCCESS;
-    match is_good && report.within(95) < SOON {
+    let is_ok = report.succeeded() * 100 >= report.results.len() * MIN_SUCCESS_PERCENT;
+    match is_ok && report.latency_percentile(95) < MAX_P95_LATENCY {
         true => Ok(()),
-        false => Err(format!("{SUCCESS} % within {} s were wanted", SOON.as_secs()).into()),
+        false => Err(format!(
+            "{MIN_SUCCESS_PERCENT} % within {} s were wanted",
+            MAX_P95_LATENCY.as_secs()
+        )
+        .into()),
     }
 }
 
 /// Asks evenly, whether earlier requests are answered or not.
-async fn run(broker: &Arc<dyn Broker>, count: u32, over: Duration, is_limited: bool) -> Report {
-    let (begun, mut work) = (Instant::now(), JoinSet::new());
+async fn run_load(
+    broker: &Arc<dyn Broker>,
+    count: u32,
+    duration: Duration,
+    is_limited: bool,
+) -> StressReport {
+    let (started_at, mut work) = (Instant::now(), JoinSet::new());
     for number in 0..count {
-        let due = begun + over * number / count;
+        let due = started_at + duration * number / count;
         tokio::time::sleep_until(due.into()).await;
         let broker = broker.clone();
         work.spawn(async move {
@@ -139,32 +152,32 @@ async fn run(broker: &Arc<dyn Broker>, count: u32, over: Duration, is_limited: b
             tokio::select! {
                 () = broker.ready() => {}
                 // It would be minutes.
-                left = shut_out(&*broker) => return Err(Failure::Busy(left)),
+                left = wait_for_rate_limit(&*broker) => return Err(BrokerError::RateLimited(left)),
             }
             // How long the broker takes; the limit is ours.
-            let asked = Instant::now();
-            broker.ping().await.map(|()| asked.elapsed())
+            let sent_at = Instant::now();
+            broker.ping().await.map(|()| sent_at.elapsed())
         });
-        progress(number + 1, count);
+        draw_progress(number + 1, count);
     }
-    let answers = work.join_all().await;
+    let results = work.join_all().await;
     if std::io::stdout().is_terminal() {
-        say!("");
+        outln!("");
     }
-    Report { answers }
+    StressReport { results }
 }
 
 /// Ready once the broker takes nothing more; for how long.
-async fn shut_out(broker: &dyn Broker) -> Duration {
+async fn wait_for_rate_limit(broker: &dyn Broker) -> Duration {
     loop {
-        if let Some(left) = broker.shut_out() {
+        if let Some(left) = broker.rate_limited_for() {
             return left;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
-fn progress(done: u32, all: u32) {
+fn draw_progress(done: u32, all: u32) {
     const WIDTH: u32 = 40;
     if !std::io::stdout().is_terminal() {
         return;

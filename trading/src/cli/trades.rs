@@ -4,12 +4,12 @@ use clap::Args;
 use serde_json::Value;
 
 use super::{
-    Config, Failed,
-    api_client::{download, encoded, text},
+    CliError, ConfigArg,
+    api_client::{display_value, download, encode_path_segment},
 };
 
 #[derive(Args)]
-pub(super) struct Trades {
+pub(super) struct TradesArgs {
     /// The account
     #[arg(long, value_name = "NAME")]
     account: String,
@@ -20,16 +20,16 @@ pub(super) struct Trades {
     #[arg(long)]
     csv: bool,
     #[command(flatten)]
-    config: Config,
+    config: ConfigArg,
 }
 
-pub(super) async fn trades(options: Trades) -> Result<(), Failed> {
+pub(super) async fn trades(options: TradesArgs) -> Result<(), CliError> {
     let config = &options.config.config;
     let year = options.year.map(|year| format!("&year={year}"));
     let format = if options.csv { "csv" } else { "json" };
     let path = format!(
         "accounts/{}/trades?format={format}{}",
-        encoded(&options.account),
+        encode_path_segment(&options.account),
         year.unwrap_or_default()
     );
     if options.csv {
@@ -39,24 +39,24 @@ pub(super) async fn trades(options: Trades) -> Result<(), Failed> {
     download(config, &path, &mut body).await?;
     let found: Value = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
     for trade in found["trades"].as_array().into_iter().flatten() {
-        let part = |name: &str| text(&trade[name]);
-        let won = match &trade["profit"] {
+        let part = |name: &str| display_value(&trade[name]);
+        let profit = match &trade["profit"] {
             Value::Null => String::new(),
-            won => format!(", profit {}", text(won)),
+            profit => format!(", profit {}", display_value(profit)),
         };
         let fee = match &trade["fee"] {
             Value::Null => String::new(),
-            fee => format!(", fee {}", text(fee)),
+            fee => format!(", fee {}", display_value(fee)),
         };
-        let elsewhere = if trade["elsewhere"] == true {
+        let external = if trade["elsewhere"] == true {
             ", made elsewhere"
         } else {
             ""
         };
         let note = trade["note"].as_str().map(|note| format!(" ({note})"));
         let note = note.unwrap_or_default();
-        say!(
-            "{}  {} {} {} at {}{won}{fee}{elsewhere}{note}",
+        outln!(
+            "{}  {} {} {} at {}{profit}{fee}{external}{note}",
             part("date"),
             part("side"),
             part("quantity"),
@@ -65,16 +65,16 @@ pub(super) async fn trades(options: Trades) -> Result<(), Failed> {
         );
     }
     for charge in found["charges"].as_array().into_iter().flatten() {
-        let part = |name: &str| text(&charge[name]);
-        say!("{}  fee {} ({})", part("date"), part("fee"), part("kind"));
+        let part = |name: &str| display_value(&charge[name]);
+        outln!("{}  fee {} ({})", part("date"), part("fee"), part("kind"));
     }
-    say!("profit in all: {}", text(&found["profit"]));
+    outln!("profit in all: {}", display_value(&found["profit"]));
     if let Some(count @ 1..) = found["unknownProfits"].as_u64() {
-        say!("trades whose profit is not known, and not in this sum: {count}");
+        outln!("trades whose profit is not known, and not in this sum: {count}");
     }
     match &found["netProfit"] {
-        Value::Null => say!("after fees: not known, as the broker has not told all of them"),
-        net => say!("after fees: {}", text(net)),
+        Value::Null => outln!("after fees: not known, as the broker has not told all of them"),
+        net => outln!("after fees: {}", display_value(net)),
     }
     Ok(())
 }

@@ -6,17 +6,17 @@ use std::{collections::BTreeMap, fmt::Write, fs, path::PathBuf, time::Instant};
 use clap::Args;
 use serde::Serialize;
 
-use super::{EX_USAGE, Failed, node_check, staging};
-use crate::broker::{Broker, Funds};
+use super::{CliError, EX_USAGE, node_check, staging};
+use crate::broker::{AccountSnapshot, Broker};
 
 mod stop_signal;
 mod trial_order;
 
-use stop_signal::Stop;
-use trial_order::Try;
+use stop_signal::StopSignal;
+use trial_order::TrialOrder;
 
 #[derive(Args)]
-pub(super) struct Validate {
+pub(super) struct ValidateArgs {
     /// The variables of the environment; `docs/brokers.md` names them
     #[arg(long, value_name = "FILE", default_value = ".env.staging")]
     env_file: PathBuf,
@@ -42,7 +42,7 @@ enum Outcome {
 
 /// A line of the report.
 #[derive(Debug, Serialize)]
-struct Row {
+struct ReportRow {
     broker: &'static str,
     what: &'static str,
     /// `exchange`, `paper` or `live`, or `node` for what is no order; none, if nothing ran.
@@ -53,63 +53,66 @@ struct Row {
 }
 
 /// Which kinds of orders are tried at a broker. A pair closes what is held, with a profit or by a stop.
-fn kinds(broker: &str) -> &'static [&'static str] {
+fn order_types_for(broker: &str) -> &'static [&'static str] {
     match broker {
         "schwab" => &["market", "limit", "pair"],
         _ => &["market", "limit", "stop", "stop_limit", "bracket", "pair"],
     }
 }
 
-pub(super) async fn validate(options: Validate) -> Result<(), Failed> {
-    let variables = staging::read(&options.env_file)?;
+pub(super) async fn validate(options: ValidateArgs) -> Result<(), CliError> {
+    let variables = staging::read_env_file(&options.env_file)?;
     // Later it would be too late.
-    let folder = options.report.parent();
-    let folder = folder.filter(|folder| !folder.as_os_str().is_empty());
-    if let Some(folder) = folder.filter(|folder| !folder.is_dir()) {
-        return Err(Failed(
+    let dir = options.report.parent();
+    let dir = dir.filter(|dir| !dir.as_os_str().is_empty());
+    if let Some(dir) = dir.filter(|dir| !dir.is_dir()) {
+        return Err(CliError(
             EX_USAGE,
-            format!("there is no folder {}", folder.display()),
+            format!("there is no folder {}", dir.display()),
         ));
     }
-    let stop = Stop::listen()?;
+    let stop = StopSignal::install()?;
     let mut rows = Vec::new();
-    for (name, staged) in staging::brokers(&variables, true) {
+    for (name, staged) in staging::brokers_from_env(&variables, true) {
         let more = match staged {
-            Ok(broker) => at_broker(&options, name, &*broker, &stop).await,
-            Err(why) => {
-                let skip = |what| row(name, what, None, Outcome::Skipped, &why);
-                kinds(name).iter().map(|what| skip(what)).collect()
+            Ok(broker) => validate_broker(&options, name, &*broker, &stop).await,
+            Err(reason) => {
+                let skip = |what| row(name, what, None, Outcome::Skipped, &reason);
+                order_types_for(name)
+                    .iter()
+                    .map(|what| skip(what))
+                    .collect()
             }
         };
         for row in &more {
-            say!("{}", line(row));
+            outln!("{}", format_row(row));
         }
         rows.extend(more);
     }
-    if stop.is_asked() {
-        say!("stopped: the rest was not tried");
+    if stop.is_requested() {
+        outln!("stopped: the rest was not tried");
     }
-    for found in node_check::look(&variables).await {
-        let outcome = match found.is_good {
+    for found in node_check::check_variables(&variables).await {
+        let outcome = match found.passed {
             Some(true) => Outcome::Passed,
             Some(false) => Outcome::Failed,
             None => Outcome::Skipped,
         };
-        let place = found.is_good.map(|_| "node");
-        let row = row("node", found.what, place, outcome, &found.detail);
-        say!("{}", line(&row));
+        let env_name = found.passed.map(|_| "node");
+        let row = row("node", found.subject, env_name, outcome, &found.detail);
+        outln!("{}", format_row(&row));
         rows.push(row);
     }
-    let notes = notes(&variables);
-    notes.iter().for_each(|note| say!("{note}"));
-    let text = markdown(&rows, &notes);
+    let notes = unused_variable_notes(&variables);
+    notes.iter().for_each(|note| outln!("{note}"));
+    let text = render_markdown(&rows, &notes);
     let json = serde_json::to_string_pretty(&rows).map_err(|error| error.to_string())?;
     for (end, text) in [("md", text), ("json", json)] {
         let path = options.report.with_extension(end);
         fs::write(&path, text).map_err(|error| format!("{}: {error}", path.display()))?;
-        say!("written to {}", path.display());
+        outln!("written to {}", path.display());
     }
-    if stop.is_asked() {
+    if stop.is_requested() {
         return Err("stopped".to_owned().into());
     }
     match rows.iter().any(|row| row.outcome == Outcome::Failed) {
@@ -124,8 +127,8 @@ fn row(
     environment: Option<&'static str>,
     outcome: Outcome,
     detail: &str,
-) -> Row {
-    Row {
+) -> ReportRow {
+    ReportRow {
         broker,
         what,
         environment,
@@ -135,32 +138,32 @@ fn row(
     }
 }
 
-fn line(row: &Row) -> String {
+fn format_row(row: &ReportRow) -> String {
     let sign = match row.outcome {
         Outcome::Passed => "✓",
         Outcome::Failed => "✗",
         Outcome::Skipped => "–",
     };
-    let place = row.environment.unwrap_or("not run");
+    let env_name = row.environment.unwrap_or("not run");
     format!(
-        "{sign} {:<7} {:<10} {place:<9} {}",
+        "{sign} {:<7} {:<10} {env_name:<9} {}",
         row.broker, row.what, row.detail
     )
 }
 
-fn markdown(rows: &[Row], notes: &[String]) -> String {
+fn render_markdown(rows: &[ReportRow], notes: &[String]) -> String {
     let mut text = "# Validation\n\nA row counts only for the environment that it names: `exchange` is play money on this \
                     machine and says nothing about the broker.\n\n\
                     | broker | order | environment | outcome | ms | detail |\n|---|---|---|---|---:|---|\n"
         .to_owned();
     for row in rows {
         let outcome = format!("{:?}", row.outcome).to_lowercase();
-        let place = row.environment.unwrap_or("–");
+        let env_name = row.environment.unwrap_or("–");
         let detail = row.detail.replace('|', "\\|");
         // A text takes all that is written to it.
         let _ = writeln!(
             text,
-            "| {} | {} | {place} | {outcome} | {} | {detail} |",
+            "| {} | {} | {env_name} | {outcome} | {} | {detail} |",
             row.broker, row.what, row.ms
         );
     }
@@ -171,62 +174,65 @@ fn markdown(rows: &[Row], notes: &[String]) -> String {
 }
 
 /// What is said of variables that nothing needs.
-fn notes(variables: &BTreeMap<String, String>) -> Vec<String> {
+fn unused_variable_notes(variables: &BTreeMap<String, String>) -> Vec<String> {
     let redis = variables.contains_key("REDIS_URL");
     let redis = redis.then(|| "REDIS_URL is set, and nothing needs it.".to_owned());
     redis.into_iter().collect()
 }
 
 /// All kinds of orders at one broker. What is bought is sold again.
-async fn at_broker(
-    options: &Validate,
+async fn validate_broker(
+    options: &ValidateArgs,
     name: &'static str,
     broker: &dyn Broker,
-    stop: &Stop,
-) -> Vec<Row> {
-    let all = |outcome, environment, why: &str| {
-        let rows = kinds(name).iter();
-        rows.map(|what| row(name, what, environment, outcome, why))
+    stop: &StopSignal,
+) -> Vec<ReportRow> {
+    let all = |outcome, environment, reason: &str| {
+        let rows = order_types_for(name).iter();
+        rows.map(|what| row(name, what, environment, outcome, reason))
             .collect()
     };
-    if stop.is_asked() {
+    if stop.is_requested() {
         return all(Outcome::Skipped, None, "stopped");
     }
-    let funds = match broker.funds().await {
+    let funds = match broker.account_snapshot().await {
         Ok(funds) => funds,
-        Err(failure) => return all(Outcome::Failed, None, &failure.to_string()),
+        Err(error) => return all(Outcome::Failed, None, &error.to_string()),
     };
-    let place = environment(&funds);
-    if place == "live" && !options.live {
-        let why = format!("{} is about real money: --live trades there", funds.number);
-        return all(Outcome::Skipped, None, &why);
+    let env_name = environment_name(&funds);
+    if env_name == "live" && !options.live {
+        let reason = format!(
+            "{} is about real money: --live trades there",
+            funds.account_number
+        );
+        return all(Outcome::Skipped, None, &reason);
     }
     let (mut rows, mut price) = (Vec::new(), None);
-    for what in kinds(name) {
-        if stop.is_asked() {
+    for what in order_types_for(name) {
+        if stop.is_requested() {
             rows.push(row(name, what, None, Outcome::Skipped, "stopped"));
             continue;
         }
-        let begun = Instant::now();
-        let tried = Try::new(broker, &options.symbol, stop);
-        let done = match tried.order(what, &mut price).await {
-            Err(why) => Err(format!("{why}; {}", tried.clean().await)),
-            done => done,
+        let started_at = Instant::now();
+        let trial = TrialOrder::new(broker, &options.symbol, stop);
+        let result = match trial.run(what, &mut price).await {
+            Err(reason) => Err(format!("{reason}; {}", trial.clean_up().await)),
+            result => result,
         };
-        let (outcome, detail) = match done {
+        let (outcome, detail) = match result {
             Ok(detail) => (Outcome::Passed, detail),
-            Err(why) => (Outcome::Failed, why),
+            Err(reason) => (Outcome::Failed, reason),
         };
-        rows.push(Row {
-            ms: begun.elapsed().as_millis(),
-            ..row(name, what, Some(place), outcome, &detail)
+        rows.push(ReportRow {
+            ms: started_at.elapsed().as_millis(),
+            ..row(name, what, Some(env_name), outcome, &detail)
         });
     }
     rows
 }
 
-pub(super) fn environment(funds: &Funds) -> &'static str {
-    match (funds.is_play, funds.is_live) {
+pub(super) fn environment_name(funds: &AccountSnapshot) -> &'static str {
+    match (funds.is_simulated, funds.is_live) {
         (true, _) => "exchange",
         (false, false) => "paper",
         (false, true) => "live",

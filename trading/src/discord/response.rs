@@ -7,104 +7,113 @@ use hyper::{
     header::{HeaderName, RETRY_AFTER},
 };
 
-use super::LATER;
+use super::RETRY_DELAY;
 use crate::client::ClientResponse;
 
 /// No pause that it asks for is longer, in s.
-const LONGEST: f64 = 24.0 * 3_600.0;
+const MAX_RETRY_AFTER_SECS: f64 = 24.0 * 3_600.0;
 const REMAINING: HeaderName = HeaderName::from_static("x-ratelimit-remaining");
 const RESET_AFTER: HeaderName = HeaderName::from_static("x-ratelimit-reset-after");
 
 /// What became of a notice.
 #[derive(Debug, PartialEq)]
-pub(super) enum NoticeOutcome {
+pub(super) enum PostOutcome {
     /// It takes the next one after this time.
-    Taken(Duration),
+    Delivered(Duration),
     /// Nothing will come of this notice, but of others.
-    Refused(String),
+    Rejected(String),
     /// There is no such webhook any more. "You should not attempt to use it again - repeated attempts to do so will result
     /// in a temporary restriction" (Discord's page on rate limits).
-    Gone,
+    WebhookDeleted,
     /// It is to be tried again after this time.
-    Later(String, Duration),
+    RetryAfter(String, Duration),
 }
 
 /// What is said of a webhook that was deleted.
-pub(super) fn gone() -> String {
+pub(super) fn deleted_message() -> String {
     "the webhook of discord_url was deleted: it is not used again until you set another one".into()
 }
 
-pub(super) fn said(answer: &ClientResponse) -> NoticeOutcome {
-    let seconds = |name| number(&answer.headers, name);
-    match answer.status {
+pub(super) fn classify_response(response: &ClientResponse) -> PostOutcome {
+    let seconds = |name| header_number(&response.headers, name);
+    match response.status {
         status if status.is_success() => {
             let is_last = seconds(REMAINING) == Some(0.0);
-            let pause = seconds(RESET_AFTER).filter(|_| is_last);
-            NoticeOutcome::Taken(duration(pause.unwrap_or_default()))
+            let delay = seconds(RESET_AFTER).filter(|_| is_last);
+            PostOutcome::Delivered(clamped_duration(delay.unwrap_or_default()))
         }
         StatusCode::TOO_MANY_REQUESTS => {
             // The header has whole seconds, and what stands before Discord sends no body.
-            let both = [answer.json()["retry_after"].as_f64(), seconds(RETRY_AFTER)];
-            let pause = both.into_iter().flatten().reduce(f64::max);
-            let pause = pause.map_or(LATER, duration);
-            NoticeOutcome::Later("Discord takes no more for now".into(), pause)
+            let both = [
+                response.json()["retry_after"].as_f64(),
+                seconds(RETRY_AFTER),
+            ];
+            let delay = both.into_iter().flatten().reduce(f64::max);
+            let delay = delay.map_or(RETRY_DELAY, clamped_duration);
+            PostOutcome::RetryAfter("Discord takes no more for now".into(), delay)
         }
         // Its token is wrong, or it was deleted.
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND => {
-            NoticeOutcome::Gone
+            PostOutcome::WebhookDeleted
         }
         StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE => {
-            NoticeOutcome::Refused(format!("Discord has refused a notice: {}", answer.status))
+            PostOutcome::Rejected(format!("Discord has refused a notice: {}", response.status))
         }
-        status => NoticeOutcome::Later(format!("Discord answers {status}"), LATER),
+        status => PostOutcome::RetryAfter(format!("Discord answers {status}"), RETRY_DELAY),
     }
 }
 
-fn number(headers: &HeaderMap, name: HeaderName) -> Option<f64> {
-    let number: f64 = headers.get(name)?.to_str().ok()?.trim().parse().ok()?;
-    number.is_finite().then_some(number)
+fn header_number(headers: &HeaderMap, name: HeaderName) -> Option<f64> {
+    let header_number: f64 = headers.get(name)?.to_str().ok()?.trim().parse().ok()?;
+    header_number.is_finite().then_some(header_number)
 }
 
-fn duration(seconds: f64) -> Duration {
-    Duration::from_secs_f64(seconds.clamp(0.0, LONGEST))
+fn clamped_duration(seconds: f64) -> Duration {
+    Duration::from_secs_f64(seconds.clamp(0.0, MAX_RETRY_AFTER_SECS))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn answer(status: u16, headers: &[(&'static str, &str)], body: &str) -> NoticeOutcome {
-        said(&ClientResponse::new(status, headers, body))
+    fn classify(status: u16, headers: &[(&'static str, &str)], body: &str) -> PostOutcome {
+        classify_response(&ClientResponse::new(status, headers, body))
     }
 
     #[test]
-    fn the_longer_pause_counts() {
-        let pause = |headers: &[_], body| match answer(429, headers, body) {
-            NoticeOutcome::Later(_, pause) => pause.as_millis(),
+    fn longer_of_header_and_body_delay_wins() {
+        let delay = |headers: &[_], body| match classify(429, headers, body) {
+            PostOutcome::RetryAfter(_, delay) => delay.as_millis(),
             other => panic!("{other:?}"),
         };
-        assert_eq!(pause(&[], r#"{"retry_after": 0.64}"#), 640);
+        assert_eq!(delay(&[], r#"{"retry_after": 0.64}"#), 640);
         let header = [("retry-after", "65")];
-        assert_eq!(pause(&header, r#"{"retry_after": 64.57}"#), 65_000);
-        assert_eq!(pause(&header, "<html>"), 65_000);
-        assert_eq!(pause(&[], ""), LATER.as_millis());
-        assert_eq!(pause(&[("retry-after", "NaN")], ""), LATER.as_millis());
+        assert_eq!(delay(&header, r#"{"retry_after": 64.57}"#), 65_000);
+        assert_eq!(delay(&header, "<html>"), 65_000);
+        assert_eq!(delay(&[], ""), RETRY_DELAY.as_millis());
+        assert_eq!(
+            delay(&[("retry-after", "NaN")], ""),
+            RETRY_DELAY.as_millis()
+        );
         let last = [
             ("x-ratelimit-remaining", "0"),
             ("x-ratelimit-reset-after", "1.5"),
         ];
         assert_eq!(
-            answer(204, &last, ""),
-            NoticeOutcome::Taken(Duration::from_millis(1_500))
+            classify(204, &last, ""),
+            PostOutcome::Delivered(Duration::from_millis(1_500))
         );
     }
 
     #[test]
-    fn what_is_gone_is_told_from_what_is_down() {
+    fn deleted_webhook_is_distinguished_from_outage() {
         for status in [401, 403, 404] {
-            assert_eq!(answer(status, &[], ""), NoticeOutcome::Gone);
+            assert_eq!(classify(status, &[], ""), PostOutcome::WebhookDeleted);
         }
-        assert!(matches!(answer(400, &[], ""), NoticeOutcome::Refused(_)));
-        assert!(matches!(answer(502, &[], ""), NoticeOutcome::Later(..)));
+        assert!(matches!(classify(400, &[], ""), PostOutcome::Rejected(_)));
+        assert!(matches!(
+            classify(502, &[], ""),
+            PostOutcome::RetryAfter(..)
+        ));
     }
 }

@@ -9,8 +9,8 @@ use fastrand::Rng;
 use rust_decimal::Decimal;
 use uuid::Uuid;
 
-use super::order::{Late, Order, Part, Quote, Status};
-use crate::order_types::{Kind, Side, TimeInForce};
+use super::order::{Delays, Order, OrderLink, Quote, Status};
+use crate::order_types::{OrderType, Side, TimeInForce};
 
 mod buying_power;
 mod matching;
@@ -18,56 +18,56 @@ mod oco;
 
 /// What an order is to be like.
 #[derive(Clone, Debug)]
-pub(super) struct Wish {
+pub(super) struct OrderRequest {
     pub(super) client_id: Option<String>,
     pub(super) symbol: String,
     pub(super) side: Side,
-    pub(super) kind: Kind,
-    pub(super) holds: TimeInForce,
+    pub(super) kind: OrderType,
+    pub(super) time_in_force: TimeInForce,
     pub(super) quantity: Decimal,
     /// The orders that close the position again: with a profit, and before the loss grows.
-    pub(super) exits: Option<(Kind, Kind)>,
+    pub(super) exits: Option<(OrderType, OrderType)>,
     /// A stop for shares that are held already, and its caller's name for it, while the order itself takes their profit.
     /// It opens nothing, and has no exits.
-    pub(super) or_stop: Option<(Kind, Option<String>)>,
+    pub(super) oco_stop: Option<(OrderType, Option<String>)>,
 }
 
 /// What is to be changed of an order.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Change {
+pub(super) struct ReplaceRequest {
     pub(super) client_id: Option<String>,
     pub(super) quantity: Option<Decimal>,
     pub(super) limit: Option<Decimal>,
     pub(super) stop: Option<Decimal>,
-    pub(super) holds: Option<TimeInForce>,
+    pub(super) time_in_force: Option<TimeInForce>,
 }
 
 /// Why an order is not taken, canceled or changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum ExchangeRefusal {
+pub(super) enum OrderError {
     /// There is an order with this name.
-    Twice,
-    Money {
-        has: Decimal,
-        costs: Decimal,
+    DuplicateClientId,
+    InsufficientFunds {
+        available: Decimal,
+        required: Decimal,
     },
     /// Too few are held, or the others are promised to other orders.
-    Shares {
+    InsufficientShares {
         symbol: String,
         held: Decimal,
-        has: Decimal,
-        wants: Decimal,
+        available: Decimal,
+        requested: Decimal,
     },
-    Unknown(String),
+    NotFound(String),
     /// Nothing more can become of it.
-    Over(Box<Order>),
+    AlreadyFinal(Box<Order>),
     /// More than that is filled already.
-    Filled,
+    QuantityAlreadyFilled,
 }
 
 /// What has happened to an order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum OrderChange {
+pub(super) enum OrderEvent {
     New,
     Held,
     Filled { quantity: Decimal, price: Decimal },
@@ -78,12 +78,12 @@ pub(super) enum OrderChange {
 
 /// Something that happened, with the order as it is then.
 #[derive(Clone, Debug)]
-pub(super) struct Happened {
+pub(super) struct OrderUpdate {
     pub(super) id: Uuid,
-    pub(super) what: OrderChange,
+    pub(super) event: OrderEvent,
     pub(super) order: Order,
     /// What the account holds of the symbol.
-    pub(super) holds: Decimal,
+    pub(super) position_quantity: Decimal,
 }
 
 /// What is held of a symbol; negative, if it was sold short.
@@ -97,12 +97,12 @@ pub(super) struct Position {
 #[derive(Clone, Debug)]
 pub(super) struct Trade {
     pub(super) id: Uuid,
-    pub(super) order: Uuid,
-    pub(super) at: SystemTime,
+    pub(super) order_id: Uuid,
+    pub(super) executed_at: SystemTime,
     pub(super) quantity: Decimal,
     pub(super) price: Decimal,
     /// What the order had filled then.
-    pub(super) filled: Decimal,
+    pub(super) cumulative_quantity: Decimal,
 }
 
 #[derive(Debug)]
@@ -110,87 +110,94 @@ pub(super) struct Account {
     pub(super) id: Uuid,
     /// What people call it.
     pub(super) number: String,
-    pub(super) created: SystemTime,
+    pub(super) created_at: SystemTime,
     /// What it began with.
-    pub(super) began: Decimal,
+    pub(super) initial_cash: Decimal,
     pub(super) cash: Decimal,
     /// Deposits, and withdrawals as negative ones, the oldest first.
     pub(super) deposits: Vec<(SystemTime, Decimal)>,
     /// Whether its broker ends the one exit as soon as a part of the other is filled. Others make it smaller.
-    pub(super) ends_on_part: bool,
+    pub(super) cancels_oco_on_partial_fill: bool,
     /// The next order that can be split is filled by half, and its rest so much later.
-    pub(super) halves: Option<Duration>,
+    pub(super) half_fill_delay: Option<Duration>,
     pub(super) positions: BTreeMap<String, Position>,
     /// What it held once, and until when that is still shown.
-    shown: Option<(SystemTime, BTreeMap<String, Position>)>,
+    stale_positions: Option<(SystemTime, BTreeMap<String, Position>)>,
     /// What was traded, the oldest first.
     pub(super) trades: Vec<Trade>,
     /// In the order in which they came.
     orders: Vec<Order>,
-    chance: Rng,
-    happened: Vec<Happened>,
+    rng: Rng,
+    pending_updates: Vec<OrderUpdate>,
 }
 
 impl Account {
-    pub(super) fn new(number: String, cash: Decimal, mut chance: Rng, now: SystemTime) -> Self {
+    pub(super) fn new(number: String, cash: Decimal, mut rng: Rng, now: SystemTime) -> Self {
         Self {
-            id: new_id(&mut chance),
+            id: new_id(&mut rng),
             number,
-            created: now,
-            began: cash,
+            created_at: now,
+            initial_cash: cash,
             cash,
             deposits: Vec::new(),
-            ends_on_part: false,
-            halves: None,
+            cancels_oco_on_partial_fill: false,
+            half_fill_delay: None,
             positions: BTreeMap::new(),
-            shown: None,
+            stale_positions: None,
             trades: Vec::new(),
             orders: Vec::new(),
-            chance,
-            happened: Vec::new(),
+            rng,
+            pending_updates: Vec::new(),
         }
     }
 
     /// Takes an order.
     pub(super) fn place(
         &mut self,
-        wish: Wish,
+        request: OrderRequest,
         quote: Quote,
         now: SystemTime,
-    ) -> Result<Uuid, ExchangeRefusal> {
-        if let Some((stop, name)) = wish.or_stop.clone() {
-            return self.place_pair(wish, stop, name, quote, now);
+    ) -> Result<Uuid, OrderError> {
+        if let Some((stop, name)) = request.oco_stop.clone() {
+            return self.place_oco(request, stop, name, quote, now);
         }
-        if let Some(id) = &wish.client_id
+        if let Some(id) = &request.client_id
             && self.orders.iter().any(|order| order.client_id == *id)
         {
-            return Err(ExchangeRefusal::Twice);
+            return Err(OrderError::DuplicateClientId);
         }
-        let (mut entry, exits) = self.make(&wish, now);
-        entry.reserves = self.can_afford(&entry, quote, now)?;
+        let (mut entry, exits) = self.build_orders(&request, now);
+        entry.reserved_per_share = self.check_buying_power(&entry, quote, now)?;
         let id = entry.id;
         for order in [entry].into_iter().chain(exits) {
-            let what = match order.status {
-                Status::Held => OrderChange::Held,
-                _ => OrderChange::New,
+            let event = match order.status {
+                Status::Held => OrderEvent::Held,
+                _ => OrderEvent::New,
             };
             self.orders.push(order);
-            self.tell(self.orders.len() - 1, what);
+            self.push_update(self.orders.len() - 1, event);
         }
         Ok(id)
     }
 
     /// Takes an order, and rejects it a moment later, as some brokers do.
-    pub(super) fn reject(&mut self, wish: &Wish, reason: String, now: SystemTime) -> Uuid {
-        let (entry, _) = self.make(wish, now);
+    pub(super) fn reject(
+        &mut self,
+        request: &OrderRequest,
+        reason: String,
+        now: SystemTime,
+    ) -> Uuid {
+        let (entry, _) = self.build_orders(request, now);
         let id = entry.id;
-        let alone = Order {
-            part: Part::Alone,
+        let standalone = Order {
+            link: OrderLink::Standalone,
             ..entry
         };
-        let all = match &wish.or_stop {
-            None => vec![alone],
-            Some((stop, name)) => self.paired(alone, wish, *stop, name.clone(), now).into(),
+        let all = match &request.oco_stop {
+            None => vec![standalone],
+            Some((stop, name)) => self
+                .link_oco(standalone, request, *stop, name.clone(), now)
+                .into(),
         };
         for order in all {
             self.orders.push(Order {
@@ -198,52 +205,52 @@ impl Account {
                 reason: Some(reason.clone()),
                 ..order
             });
-            self.tell(self.orders.len() - 1, OrderChange::Rejected);
+            self.push_update(self.orders.len() - 1, OrderEvent::Rejected);
         }
         id
     }
 
     /// An order, and those that close again what it opens.
-    fn make(&mut self, wish: &Wish, now: SystemTime) -> (Order, Vec<Order>) {
-        let mut make = |kind, side, client_id: Option<String>| {
-            let id = new_id(&mut self.chance);
+    fn build_orders(&mut self, request: &OrderRequest, now: SystemTime) -> (Order, Vec<Order>) {
+        let mut build = |kind, side, client_id: Option<String>| {
+            let id = new_id(&mut self.rng);
             Order {
                 id,
-                client_id: client_id.unwrap_or_else(|| new_id(&mut self.chance).to_string()),
-                symbol: wish.symbol.clone(),
+                client_id: client_id.unwrap_or_else(|| new_id(&mut self.rng).to_string()),
+                symbol: request.symbol.clone(),
                 side,
                 kind,
-                holds: wish.holds,
-                quantity: wish.quantity,
+                time_in_force: request.time_in_force,
+                quantity: request.quantity,
                 filled: Decimal::ZERO,
                 cost: Decimal::ZERO,
-                reserves: Decimal::ZERO,
+                reserved_per_share: Decimal::ZERO,
                 status: Status::Working,
                 is_triggered: false,
-                best: None,
-                late: Late::default(),
-                part: Part::Alone,
+                best_price: None,
+                delays: Delays::default(),
+                link: OrderLink::Standalone,
                 reason: None,
                 replaces: None,
                 replaced_by: None,
-                created: now,
-                updated: now,
+                created_at: now,
+                updated_at: now,
             }
         };
-        let mut entry = make(wish.kind, wish.side, wish.client_id.clone());
+        let mut entry = build(request.kind, request.side, request.client_id.clone());
         let mut exits = Vec::new();
-        if let Some((profit, loss)) = wish.exits {
-            let mut profit = make(profit, wish.side.other(), None);
-            let mut loss = make(loss, wish.side.other(), None);
+        if let Some((profit, loss)) = request.exits {
+            let mut profit = build(profit, request.side.opposite(), None);
+            let mut loss = build(loss, request.side.opposite(), None);
             let ids = (profit.id, loss.id);
-            for (exit, other) in [(&mut profit, ids.1), (&mut loss, ids.0)] {
+            for (exit, sibling) in [(&mut profit, ids.1), (&mut loss, ids.0)] {
                 exit.status = Status::Held;
-                exit.part = Part::Exit {
+                exit.link = OrderLink::Exit {
                     entry: entry.id,
-                    other,
+                    sibling,
                 };
             }
-            entry.part = Part::Entry {
+            entry.link = OrderLink::Entry {
                 profit: profit.id,
                 loss: loss.id,
             };
@@ -253,25 +260,25 @@ impl Account {
     }
 
     /// Cancels an order, and those that depend on it. Some of what follows may come late.
-    pub(super) fn cancel_late(
+    pub(super) fn cancel_with_delays(
         &mut self,
         id: Uuid,
-        late: Late,
+        delays: Delays,
         now: SystemTime,
-    ) -> Result<(), ExchangeRefusal> {
-        let at = self.open(id)?;
-        self.orders[at].late = late;
-        match late.ends {
+    ) -> Result<(), OrderError> {
+        let index = self.open_order_index(id)?;
+        self.orders[index].delays = delays;
+        match delays.cancel_at {
             Some(_) => Ok(()),
             None => self.cancel(id, now),
         }
     }
 
     /// Cancels an order, and those that depend on it.
-    pub(super) fn cancel(&mut self, id: Uuid, now: SystemTime) -> Result<(), ExchangeRefusal> {
-        let at = self.open(id)?;
-        self.end(at, Status::Canceled, OrderChange::Canceled, now);
-        self.end_others(at, now);
+    pub(super) fn cancel(&mut self, id: Uuid, now: SystemTime) -> Result<(), OrderError> {
+        let index = self.open_order_index(id)?;
+        self.finalize(index, Status::Canceled, OrderEvent::Canceled, now);
+        self.cancel_linked_orders(index, now);
         Ok(())
     }
 
@@ -279,75 +286,75 @@ impl Account {
     pub(super) fn replace(
         &mut self,
         id: Uuid,
-        change: Change,
+        change: ReplaceRequest,
         mut quote: impl FnMut(&str) -> Quote,
         now: SystemTime,
-    ) -> Result<Uuid, ExchangeRefusal> {
-        let at = self.open(id)?;
-        let old = &self.orders[at];
+    ) -> Result<Uuid, OrderError> {
+        let index = self.open_order_index(id)?;
+        let old = &self.orders[index];
         if let Some(name) = &change.client_id
             && self.orders.iter().any(|order| order.client_id == *name)
         {
-            return Err(ExchangeRefusal::Twice);
+            return Err(OrderError::DuplicateClientId);
         }
-        let kind = old.kind.at(change.stop, change.limit);
+        let kind = old.kind.with_prices(change.stop, change.limit);
         let quantity = change.quantity.unwrap_or(old.quantity);
         if quantity <= old.filled {
-            return Err(ExchangeRefusal::Filled);
+            return Err(OrderError::QuantityAlreadyFilled);
         }
         let mut next = Order {
-            id: new_id(&mut self.chance),
+            id: new_id(&mut self.rng),
             client_id: match change.client_id {
                 Some(name) => name,
-                None => new_id(&mut self.chance).to_string(),
+                None => new_id(&mut self.rng).to_string(),
             },
             kind,
-            holds: change.holds.unwrap_or(old.holds),
+            time_in_force: change.time_in_force.unwrap_or(old.time_in_force),
             // What was filled belongs to the order before.
             quantity: quantity - old.filled,
             filled: Decimal::ZERO,
             cost: Decimal::ZERO,
             is_triggered: false,
-            best: None,
-            late: Late {
-                rest: None,
-                ..old.late
+            best_price: None,
+            delays: Delays {
+                remainder_at: None,
+                ..old.delays
             },
             replaces: Some(id),
-            created: now,
-            updated: now,
+            created_at: now,
+            updated_at: now,
             ..old.clone()
         };
         // What the old one has promised is free for the new one.
-        let status = std::mem::replace(&mut self.orders[at].status, Status::Replaced);
-        let reserves = self.can_afford(&next, quote(&next.symbol), now);
-        self.orders[at].status = status;
-        next.reserves = reserves?;
+        let status = std::mem::replace(&mut self.orders[index].status, Status::Replaced);
+        let reserves = self.check_buying_power(&next, quote(&next.symbol), now);
+        self.orders[index].status = status;
+        next.reserved_per_share = reserves?;
         let next_id = next.id;
-        next.part = next.part.with(id, next_id);
-        self.orders[at].replaced_by = Some(next_id);
-        self.end(at, Status::Replaced, OrderChange::Replaced, now);
+        next.link = next.link.replace_id(id, next_id);
+        self.orders[index].replaced_by = Some(next_id);
+        self.finalize(index, Status::Replaced, OrderEvent::Replaced, now);
         for order in &mut self.orders {
-            order.part = order.part.with(id, next_id);
+            order.link = order.link.replace_id(id, next_id);
         }
         self.orders.push(next);
-        self.tell(self.orders.len() - 1, OrderChange::New);
+        self.push_update(self.orders.len() - 1, OrderEvent::New);
         Ok(next_id)
     }
 
     /// A split: each share becomes so many. The broker changes open orders in place.
-    pub(super) fn split(&mut self, symbol: &str, by: Decimal) {
-        let price = |price: Decimal| (price / by).round_dp(2);
+    pub(super) fn split(&mut self, symbol: &str, ratio: Decimal) {
+        let price = |price: Decimal| (price / ratio).round_dp(2);
         for order in &mut self.orders {
             if order.symbol == symbol && !order.status.is_final() && order.filled.is_zero() {
-                order.quantity *= by;
-                order.reserves = price(order.reserves);
+                order.quantity *= ratio;
+                order.reserved_per_share = price(order.reserved_per_share);
                 let (stop, limit) = (order.kind.stop(), order.kind.limit());
-                order.kind = order.kind.at(stop.map(price), limit.map(price));
+                order.kind = order.kind.with_prices(stop.map(price), limit.map(price));
             }
         }
         if let Some(held) = self.positions.get_mut(symbol) {
-            held.quantity *= by;
+            held.quantity *= ratio;
         }
     }
 
@@ -359,21 +366,21 @@ impl Account {
     /// Changes a position by a signed quantity, and leaves the cash as it is.
     pub(super) fn add_to_position(&mut self, symbol: &str, signed: Decimal, price: Decimal) {
         let position = self.positions.entry(symbol.to_owned()).or_default();
-        position.take(signed, price);
+        position.apply_fill(signed, price);
         if position.quantity.is_zero() {
             self.positions.remove(symbol);
         }
     }
 
     /// Goes on showing what is held now, until then.
-    pub(super) fn lag(&mut self, until: SystemTime) {
-        self.shown = Some((until, self.positions.clone()));
+    pub(super) fn freeze_reported_positions(&mut self, until: SystemTime) {
+        self.stale_positions = Some((until, self.positions.clone()));
     }
 
     /// What the broker says that is held: it may lag behind.
-    pub(super) fn shown(&self, now: SystemTime) -> &BTreeMap<String, Position> {
-        match &self.shown {
-            Some((until, shown)) if now < *until => shown,
+    pub(super) fn stale_positions(&self, now: SystemTime) -> &BTreeMap<String, Position> {
+        match &self.stale_positions {
+            Some((until, reported_positions)) if now < *until => reported_positions,
             _ => &self.positions,
         }
     }
@@ -388,57 +395,59 @@ impl Account {
     }
 
     /// What has happened since this was asked last.
-    pub(super) fn take_happened(&mut self) -> Vec<Happened> {
-        std::mem::take(&mut self.happened)
+    pub(super) fn take_updates(&mut self) -> Vec<OrderUpdate> {
+        std::mem::take(&mut self.pending_updates)
     }
 
-    fn at(&self, id: Uuid) -> Result<usize, ExchangeRefusal> {
-        let at = self.orders.iter().position(|order| order.id == id);
-        at.ok_or_else(|| ExchangeRefusal::Unknown(id.to_string()))
+    fn index_of(&self, id: Uuid) -> Result<usize, OrderError> {
+        let order_index = self.orders.iter().position(|order| order.id == id);
+        order_index.ok_or_else(|| OrderError::NotFound(id.to_string()))
     }
 
     /// The same of an order of which something may still become.
-    fn open(&self, id: Uuid) -> Result<usize, ExchangeRefusal> {
-        let at = self.at(id)?;
-        match self.orders[at].status.is_final() {
-            true => Err(ExchangeRefusal::Over(Box::new(self.orders[at].clone()))),
-            false => Ok(at),
+    fn open_order_index(&self, id: Uuid) -> Result<usize, OrderError> {
+        let index = self.index_of(id)?;
+        match self.orders[index].status.is_final() {
+            true => Err(OrderError::AlreadyFinal(Box::new(
+                self.orders[index].clone(),
+            ))),
+            false => Ok(index),
         }
     }
 
-    fn end(&mut self, at: usize, status: Status, what: OrderChange, now: SystemTime) {
-        self.orders[at].status = status;
-        self.orders[at].updated = now;
-        self.tell(at, what);
+    fn finalize(&mut self, index: usize, status: Status, event: OrderEvent, now: SystemTime) {
+        self.orders[index].status = status;
+        self.orders[index].updated_at = now;
+        self.push_update(index, event);
     }
 
-    fn tell(&mut self, at: usize, what: OrderChange) {
-        let order = self.orders[at].clone();
+    fn push_update(&mut self, index: usize, event: OrderEvent) {
+        let order = self.orders[index].clone();
         let position = self.positions.get(&order.symbol);
-        let holds = position.map_or(Decimal::ZERO, |position| position.quantity);
-        let id = new_id(&mut self.chance);
-        self.happened.push(Happened {
+        let position_quantity = position.map_or(Decimal::ZERO, |position| position.quantity);
+        let id = new_id(&mut self.rng);
+        self.pending_updates.push(OrderUpdate {
             id,
-            what,
+            event,
             order,
-            holds,
+            position_quantity,
         });
     }
 }
 
-impl Part {
+impl OrderLink {
     /// The same, with one order in the place of another.
-    fn with(self, old: Uuid, new: Uuid) -> Self {
+    fn replace_id(self, old: Uuid, new: Uuid) -> Self {
         let swap = |id| if id == old { new } else { id };
         match self {
-            Self::Alone => Self::Alone,
+            Self::Standalone => Self::Standalone,
             Self::Entry { profit, loss } => Self::Entry {
                 profit: swap(profit),
                 loss: swap(loss),
             },
-            Self::Exit { entry, other } => Self::Exit {
+            Self::Exit { entry, sibling } => Self::Exit {
                 entry: swap(entry),
-                other: swap(other),
+                sibling: swap(sibling),
             },
         }
     }
@@ -446,7 +455,7 @@ impl Part {
 
 impl Position {
     /// The average price of what is held.
-    pub(super) fn price(&self) -> Decimal {
+    pub(super) fn average_price(&self) -> Decimal {
         match self.quantity.is_zero() {
             true => Decimal::ZERO,
             false => (self.cost / self.quantity).round_dp(6).normalize(),
@@ -454,12 +463,12 @@ impl Position {
     }
 
     /// Adds what was bought, or takes away what was sold.
-    fn take(&mut self, signed: Decimal, price: Decimal) {
+    fn apply_fill(&mut self, signed: Decimal, price: Decimal) {
         let after = self.quantity + signed;
         let grows =
             self.quantity.is_zero() || (self.quantity > Decimal::ZERO) == (signed > Decimal::ZERO);
-        let turns = !grows && (after > Decimal::ZERO) != (self.quantity > Decimal::ZERO);
-        self.cost = match (grows, turns) {
+        let flips_side = !grows && (after > Decimal::ZERO) != (self.quantity > Decimal::ZERO);
+        self.cost = match (grows, flips_side) {
             (true, _) => self.cost + signed * price,
             (false, true) => after * price,
             (false, false) => self.cost / self.quantity * after,
@@ -468,8 +477,8 @@ impl Position {
     }
 }
 
-fn new_id(chance: &mut Rng) -> Uuid {
-    uuid::Builder::from_random_bytes(chance.u128(..).to_be_bytes()).into_uuid()
+fn new_id(rng: &mut Rng) -> Uuid {
+    uuid::Builder::from_random_bytes(rng.u128(..).to_be_bytes()).into_uuid()
 }
 
 #[cfg(test)]

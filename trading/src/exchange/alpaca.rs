@@ -17,15 +17,15 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::{
-    account::{ExchangeRefusal, Wish},
-    carry_out,
+    account::{OrderError, OrderRequest},
     faults::Fault,
     market::Market,
-    venue::{Floor, Member, Room},
+    run_with_fault,
+    venue::{Customer, RateLimitStatus, Venue},
 };
 use crate::{
     http::{self, HttpRequest, HttpResponse},
-    order_types::{Kind, Side, TimeInForce},
+    order_types::{OrderType, Side, TimeInForce},
     timestamp,
 };
 
@@ -40,112 +40,124 @@ pub(super) use updates::stream;
 
 /// Why a request fails.
 #[derive(Debug)]
-enum Failure {
-    Login,
+enum ApiError {
+    Unauthorized,
     NoRoute,
-    Often,
+    RateLimited,
     /// The request makes no sense.
-    Wrong(String),
+    InvalidRequest(String),
     /// There are no such activities.
-    NoActivity(String),
+    UnknownActivityType(String),
     NoPosition,
-    Refused(ExchangeRefusal),
+    Order(OrderError),
     /// It was to fail.
-    OnDemand(StatusCode),
+    Injected(StatusCode),
 }
 
-impl From<ExchangeRefusal> for Failure {
-    fn from(refusal: ExchangeRefusal) -> Self {
-        Self::Refused(refusal)
+impl From<OrderError> for ApiError {
+    fn from(error: OrderError) -> Self {
+        Self::Order(error)
     }
 }
 
-impl From<String> for Failure {
+impl From<String> for ApiError {
     fn from(message: String) -> Self {
-        Self::Wrong(message)
+        Self::InvalidRequest(message)
     }
 }
 
-type Outcome = Result<(StatusCode, Value), Failure>;
+type ApiResult = Result<(StatusCode, Value), ApiError>;
 
 /// Whose request it is: a key with its secret, or a token.
-pub(super) fn login(asked: &HttpRequest) -> Option<(String, String)> {
-    let pair = asked
+pub(super) fn credentials(request: &HttpRequest) -> Option<(String, String)> {
+    let pair = request
         .header("apca-api-key-id")
-        .zip(asked.header("apca-api-secret-key"));
-    let (key, secret) = pair.or_else(|| Some((asked.token()?, "")))?;
+        .zip(request.header("apca-api-secret-key"));
+    let (key, secret) = pair.or_else(|| Some((request.bearer_token()?, "")))?;
     Some((key.to_owned(), secret.to_owned()))
 }
 
 /// Answers a request; none, if the answer is to be lost.
-pub(super) async fn answer(floor: &Floor, asked: &HttpRequest) -> Option<HttpResponse> {
-    let (fault, room) = match enter(floor, asked) {
-        Ok(entered) => entered,
-        Err(failure) => return Some(say(Err(failure), None)),
+pub(super) async fn handle_request(venue: &Venue, request: &HttpRequest) -> Option<HttpResponse> {
+    let (fault, rate_limit) = match authenticate(venue, request) {
+        Ok(authenticated) => authenticated,
+        Err(error) => return Some(to_response(Err(error), None)),
     };
-    let act = || match room.is_some_and(|room| room.is_over) {
-        true => say(Err(Failure::Often), room),
-        false => say(act(floor, asked), room),
+    let action = || match rate_limit.is_some_and(|rate_limit| rate_limit.is_exceeded) {
+        true => to_response(Err(ApiError::RateLimited), rate_limit),
+        false => to_response(route(venue, request), rate_limit),
     };
-    carry_out(fault, act, |status| {
-        say(Err(Failure::OnDemand(status)), room)
+    run_with_fault(fault, action, |status| {
+        to_response(Err(ApiError::Injected(status)), rate_limit)
     })
     .await
 }
 
 /// Requests that an account may make, and within which time.
-const LIMIT: (u32, Duration) = (200, Duration::from_secs(60));
+const RATE_LIMIT: (u32, Duration) = (200, Duration::from_secs(60));
 
 /// Who asks, what is to go wrong, and how much they may still ask.
-fn enter(floor: &Floor, asked: &HttpRequest) -> Result<(Option<Fault>, Option<Room>), Failure> {
-    let mut state = floor.lock();
-    let (key, secret) = login(asked)
-        .and_then(|it| state.resolve(it))
-        .ok_or(Failure::Login)?;
-    let (_, member) = state.enter(&key, &secret).ok_or(Failure::Login)?;
-    let fault = member.faults.of_request(asked.method.as_str());
-    Ok((fault, state.count(&key, LIMIT)))
+fn authenticate(
+    venue: &Venue,
+    request: &HttpRequest,
+) -> Result<(Option<Fault>, Option<RateLimitStatus>), ApiError> {
+    let mut state = venue.lock();
+    let (key, secret) = credentials(request)
+        .and_then(|it| state.resolve_token(it))
+        .ok_or(ApiError::Unauthorized)?;
+    let (_, customer) = state
+        .authenticate(&key, &secret)
+        .ok_or(ApiError::Unauthorized)?;
+    let fault = customer.faults.take_for_request(request.method.as_str());
+    Ok((fault, state.count_request(&key, RATE_LIMIT)))
 }
 
-fn say(outcome: Outcome, room: Option<Room>) -> HttpResponse {
-    let (status, body) = outcome.unwrap_or_else(|failure| render::failure(&failure));
-    let mut answer = match body {
-        Value::Null => http::nothing(status),
+fn to_response(result: ApiResult, rate_limit: Option<RateLimitStatus>) -> HttpResponse {
+    let (status, body) = result.unwrap_or_else(|error| render::api_error(&error));
+    let mut response = match body {
+        Value::Null => http::empty(status),
         body => http::json(status, &body),
     };
-    if let Some(room) = room {
+    if let Some(rate_limit) = rate_limit {
         for (name, value) in [
-            ("x-ratelimit-limit", u64::from(room.limit)),
-            ("x-ratelimit-remaining", u64::from(room.left)),
-            ("x-ratelimit-reset", timestamp::ms(room.more_at) / 1_000 + 1),
+            ("x-ratelimit-limit", u64::from(rate_limit.limit)),
+            ("x-ratelimit-remaining", u64::from(rate_limit.remaining)),
+            (
+                "x-ratelimit-reset",
+                timestamp::to_ms(rate_limit.reset_at) / 1_000 + 1,
+            ),
         ] {
-            answer.headers_mut().insert(name, HeaderValue::from(value));
+            response
+                .headers_mut()
+                .insert(name, HeaderValue::from(value));
         }
     }
-    answer
+    response
 }
 
 /// Does what is asked for.
-fn act(floor: &Floor, asked: &HttpRequest) -> Outcome {
-    let (mut state, now) = (floor.lock(), SystemTime::now());
-    let (key, secret) = login(asked)
-        .and_then(|it| state.resolve(it))
-        .ok_or(Failure::Login)?;
-    let (market, member) = state.enter(&key, &secret).ok_or(Failure::Login)?;
-    let path: Vec<&str> = asked.path.trim_matches('/').split('/').collect();
+fn route(venue: &Venue, request: &HttpRequest) -> ApiResult {
+    let (mut state, now) = (venue.lock(), SystemTime::now());
+    let (key, secret) = credentials(request)
+        .and_then(|it| state.resolve_token(it))
+        .ok_or(ApiError::Unauthorized)?;
+    let (market, customer) = state
+        .authenticate(&key, &secret)
+        .ok_or(ApiError::Unauthorized)?;
+    let path: Vec<&str> = request.path.trim_matches('/').split('/').collect();
     let ["v2", path @ ..] = &path[..] else {
-        return Err(Failure::NoRoute);
+        return Err(ApiError::NoRoute);
     };
-    let outcome = match (asked.method.as_str(), path) {
-        ("GET", ["account"]) => Ok((StatusCode::OK, render::account(&member.account, market))),
-        ("GET", ["clock"]) => Ok((StatusCode::OK, market.hours.clock(now.into()))),
+    let result = match (request.method.as_str(), path) {
+        ("GET", ["account"]) => Ok((StatusCode::OK, render::account(&customer.account, market))),
+        ("GET", ["clock"]) => Ok((StatusCode::OK, market.hours.alpaca_clock(now.into()))),
         ("GET", ["account", "activities", kind @ ..]) => {
-            let wanted = activities::ActivityQuery::read(asked, kind)?;
-            let all = wanted.of(&member.account, &market.charging, now);
+            let query = activities::ActivityQuery::parse(request, kind)?;
+            let all = query.execute(&customer.account, &market.fee_schedule, now);
             Ok((StatusCode::OK, all))
         }
         ("GET", ["stocks", "quotes", "latest"]) => {
-            let symbols: String = asked.query("symbols")?.unwrap_or_default();
+            let symbols: String = request.query("symbols")?.unwrap_or_default();
             let symbols = symbols.split(',').filter(|symbol| !symbol.is_empty());
             let quotes =
                 symbols.map(|symbol| (symbol.to_owned(), render::quote(market.quote(symbol), now)));
@@ -156,72 +168,77 @@ fn act(floor: &Floor, asked: &HttpRequest) -> Outcome {
             let quote = render::quote(market.quote(symbol), now);
             Ok((StatusCode::OK, json!({"symbol": symbol, "quote": quote})))
         }
-        (method, ["positions", rest @ ..]) => positions(method, rest, market, member),
+        (method, ["positions", rest @ ..]) => handle_positions(method, rest, market, customer),
         (method, ["orders" | "orders:by_client_order_id", ..]) => {
-            orders(method, path, asked, market, member)
+            handle_orders(method, path, request, market, customer)
         }
-        _ => Err(Failure::NoRoute),
+        _ => Err(ApiError::NoRoute),
     };
-    member.tell();
-    outcome
+    customer.publish_updates();
+    result
 }
 
-fn positions(method: &str, path: &[&str], market: &mut Market, member: &mut Member) -> Outcome {
-    let account = &mut member.account;
+fn handle_positions(
+    method: &str,
+    path: &[&str],
+    market: &mut Market,
+    customer: &mut Customer,
+) -> ApiResult {
+    let account = &mut customer.account;
     let [symbol] = path else {
-        let all = account.shown(SystemTime::now()).iter();
+        let all = account.stale_positions(SystemTime::now()).iter();
         let all = all.map(|(symbol, held)| render::position(symbol, *held, market.quote(symbol)));
         return match (method, path) {
             ("GET", []) => Ok((StatusCode::OK, all.collect())),
-            _ => Err(Failure::NoRoute),
+            _ => Err(ApiError::NoRoute),
         };
     };
-    let held = *account.positions.get(*symbol).ok_or(Failure::NoPosition)?;
+    let held = *account.positions.get(*symbol).ok_or(ApiError::NoPosition)?;
     let quote = market.quote(symbol);
     match method {
         "GET" => Ok((StatusCode::OK, render::position(symbol, held, quote))),
         "DELETE" => {
-            let closes = Wish {
+            let closing_order = OrderRequest {
                 client_id: None,
                 symbol: (*symbol).to_owned(),
                 side: match held.quantity > Decimal::ZERO {
                     true => Side::Sell,
                     false => Side::Buy,
                 },
-                kind: Kind::Market,
-                holds: TimeInForce::Day,
+                kind: OrderType::Market,
+                time_in_force: TimeInForce::Day,
                 quantity: held.quantity.abs(),
                 exits: None,
-                or_stop: None,
+                oco_stop: None,
             };
-            let id = account.place(closes, quote, SystemTime::now())?;
+            let id = account.place(closing_order, quote, SystemTime::now())?;
             Ok((StatusCode::OK, render::order(account, id)))
         }
-        _ => Err(Failure::NoRoute),
+        _ => Err(ApiError::NoRoute),
     }
 }
 
-fn orders(
+fn handle_orders(
     method: &str,
     path: &[&str],
-    asked: &HttpRequest,
+    request: &HttpRequest,
     market: &mut Market,
-    member: &mut Member,
-) -> Outcome {
-    let (account, now) = (&mut member.account, SystemTime::now());
-    let named = |name: &str| {
+    customer: &mut Customer,
+) -> ApiResult {
+    let (account, now) = (&mut customer.account, SystemTime::now());
+    let parse_id = |name: &str| {
         let id = Uuid::parse_str(name);
-        id.map_err(|_| Failure::Wrong(format!("order_id is not a UUID: {name}")))
+        id.map_err(|_| ApiError::InvalidRequest(format!("order_id is not a UUID: {name}")))
     };
     let id = match (method, path) {
         ("GET", ["orders"]) => {
-            let asked = list::OrderQuery::read(asked)?;
-            return Ok((StatusCode::OK, asked.of(account)));
+            let request = list::OrderQuery::parse(request)?;
+            return Ok((StatusCode::OK, request.execute(account)));
         }
         ("POST", ["orders"]) => {
-            let order: parse::Order = asked.json()?;
+            let order: parse::OrderBody = request.json()?;
             let quote = market.quote(order.symbol());
-            account.place(order.wish(quote)?, quote, now)?
+            account.place(order.into_request(quote)?, quote, now)?
         }
         ("DELETE", ["orders"]) => {
             let open = account
@@ -238,34 +255,43 @@ fn orders(
             return Ok((StatusCode::MULTI_STATUS, all));
         }
         ("GET", ["orders:by_client_order_id"]) => {
-            let name: String = asked.query("client_order_id")?.unwrap_or_default();
+            let name: String = request.query("client_order_id")?.unwrap_or_default();
             let order = account
                 .orders()
                 .iter()
                 .find(|order| order.client_id == name);
-            order.ok_or(ExchangeRefusal::Unknown(name))?.id
+            order.ok_or(OrderError::NotFound(name))?.id
         }
-        ("GET", ["orders", id]) => named(id)?,
+        ("GET", ["orders", id]) => parse_id(id)?,
         ("PATCH", ["orders", id]) => {
-            let change: parse::Change = asked.json()?;
-            let id = named(id)?;
+            let change: parse::ReplaceBody = request.json()?;
+            let id = parse_id(id)?;
             if account
                 .order(id)
-                .is_some_and(|order| order.late.ends.is_some())
+                .is_some_and(|order| order.delays.cancel_at.is_some())
             {
-                let why = "order cannot be replaced: it is in \"pending_cancel\" state";
-                return Err(Failure::Wrong(why.into()));
+                let message = "order cannot be replaced: it is in \"pending_cancel\" state";
+                return Err(ApiError::InvalidRequest(message.into()));
             }
-            account.replace(id, change.change()?, |symbol| market.quote(symbol), now)?
+            account.replace(
+                id,
+                change.into_request()?,
+                |symbol| market.quote(symbol),
+                now,
+            )?
         }
         ("DELETE", ["orders", id]) => {
-            account.cancel_late(named(id)?, member.faults.of_cancel(now), now)?;
+            account.cancel_with_delays(
+                parse_id(id)?,
+                customer.faults.take_cancel_delays(now),
+                now,
+            )?;
             return Ok((StatusCode::NO_CONTENT, Value::Null));
         }
-        _ => return Err(Failure::NoRoute),
+        _ => return Err(ApiError::NoRoute),
     };
     match account.order(id) {
         Some(_) => Ok((StatusCode::OK, render::order(account, id))),
-        None => Err(ExchangeRefusal::Unknown(id.to_string()).into()),
+        None => Err(OrderError::NotFound(id.to_string()).into()),
     }
 }

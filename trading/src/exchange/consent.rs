@@ -11,21 +11,21 @@ use hyper::{
 };
 use serde_json::json;
 
-use super::venue::Floor;
+use super::venue::Venue;
 use crate::http::{self, HttpRequest, HttpResponse};
 
 const CODE_LIFETIME: Duration = Duration::from_secs(30);
 
 /// The key and the secret of an account.
-pub(super) type Login = (String, String);
+pub(super) type Credentials = (String, String);
 
 /// Codes that were not redeemed yet, each with its login, its application and its expiry.
 #[derive(Debug, Default)]
-pub(super) struct Codes(BTreeMap<String, (Login, String, Instant)>);
+pub(super) struct AuthorizationCodes(BTreeMap<String, (Credentials, String, Instant)>);
 
-impl Codes {
-    fn issue(&mut self, login: Login, client: &str) -> String {
-        let code = format!("C0.{}@", random_text());
+impl AuthorizationCodes {
+    fn issue(&mut self, login: Credentials, client: &str) -> String {
+        let code = format!("C0.{}@", random_token());
         let expires_at = Instant::now() + CODE_LIFETIME;
         self.0
             .insert(code.clone(), (login, client.to_owned(), expires_at));
@@ -33,22 +33,22 @@ impl Codes {
     }
 
     /// Each code counts once.
-    pub(super) fn redeem(&mut self, code: &str, client: &str) -> Option<Login> {
+    pub(super) fn redeem(&mut self, code: &str, client: &str) -> Option<Credentials> {
         let (login, issued_to, expires_at) = self.0.remove(code)?;
         (issued_to == client && Instant::now() < expires_at).then_some(login)
     }
 }
 
-pub(super) fn random_text() -> String {
+pub(super) fn random_token() -> String {
     format!("{:032x}", fastrand::u128(..))
 }
 
 /// Responds at a broker's address for authorization.
-pub(super) fn authorize(floor: &Floor, request: &HttpRequest) -> HttpResponse {
+pub(super) fn authorize(venue: &Venue, request: &HttpRequest) -> HttpResponse {
     match request.method {
         Method::GET => page(),
-        Method::POST => log_in(floor, request),
-        _ => http::nothing(StatusCode::NOT_FOUND),
+        Method::POST => log_in(venue, request),
+        _ => http::empty(StatusCode::NOT_FOUND),
     }
 }
 
@@ -64,40 +64,40 @@ fn page() -> HttpResponse {
     http::html(StatusCode::OK, text, FORM)
 }
 
-fn log_in(floor: &Floor, asked: &HttpRequest) -> HttpResponse {
-    let wrong = |message: &str| {
+fn log_in(venue: &Venue, request: &HttpRequest) -> HttpResponse {
+    let bad_request = |message: &str| {
         let body = json!({"error": "invalid_request", "error_description": message});
         http::json(StatusCode::BAD_REQUEST, &body)
     };
-    let query = |name| asked.query::<String>(name).ok().flatten();
-    let (Some(client), Some(back)) = (query("client_id"), query("redirect_uri")) else {
-        return wrong("client_id and redirect_uri are required");
+    let query = |name| request.query::<String>(name).ok().flatten();
+    let (Some(client), Some(redirect_uri)) = (query("client_id"), query("redirect_uri")) else {
+        return bad_request("client_id and redirect_uri are required");
     };
-    let said = asked.form();
-    let field = |name: &str| said.get(name).cloned().unwrap_or_default();
+    let form = request.form();
+    let field = |name: &str| form.get(name).cloned().unwrap_or_default();
     let mut parts = form_urlencoded::Serializer::new(String::new());
     if field("answer") == "deny" {
         parts.append_pair("error", "access_denied");
     } else {
         let login = (field("user"), field("password"));
-        let mut state = floor.lock();
-        if login.0.is_empty() || state.enter(&login.0, &login.1).is_none() {
-            return wrong("the password is another");
+        let mut state = venue.lock();
+        if login.0.is_empty() || state.authenticate(&login.0, &login.1).is_none() {
+            return bad_request("the password is another");
         }
         let code = state.codes.issue(login, &client);
         parts.append_pair("code", &code);
-        parts.append_pair("session", &random_text());
+        parts.append_pair("session", &random_token());
     }
     if let Some(state) = query("state") {
         parts.append_pair("state", &state);
     }
-    let mut answer = http::nothing(StatusCode::FOUND);
-    let between = if back.contains('?') { '&' } else { '?' };
-    match HeaderValue::try_from(format!("{back}{between}{}", parts.finish())) {
-        Ok(back) => {
-            answer.headers_mut().insert(LOCATION, back);
-            answer
+    let mut response = http::empty(StatusCode::FOUND);
+    let separator = if redirect_uri.contains('?') { '&' } else { '?' };
+    match HeaderValue::try_from(format!("{redirect_uri}{separator}{}", parts.finish())) {
+        Ok(redirect_uri) => {
+            response.headers_mut().insert(LOCATION, redirect_uri);
+            response
         }
-        Err(_) => wrong("redirect_uri is no address"),
+        Err(_) => bad_request("redirect_uri is no address"),
     }
 }

@@ -11,38 +11,38 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use super::{
     alpaca,
     external::{AppOrder, Transfer},
-    faults::{Fault, FaultKind, Faults},
-    hours::Hours,
-    venue::Floor,
+    faults::{Fault, FaultKind, FaultQueue},
+    hours::MarketHours,
+    venue::Venue,
 };
 use crate::http::{self, HttpRequest, HttpResponse};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Price {
+struct SetPriceBody {
     price: Decimal,
 }
 
 /// Until when it is closed.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Opens {
+struct SetHoursBody {
     opens: String,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Split {
+struct SplitBody {
     /// How many shares one becomes.
     into: Decimal,
 }
 
 /// Answers to `/exchange/…`.
-pub(super) fn answer(floor: &Floor, asked: &HttpRequest) -> HttpResponse {
-    let what = asked.path.trim_start_matches("/exchange/");
-    match obey(floor, asked, what) {
-        Ok(true) => http::nothing(StatusCode::NO_CONTENT),
-        Ok(false) => http::nothing(StatusCode::NOT_FOUND),
+pub(super) fn handle_request(venue: &Venue, request: &HttpRequest) -> HttpResponse {
+    let route = request.path.trim_start_matches("/exchange/");
+    match apply_command(venue, request, route) {
+        Ok(true) => http::empty(StatusCode::NO_CONTENT),
+        Ok(false) => http::empty(StatusCode::NOT_FOUND),
         Err(message) => {
             let status = StatusCode::UNPROCESSABLE_ENTITY;
             http::json(status, &json!({ "message": message }))
@@ -51,12 +51,12 @@ pub(super) fn answer(floor: &Floor, asked: &HttpRequest) -> HttpResponse {
 }
 
 /// Does it; false if there is no such thing.
-fn obey(floor: &Floor, asked: &HttpRequest, what: &str) -> Result<bool, String> {
-    let mut state = floor.lock();
-    if let Some(symbol) = what.strip_prefix("prices/") {
-        let cents = match asked.method {
+fn apply_command(venue: &Venue, request: &HttpRequest, route: &str) -> Result<bool, String> {
+    let mut state = venue.lock();
+    if let Some(symbol) = route.strip_prefix("prices/") {
+        let cents = match request.method {
             Method::PUT => {
-                let Price { price } = asked.json()?;
+                let SetPriceBody { price } = request.json()?;
                 let cents = (price * Decimal::ONE_HUNDRED).to_u64();
                 Some(
                     cents
@@ -67,79 +67,85 @@ fn obey(floor: &Floor, asked: &HttpRequest, what: &str) -> Result<bool, String> 
             Method::DELETE => None,
             _ => return Ok(false),
         };
-        state.market.set(symbol, cents);
+        state.market.pin_price(symbol, cents);
         return Ok(true);
     }
-    if what == "hours" {
-        state.market.hours = match asked.method {
+    if route == "hours" {
+        state.market.hours = match request.method {
             Method::PUT => {
-                let Opens { opens } = asked.json()?;
+                let SetHoursBody { opens } = request.json()?;
                 let opens = OffsetDateTime::parse(&opens, &Rfc3339);
-                Hours(Some(opens.map_err(|error| format!("opens: {error}"))?))
+                MarketHours(Some(opens.map_err(|error| format!("opens: {error}"))?))
             }
-            Method::DELETE => Hours::default(),
+            Method::DELETE => MarketHours::default(),
             _ => return Ok(false),
         };
         return Ok(true);
     }
-    if what == "fees" {
-        let is_asked = asked.method == Method::POST;
-        if is_asked {
-            state.market.charging.charge(SystemTime::now());
+    if route == "fees" {
+        let is_post = request.method == Method::POST;
+        if is_post {
+            state.market.fee_schedule.charge_now(SystemTime::now());
         }
-        return Ok(is_asked);
+        return Ok(is_post);
     }
-    if let Some(symbol) = what.strip_prefix("splits/") {
-        if asked.method != Method::POST {
+    if let Some(symbol) = route.strip_prefix("splits/") {
+        if request.method != Method::POST {
             return Ok(false);
         }
-        let Split { into } = asked.json()?;
-        let is_sound = into > Decimal::ZERO && into <= Decimal::ONE_THOUSAND;
-        if !is_sound {
+        let SplitBody { into } = request.json()?;
+        let is_valid = into > Decimal::ZERO && into <= Decimal::ONE_THOUSAND;
+        if !is_valid {
             return Err("a share becomes more than 0 and at most 1000".into());
         }
         state.split(symbol, into);
         return Ok(true);
     }
-    if !["faults", "schwab", "orders", "transfers", "tokens"].contains(&what) {
+    if !["faults", "schwab", "orders", "transfers", "tokens"].contains(&route) {
         return Ok(false);
     }
-    let (key, secret) = alpaca::login(asked).unwrap_or_default();
-    let login = state.enter(&key, &secret).filter(|_| !key.is_empty());
-    let (market, member) =
+    let (key, secret) = alpaca::credentials(request).unwrap_or_default();
+    let login = state
+        .authenticate(&key, &secret)
+        .filter(|_| !key.is_empty());
+    let (market, customer) =
         login.ok_or("say whose account: its key is missing, or its secret is another")?;
-    match asked.method {
-        Method::PUT if what == "schwab" => state.schwab.behave(&key, asked.json()?),
-        Method::POST if what == "orders" => {
-            asked
+    match request.method {
+        Method::PUT if route == "schwab" => state.schwab.set_quirks(&key, request.json()?),
+        Method::POST if route == "orders" => {
+            request
                 .json::<AppOrder>()?
-                .place(&mut member.account, market)?;
-            member.tell();
+                .place(&mut customer.account, market)?;
+            customer.publish_updates();
         }
-        Method::POST if what == "transfers" => {
-            asked
+        Method::POST if route == "transfers" => {
+            request
                 .json::<Transfer>()?
-                .book(&mut member.account, market)?;
+                .apply(&mut customer.account, market)?;
         }
-        Method::DELETE if what == "tokens" => state.alpaca_tokens.retain(|_, login| login.0 != key),
-        _ if what != "faults" => return Ok(false),
+        Method::DELETE if route == "tokens" => {
+            state.alpaca_tokens.retain(|_, login| login.0 != key)
+        }
+        _ if route != "faults" => return Ok(false),
         Method::POST => {
-            let fault: Fault = asked.json()?;
+            let fault: Fault = request.json()?;
             match fault.fault {
                 FaultKind::LatePositions => {
                     let until = SystemTime::now() + Duration::from_millis(fault.ms);
-                    member.account.lag(until);
+                    customer.account.freeze_reported_positions(until);
                 }
                 FaultKind::PartFill => {
-                    member.account.halves = Some(Duration::from_millis(fault.ms))
+                    customer.account.half_fill_delay = Some(Duration::from_millis(fault.ms))
                 }
-                _ => member.faults.add(fault),
+                _ => customer.faults.add(fault),
             }
         }
         Method::DELETE => {
-            member.faults = Faults::default();
-            member.account.lag(SystemTime::UNIX_EPOCH);
-            member.account.halves = None;
+            customer.faults = FaultQueue::default();
+            customer
+                .account
+                .freeze_reported_positions(SystemTime::UNIX_EPOCH);
+            customer.account.half_fill_delay = None;
         }
         _ => return Ok(false),
     }

@@ -7,12 +7,12 @@ use rust_decimal::Decimal;
 use serde::Deserialize;
 
 use super::{
-    account::{Account, Wish},
+    account::{Account, OrderRequest},
     market::Market,
 };
 use crate::{
-    json_fields::{self, Number, PriceField},
-    order_types::{Kind, Side, TimeInForce, limit_at, stop_at},
+    json_fields::{self, JsonDecimal, PriceField},
+    order_types::{OrderType, Side, TimeInForce, limit_at, stop_at},
 };
 
 const MAX_CASH: i64 = 1_000_000_000_000;
@@ -22,9 +22,9 @@ const MAX_CASH: i64 = 1_000_000_000_000;
 pub(super) struct AppOrder {
     symbol: String,
     side: Side,
-    quantity: Number,
-    limit: Option<Number>,
-    stop: Option<Number>,
+    quantity: JsonDecimal,
+    limit: Option<JsonDecimal>,
+    stop: Option<JsonDecimal>,
     /// How long ago it was placed.
     #[serde(default)]
     days_ago: u8,
@@ -34,32 +34,37 @@ pub(super) struct AppOrder {
 #[serde(untagged, deny_unknown_fields)]
 #[serde(expecting = "a transfer has `cash`, or `symbol` and `quantity`")]
 pub(super) enum Transfer {
-    Cash { cash: Number },
-    Shares { symbol: String, quantity: Number },
+    Cash {
+        cash: JsonDecimal,
+    },
+    Shares {
+        symbol: String,
+        quantity: JsonDecimal,
+    },
 }
 
 impl AppOrder {
     pub(super) fn place(self, account: &mut Account, market: &mut Market) -> Result<(), String> {
-        let price = |name, number| json_fields::price(PriceField::new(name, Some(number)));
+        let price = |name, number| json_fields::parse_price(PriceField::new(name, Some(number)));
         let kind = match (self.limit, self.stop) {
-            (None, None) => Kind::Market,
+            (None, None) => OrderType::Market,
             (Some(limit), None) => limit_at(price("limit", limit)?),
             (None, Some(stop)) => stop_at(price("stop", stop)?),
             (Some(_), Some(_)) => return Err("an order has `limit` or `stop`".into()),
         };
         let quote = market.quote(&self.symbol);
-        let wish = Wish {
+        let request = OrderRequest {
             client_id: Some(format!("app-{}", account.orders().len())),
             symbol: self.symbol,
             side: self.side,
             kind,
-            holds: TimeInForce::UntilCanceled,
-            quantity: json_fields::quantity("quantity", self.quantity)?,
+            time_in_force: TimeInForce::GoodTillCanceled,
+            quantity: json_fields::parse_quantity("quantity", self.quantity)?,
             exits: None,
-            or_stop: None,
+            oco_stop: None,
         };
         let age = Duration::from_secs(u64::from(self.days_ago) * 24 * 3_600);
-        let placed = account.place(wish, quote, SystemTime::now() - age);
+        let placed = account.place(request, quote, SystemTime::now() - age);
         placed
             .map(drop)
             .map_err(|_| "the account lacks the money or the shares".into())
@@ -67,15 +72,17 @@ impl AppOrder {
 }
 
 impl Transfer {
-    pub(super) fn book(self, account: &mut Account, market: &mut Market) -> Result<(), String> {
+    pub(super) fn apply(self, account: &mut Account, market: &mut Market) -> Result<(), String> {
         match self {
-            Self::Cash { cash: Number(cash) } if cash.abs() <= Decimal::from(MAX_CASH) => {
+            Self::Cash {
+                cash: JsonDecimal(cash),
+            } if cash.abs() <= Decimal::from(MAX_CASH) => {
                 account.deposit(cash, SystemTime::now());
             }
             Self::Cash { .. } => return Err(format!("cash is at most {MAX_CASH}")),
             Self::Shares { symbol, quantity } => {
-                json_fields::quantity("quantity", Number(quantity.0.abs()))?;
-                let price = market.quote(&symbol).price();
+                json_fields::parse_quantity("quantity", JsonDecimal(quantity.0.abs()))?;
+                let price = market.quote(&symbol).mid();
                 account.add_to_position(&symbol, quantity.0, price);
             }
         }

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use serde::Deserialize;
 
-use super::order::Late;
+use super::order::Delays;
 
 /// One thing that is to go wrong.
 #[derive(Clone, Debug, Deserialize)]
@@ -31,7 +31,8 @@ pub(super) enum FaultKind {
     /// It is done, and the answer says that it failed.
     FailAfter,
     /// It is done, and the connection ends without an answer.
-    LoseAnswer,
+    #[serde(rename = "lose_answer")]
+    LoseResponse,
     /// It is done later, even if nobody waits any more.
     Delay,
     /// The stream says nothing of something that happened.
@@ -60,10 +61,10 @@ pub(super) enum FaultKind {
 
 impl FaultKind {
     /// Whether it happens to the request that comes next.
-    fn is_of_request(self) -> bool {
+    fn affects_request(self) -> bool {
         matches!(
             self,
-            Self::Fail | Self::FailAfter | Self::LoseAnswer | Self::Delay
+            Self::Fail | Self::FailAfter | Self::LoseResponse | Self::Delay
         )
     }
 }
@@ -78,48 +79,48 @@ fn unavailable() -> u16 {
 
 /// All that is to go wrong with one account.
 #[derive(Debug, Default)]
-pub(super) struct Faults(Vec<Fault>);
+pub(super) struct FaultQueue(Vec<Fault>);
 
-impl Faults {
+impl FaultQueue {
     pub(super) fn add(&mut self, fault: Fault) {
         self.0.push(fault);
     }
 
     /// What goes wrong with this request.
-    pub(super) fn of_request(&mut self, method: &str) -> Option<Fault> {
-        self.next(|fault| {
-            let is_meant = fault.method.as_ref().is_none_or(|only| only == method);
-            fault.fault.is_of_request() && is_meant
+    pub(super) fn take_for_request(&mut self, method: &str) -> Option<Fault> {
+        self.take_matching(|fault| {
+            let matches = fault.method.as_ref().is_none_or(|only| only == method);
+            fault.fault.affects_request() && matches
         })
     }
 
     /// Whether the stream is silent about what happened now.
-    pub(super) fn of_update(&mut self) -> bool {
-        self.has(FaultKind::DropUpdate)
+    pub(super) fn take_dropped_update(&mut self) -> bool {
+        self.take(FaultKind::DropUpdate)
     }
 
     /// Whether this happens now.
-    pub(super) fn has(&mut self, what: FaultKind) -> bool {
-        self.next(|fault| fault.fault == what).is_some()
+    pub(super) fn take(&mut self, kind: FaultKind) -> bool {
+        self.take_matching(|fault| fault.fault == kind).is_some()
     }
 
     /// What comes late after an order is canceled now.
-    pub(super) fn of_cancel(&mut self, now: SystemTime) -> Late {
-        let mut late = Late::default();
-        for (what, then) in [
-            (FaultKind::LateCancel, &mut late.ends),
-            (FaultKind::LateFill, &mut late.fills),
-            (FaultKind::LateShares, &mut late.frees),
+    pub(super) fn take_cancel_delays(&mut self, now: SystemTime) -> Delays {
+        let mut late = Delays::default();
+        for (kind, then) in [
+            (FaultKind::LateCancel, &mut late.cancel_at),
+            (FaultKind::LateFill, &mut late.late_fill_at),
+            (FaultKind::LateShares, &mut late.shares_released_at),
         ] {
-            let fault = self.next(|fault| fault.fault == what);
+            let fault = self.take_matching(|fault| fault.fault == kind);
             *then = fault.map(|fault| now + Duration::from_millis(fault.ms));
         }
         late
     }
 
-    fn next(&mut self, is_meant: impl Fn(&Fault) -> bool) -> Option<Fault> {
+    fn take_matching(&mut self, matches: impl Fn(&Fault) -> bool) -> Option<Fault> {
         self.0.retain(|fault| fault.times > 0);
-        let fault = self.0.iter_mut().find(|fault| is_meant(fault))?;
+        let fault = self.0.iter_mut().find(|fault| matches(fault))?;
         fault.times -= 1;
         Some(fault.clone())
     }
@@ -132,8 +133,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_happens_as_often_as_it_was_asked_for() {
-        let mut faults = Faults::default();
+    fn each_fault_fires_configured_number_of_times() {
+        let mut faults = FaultQueue::default();
         for fault in [
             json!({"fault": "lose_answer", "method": "POST"}),
             json!({"fault": "fail", "times": 2, "status": 429}),
@@ -143,21 +144,27 @@ mod tests {
         }
         let mut next = |method| {
             faults
-                .of_request(method)
+                .take_for_request(method)
                 .map(|fault| (fault.fault, fault.status))
         };
         assert_eq!(next("GET"), Some((FaultKind::Fail, 429)));
-        assert_eq!(next("POST"), Some((FaultKind::LoseAnswer, 503)));
+        assert_eq!(next("POST"), Some((FaultKind::LoseResponse, 503)));
         assert_eq!(next("POST"), Some((FaultKind::Fail, 429)));
         assert_eq!(next("POST"), None);
-        assert_eq!([faults.of_update(), faults.of_update()], [true, false]);
+        assert_eq!(
+            [faults.take_dropped_update(), faults.take_dropped_update()],
+            [true, false]
+        );
 
         let late = json!({"fault": "late_fill", "ms": 5});
         faults.add(from_value(late).unwrap());
-        assert!(faults.of_request("DELETE").is_none());
+        assert!(faults.take_for_request("DELETE").is_none());
         let now = SystemTime::UNIX_EPOCH;
-        let late = faults.of_cancel(now);
-        assert_eq!(late.fills, Some(now + Duration::from_millis(5)));
-        assert_eq!((late.ends, faults.of_cancel(now)), (None, Late::default()));
+        let late = faults.take_cancel_delays(now);
+        assert_eq!(late.late_fill_at, Some(now + Duration::from_millis(5)));
+        assert_eq!(
+            (late.cancel_at, faults.take_cancel_delays(now)),
+            (None, Delays::default())
+        );
     }
 }

@@ -5,27 +5,27 @@ use serde_json::{Value, json};
 use time::{Date, Duration, OffsetDateTime, Time};
 
 use crate::{
-    hours::{in_new_york, new_york},
+    hours::{from_new_york, to_new_york},
     timestamp,
 };
 
 /// Days that a schedule has.
-const DAYS: i64 = 14;
+const SCHEDULE_DAYS: i64 = 14;
 
 /// Until when it is closed, if it is.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Hours(pub(super) Option<OffsetDateTime>);
+pub(super) struct MarketHours(pub(super) Option<OffsetDateTime>);
 
-impl Hours {
+impl MarketHours {
     /// When it opens, if it is closed now.
-    pub(super) fn opens(self, now: OffsetDateTime) -> Option<OffsetDateTime> {
+    pub(super) fn reopens_at(self, now: OffsetDateTime) -> Option<OffsetDateTime> {
         self.0.filter(|opens| *opens > now)
     }
 
     /// The session of a day in New York; none, if it is closed all day.
     fn session(self, date: Date, now: OffsetDateTime) -> Option<(Time, Time)> {
         let last = Time::from_hms(23, 59, 0).unwrap_or(Time::MIDNIGHT);
-        let Some(opens) = self.opens(now).map(in_new_york) else {
+        let Some(opens) = self.reopens_at(now).map(to_new_york) else {
             return Some((Time::MIDNIGHT, last));
         };
         match date.cmp(&opens.date()) {
@@ -36,24 +36,24 @@ impl Hours {
     }
 
     /// Alpaca's clock.
-    pub(super) fn clock(self, now: OffsetDateTime) -> Value {
+    pub(super) fn alpaca_clock(self, now: OffsetDateTime) -> Value {
         let midnight = now.replace_time(Time::MIDNIGHT) + Duration::days(1);
-        let opens = self.opens(now);
+        let opens = self.reopens_at(now);
         json!({
-            "timestamp": timestamp::written(now),
+            "timestamp": timestamp::format_rfc3339(now),
             "is_open": opens.is_none(),
-            "next_open": timestamp::written(opens.unwrap_or(midnight)),
-            "next_close": timestamp::written(opens.map_or(midnight, |opens| opens + Duration::hours(6))),
+            "next_open": timestamp::format_rfc3339(opens.unwrap_or(midnight)),
+            "next_close": timestamp::format_rfc3339(opens.map_or(midnight, |opens| opens + Duration::hours(6))),
         })
     }
 
     /// Schwab's hours of a day.
-    pub(super) fn markets(self, day: Option<&str>, now: OffsetDateTime) -> Value {
+    pub(super) fn schwab_market_hours(self, day: Option<&str>, now: OffsetDateTime) -> Value {
         // Without a day, or with one that nobody knows, it is today.
-        let noon = day.and_then(|day| timestamp::read(&format!("{day}T12:00:00Z")));
-        let date = noon.unwrap_or_else(|| in_new_york(now)).date();
+        let noon = day.and_then(|day| timestamp::parse_rfc3339(&format!("{day}T12:00:00Z")));
+        let date = noon.unwrap_or_else(|| to_new_york(now)).date();
         let session = self.session(date, now).map(|(opens, closes)| {
-            let text = |time| timestamp::written(in_new_york(new_york(date, time)));
+            let text = |time| timestamp::format_rfc3339(to_new_york(from_new_york(date, time)));
             json!({"regularMarket": [{"start": text(opens), "end": text(closes)}]})
         });
         json!({"equity": {"EQ": {
@@ -67,9 +67,9 @@ impl Hours {
     }
 
     /// The schedule of Interactive Brokers.
-    pub(super) fn schedule(self, now: OffsetDateTime) -> Value {
-        let today = in_new_york(now).date();
-        let days = (0..DAYS).map(|day| {
+    pub(super) fn ibkr_schedule(self, now: OffsetDateTime) -> Value {
+        let today = to_new_york(now).date();
+        let days = (0..SCHEDULE_DAYS).map(|day| {
             let date = today + Duration::days(day);
             let (opens, closes) = match self.session(date, now) {
                 Some(session) => session,
@@ -99,20 +99,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_open_unless_somebody_has_closed_it() {
-        let at = |text| timestamp::read(text).unwrap();
+    fn market_is_open_unless_explicitly_closed() {
+        let at = |text| timestamp::parse_rfc3339(text).unwrap();
         let (now, opens) = (at("2026-12-25T18:00:00Z"), at("2026-12-28T14:30:00Z"));
-        let (open, closed) = (Hours::default(), Hours(Some(opens)));
-        assert_eq!(open.clock(now)["is_open"], true);
-        assert_eq!(closed.clock(now)["next_open"], "2026-12-28T14:30:00Z");
-        assert_eq!(closed.clock(opens)["is_open"], true);
-        let day = |date: u8| closed.markets(Some(&format!("2026-12-{date}")), now);
-        let today = closed.markets(None, now);
+        let (open, closed) = (MarketHours::default(), MarketHours(Some(opens)));
+        assert_eq!(open.alpaca_clock(now)["is_open"], true);
+        assert_eq!(
+            closed.alpaca_clock(now)["next_open"],
+            "2026-12-28T14:30:00Z"
+        );
+        assert_eq!(closed.alpaca_clock(opens)["is_open"], true);
+        let day = |date: u8| closed.schwab_market_hours(Some(&format!("2026-12-{date}")), now);
+        let today = closed.schwab_market_hours(None, now);
         assert_eq!(today["equity"]["EQ"]["date"], "2026-12-25");
         assert_eq!(day(27)["equity"]["EQ"]["isOpen"], false);
         let session = &day(28)["equity"]["EQ"]["sessionHours"]["regularMarket"][0];
         assert_eq!(session["start"], "2026-12-28T09:30:00-05:00");
-        let day = &closed.schedule(now)[0]["schedules"][3];
+        let day = &closed.ibkr_schedule(now)[0]["schedules"][3];
         assert_eq!(day["tradingScheduleDate"], "20261228");
         assert_eq!(day["sessions"][0]["openingTime"], "0930");
     }

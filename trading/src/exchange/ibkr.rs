@@ -15,12 +15,12 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::{
-    account::{Account, ExchangeRefusal, Wish},
-    carry_out,
+    account::{Account, OrderError, OrderRequest},
     faults::FaultKind,
     market::Market,
-    order::{Order, Part},
-    venue::{Floor, Member, State},
+    order::{Order, OrderLink},
+    run_with_fault,
+    venue::{Customer, Venue, VenueState},
 };
 use crate::{
     http::{self, HttpRequest, HttpResponse},
@@ -37,22 +37,22 @@ pub(super) use sessions::Sessions;
 pub(super) use streamer::stream;
 
 /// Requests that programs with a login of their own may make, and those that come through the gateway.
-const DIRECT: (u32, Duration) = (50, Duration::from_secs(1));
-const GATEWAY: (u32, Duration) = (10, Duration::from_secs(1));
+const DIRECT_RATE_LIMIT: (u32, Duration) = (50, Duration::from_secs(1));
+const GATEWAY_RATE_LIMIT: (u32, Duration) = (10, Duration::from_secs(1));
 /// Positions that a page has.
-const PAGE: usize = 100;
+const POSITIONS_PER_PAGE: usize = 100;
 
 /// The account's key, and its secret.
-type Login = (String, String);
+type Credentials = (String, String);
 
-type Outcome = Result<Value, (StatusCode, String)>;
+type ApiResult = Result<Value, (StatusCode, String)>;
 
-fn wrong(message: impl Into<String>) -> (StatusCode, String) {
+fn bad_request(message: impl Into<String>) -> (StatusCode, String) {
     (StatusCode::BAD_REQUEST, message.into())
 }
 
-fn say(outcome: Outcome) -> HttpResponse {
-    match outcome {
+fn to_response(result: ApiResult) -> HttpResponse {
+    match result {
         Ok(body) => http::json(StatusCode::OK, &body),
         Err((status, message)) => {
             let body = json!({"error": message, "statusCode": status.as_u16()});
@@ -62,187 +62,204 @@ fn say(outcome: Outcome) -> HttpResponse {
 }
 
 /// Answers a request; none, if the answer is to be lost.
-pub(super) async fn answer(floor: &Floor, asked: &HttpRequest) -> Option<HttpResponse> {
-    match asked.path.as_str() {
-        "/oauth2/api/v1/token" => return Some(sessions::token(asked)),
-        "/gw/api/v1/sso-sessions" => return Some(sessions::sso(floor, asked)),
+pub(super) async fn handle_request(venue: &Venue, request: &HttpRequest) -> Option<HttpResponse> {
+    match request.path.as_str() {
+        "/oauth2/api/v1/token" => return Some(sessions::token(request)),
+        "/gw/api/v1/sso-sessions" => return Some(sessions::open_sso_session(venue, request)),
         _ => {}
     }
-    let entered = {
-        let mut state = floor.lock();
-        let login = state.ibkr.of_request(asked);
+    let authenticated = {
+        let mut state = venue.lock();
+        let login = state.ibkr.credentials_for_request(request);
         login.and_then(|login| {
-            let (_, member) = state.enter(&login.0, &login.1)?;
-            let is_elsewhere = member.faults.has(FaultKind::LoggedInElsewhere);
-            let fault = member.faults.of_request(asked.method.as_str());
-            if member.faults.has(FaultKind::NewSession) {
-                let orders = member.account.orders().len();
+            let (_, customer) = state.authenticate(&login.0, &login.1)?;
+            let has_competing_session = customer.faults.take(FaultKind::LoggedInElsewhere);
+            let fault = customer.faults.take_for_request(request.method.as_str());
+            if customer.faults.take(FaultKind::NewSession) {
+                let orders = customer.account.orders().len();
                 state.ibkr.renew(&login.0, orders);
             }
-            let limit = if asked.token().is_some() {
-                DIRECT
+            let limit = if request.bearer_token().is_some() {
+                DIRECT_RATE_LIMIT
             } else {
-                GATEWAY
+                GATEWAY_RATE_LIMIT
             };
-            let room = state.count(&login.0, limit);
-            let is_over = room.is_some_and(|room| room.is_over);
-            Some((fault, is_over, is_elsewhere, login))
+            let rate_limit = state.count_request(&login.0, limit);
+            let is_rate_limited = rate_limit.is_some_and(|rate_limit| rate_limit.is_exceeded);
+            Some((fault, is_rate_limited, has_competing_session, login))
         })
     };
-    let nobody = || Err((StatusCode::UNAUTHORIZED, "not authenticated".into()));
-    let Some((fault, is_over, is_elsewhere, login)) = entered else {
-        return Some(say(nobody()));
+    let unauthorized = || Err((StatusCode::UNAUTHORIZED, "not authenticated".into()));
+    let Some((fault, is_rate_limited, has_competing_session, login)) = authenticated else {
+        return Some(to_response(unauthorized()));
     };
-    if is_elsewhere {
+    if has_competing_session {
         // That alone is answered, and with status 200.
-        let is_status = asked.path.contains("/iserver/auth/");
-        return Some(say(if is_status {
-            Ok(render::status(true))
+        let is_status = request.path.contains("/iserver/auth/");
+        return Some(to_response(if is_status {
+            Ok(render::auth_status(true))
         } else {
-            nobody()
+            unauthorized()
         }));
     }
-    if is_over {
-        let many = "Too many requests";
-        return Some(say(Err((StatusCode::TOO_MANY_REQUESTS, many.into()))));
+    if is_rate_limited {
+        let message = "Too many requests";
+        return Some(to_response(Err((
+            StatusCode::TOO_MANY_REQUESTS,
+            message.into(),
+        ))));
     }
-    let act = || say(act(&mut floor.lock(), &login, asked));
-    let fail = |status| say(Err((status, "Service Unavailable".into())));
-    carry_out(fault, act, fail).await
+    let action = || to_response(route(&mut venue.lock(), &login, request));
+    let fail = |status| to_response(Err((status, "Service Unavailable".into())));
+    run_with_fault(fault, action, fail).await
 }
 
-fn act(state: &mut State, login: &Login, asked: &HttpRequest) -> Outcome {
-    let path = asked.path.strip_prefix("/v1/api/").unwrap_or_default();
+fn route(state: &mut VenueState, login: &Credentials, request: &HttpRequest) -> ApiResult {
+    let path = request.path.strip_prefix("/v1/api/").unwrap_or_default();
     let path: Vec<&str> = path.trim_matches('/').split('/').collect();
-    let method = asked.method.as_str();
+    let method = request.method.as_str();
     let number = {
-        let (_, member) = state
-            .enter(&login.0, &login.1)
-            .ok_or_else(|| wrong("no bridge"))?;
-        render::number(&member.account)
+        let (_, customer) = state
+            .authenticate(&login.0, &login.1)
+            .ok_or_else(|| bad_request("no bridge"))?;
+        render::account_number(&customer.account)
     };
-    let is_mine = |named: &str| match named == number {
+    let check_account = |account_id: &str| match account_id == number {
         true => Ok(()),
-        false => Err(wrong(format!("Account {named} is not available"))),
+        false => Err(bad_request(format!(
+            "Account {account_id} is not available"
+        ))),
     };
     match (method, &path[..]) {
         ("POST", ["iserver", "auth", "ssodh", "init"] | ["iserver", "auth", "status"])
-        | ("GET", ["iserver", "auth", "status"]) => return Ok(render::status(false)),
+        | ("GET", ["iserver", "auth", "status"]) => return Ok(render::auth_status(false)),
         ("POST" | "GET", ["tickle"]) => return Ok(render::tickle(login)),
         ("POST", ["logout"]) => {
-            let entered = state.enter(&login.0, &login.1);
-            let orders = entered.map_or(0, |(_, member)| member.account.orders().len());
+            let authenticated = state.authenticate(&login.0, &login.1);
+            let orders = authenticated.map_or(0, |(_, customer)| customer.account.orders().len());
             state.ibkr.renew(&login.0, orders);
             return Ok(json!({"status": true}));
         }
         ("GET", ["iserver", "accounts"]) => {
-            state.ibkr.has_asked(&login.0);
+            state.ibkr.mark_initialized(&login.0);
             return Ok(render::accounts(&number));
         }
         ("POST", ["iserver", "questions", "suppress"]) => {
-            let said: Value = asked.json().map_err(wrong)?;
-            state.ibkr.suppress(&login.0, &said["messageIds"]);
+            let body: Value = request.json().map_err(bad_request)?;
+            state.ibkr.suppress(&login.0, &body["messageIds"]);
             return Ok(json!({"status": "submitted"}));
         }
-        (_, ["iserver", ..]) if !state.ibkr.may_ask(&login.0) => {
-            return Err(wrong("Bad Request: Please query /accounts first"));
+        (_, ["iserver", ..]) if !state.ibkr.is_initialized(&login.0) => {
+            return Err(bad_request("Bad Request: Please query /accounts first"));
         }
         ("POST", ["iserver", "reply", id]) => {
-            let said: Value = asked.json().map_err(wrong)?;
-            let held = state.ibkr.answered(&login.0, id);
-            let held = held.ok_or_else(|| wrong(format!("reply id not found: '{id}'")))?;
-            return match said["confirmed"] == true {
-                true => Ok(obey(state, login, held)),
+            let body: Value = request.json().map_err(bad_request)?;
+            let held = state.ibkr.take_confirmation(&login.0, id);
+            let held = held.ok_or_else(|| bad_request(format!("reply id not found: '{id}'")))?;
+            return match body["confirmed"] == true {
+                true => Ok(submit(state, login, held)),
                 false => Ok(json!({"error": "the order was not confirmed"})),
             };
         }
-        ("POST", ["iserver", "account", named, "orders"]) => {
-            is_mine(named)?;
-            let orders: parse::Orders = asked.json().map_err(wrong)?;
-            let placed = parse::Submission::New(orders.placed().map_err(wrong)?);
-            return Ok(ask_back(state, login, placed));
+        ("POST", ["iserver", "account", account_id, "orders"]) => {
+            check_account(account_id)?;
+            let orders: parse::OrdersBody = request.json().map_err(bad_request)?;
+            let placed = parse::Submission::New(orders.into_request().map_err(bad_request)?);
+            return Ok(confirm_or_submit(state, login, placed));
         }
-        ("POST", ["iserver", "account", named, "order", id]) => {
-            is_mine(named)?;
-            let change: parse::Change = asked.json().map_err(wrong)?;
-            return Ok(ask_back(state, login, change.of(id).map_err(wrong)?));
+        ("POST", ["iserver", "account", account_id, "order", id]) => {
+            check_account(account_id)?;
+            let change: parse::ModifyBody = request.json().map_err(bad_request)?;
+            return Ok(confirm_or_submit(
+                state,
+                login,
+                change.into_submission(id).map_err(bad_request)?,
+            ));
         }
-        ("GET", ["portfolio", named, "positions", page]) => {
-            is_mine(named)?;
-            let page: usize = page.parse().map_err(|_| wrong("no page"))?;
-            let (market, member) = state
-                .enter(&login.0, &login.1)
-                .ok_or_else(|| wrong("no bridge"))?;
-            let held = render::positions(&member.account, market);
-            let mut pages = state.ibkr.held(&login.0, || held).chunks(PAGE);
+        ("GET", ["portfolio", account_id, "positions", page]) => {
+            check_account(account_id)?;
+            let page: usize = page.parse().map_err(|_| bad_request("no page"))?;
+            let (market, customer) = state
+                .authenticate(&login.0, &login.1)
+                .ok_or_else(|| bad_request("no bridge"))?;
+            let held = render::positions(&customer.account, market);
+            let mut pages = state
+                .ibkr
+                .position_cache(&login.0, || held)
+                .chunks(POSITIONS_PER_PAGE);
             let rows = pages.nth(page);
             return Ok(rows.unwrap_or_default().iter().cloned().collect());
         }
         ("POST", ["portfolio", _, "positions", "invalidate"]) => {
-            state.ibkr.forget_held(&login.0);
+            state.ibkr.invalidate_positions(&login.0);
             return Ok(json!({"message": "success"}));
         }
         // These lists can be had once in five seconds.
         ("GET", ["iserver", "account", "orders" | "trades"] | ["portfolio", "accounts"])
-            if !state.ibkr.has_waited(&login.0, &asked.path) =>
+            if !state.ibkr.try_acquire_list(&login.0, &request.path) =>
         {
             return Err((StatusCode::TOO_MANY_REQUESTS, "Too many requests".into()));
         }
         // A session that asks for the first time learns nothing; whoever wants it fresh waits for the next answer.
         ("GET", ["iserver", "account", list @ ("orders" | "trades")]) => {
-            let force: Option<String> = asked.query("force").map_err(wrong)?;
+            let force: Option<String> = request.query("force").map_err(bad_request)?;
             let is_forced = force.is_some_and(|force| force.eq_ignore_ascii_case("true"));
-            let is_primed = state.ibkr.is_primed(&login.0, list);
-            let entered = state.enter(&login.0, &login.1);
-            let is_blank =
-                entered.is_some_and(|(_, member)| member.faults.has(FaultKind::BlankList));
+            let is_primed = state.ibkr.prime_list(&login.0, list);
+            let authenticated = state.authenticate(&login.0, &login.1);
+            let is_blank = authenticated
+                .is_some_and(|(_, customer)| customer.faults.take(FaultKind::BlankList));
             if !is_primed || is_forced || is_blank {
                 let blank = json!({"orders": [], "snapshot": false});
                 return Ok(if *list == "orders" { blank } else { json!([]) });
             }
         }
         ("GET", ["iserver", "account", "order", "status", id]) => {
-            let before = state.ibkr.before(&login.0);
-            if render::index(id).is_some_and(|at| at < before) {
-                let why = "Service Unavailable";
-                return Err((StatusCode::SERVICE_UNAVAILABLE, why.into()));
+            let before = state.ibkr.prior_order_count(&login.0);
+            if render::order_index(id).is_some_and(|at| at < before) {
+                let message = "Service Unavailable";
+                return Err((StatusCode::SERVICE_UNAVAILABLE, message.into()));
             }
         }
         _ => {}
     }
-    let entered = state.enter(&login.0, &login.1);
-    let (market, member) = entered.ok_or_else(|| wrong("no bridge"))?;
-    let outcome = look(market, member, asked, &path);
-    member.tell();
-    outcome
+    let authenticated = state.authenticate(&login.0, &login.1);
+    let (market, customer) = authenticated.ok_or_else(|| bad_request("no bridge"))?;
+    let result = route_account(market, customer, request, &path);
+    customer.publish_updates();
+    result
 }
 
 /// Requests that need the account alone.
-fn look(market: &mut Market, member: &mut Member, asked: &HttpRequest, path: &[&str]) -> Outcome {
-    let (account, now) = (&mut member.account, SystemTime::now());
-    let number = render::number(account);
-    match (asked.method.as_str(), path) {
+fn route_account(
+    market: &mut Market,
+    customer: &mut Customer,
+    request: &HttpRequest,
+    path: &[&str],
+) -> ApiResult {
+    let (account, now) = (&mut customer.account, SystemTime::now());
+    let number = render::account_number(account);
+    match (request.method.as_str(), path) {
         ("GET", ["iserver", "account", "orders"]) => {
             let orders = account.orders().iter().rev();
-            let orders = orders.map(|order| render::live(account, order));
+            let orders = orders.map(|order| render::live_order(account, order));
             Ok(json!({"orders": orders.collect::<Vec<_>>(), "snapshot": true}))
         }
         ("GET", ["iserver", "account", "order", "status", id]) => {
-            let order = render::found(account, id);
+            let order = render::find_order(account, id);
             let missing = || {
                 (
                     StatusCode::SERVICE_UNAVAILABLE,
                     "Order not found".to_owned(),
                 )
             };
-            Ok(render::standing(account, order.ok_or_else(missing)?))
+            Ok(render::order_status(account, order.ok_or_else(missing)?))
         }
         ("GET", ["iserver", "account", "trades"]) => {
-            let days = asked.query("days").map_err(wrong)?;
-            Ok(trades::list(account, &market.charging, days, now))
+            let days = request.query("days").map_err(bad_request)?;
+            Ok(trades::list(account, &market.fee_schedule, days, now))
         }
-        ("DELETE", ["iserver", "account", named, "order", id]) if *named == number => {
-            let order = render::found(account, id).map(|order| order.id);
+        ("DELETE", ["iserver", "account", account_id, "order", id]) if *account_id == number => {
+            let order = render::find_order(account, id).map(|order| order.id);
             let Some(order) = order else {
                 return Ok(json!({"error": format!("OrderID {id} doesn't exist")}));
             };
@@ -251,104 +268,135 @@ fn look(market: &mut Market, member: &mut Member, asked: &HttpRequest, path: &[&
                     let id: u64 = id.parse().unwrap_or_default();
                     json!({"msg": "Request was submitted", "order_id": id, "conid": -1, "account": null})
                 }
-                Err(refusal) => json!({"error": render::refusal(&refusal)}),
+                Err(error) => json!({"error": render::order_error(&error)}),
             })
         }
-        ("GET", ["trsrv", "secdef", "schedule"]) => Ok(market.hours.schedule(now.into())),
-        ("GET", ["portfolio", named, "summary"]) if *named == number => {
-            let power = json_fields::shown(account.buying_power());
+        ("GET", ["trsrv", "secdef", "schedule"]) => Ok(market.hours.ibkr_schedule(now.into())),
+        ("GET", ["portfolio", account_id, "summary"]) if *account_id == number => {
+            let power = json_fields::decimal_to_json(account.buying_power());
             Ok(json!({"buyingpower": {"amount": power, "currency": "USD", "isNull": false}}))
         }
         ("GET", ["trsrv", "stocks"]) => {
-            let symbols: String = asked.query("symbols").map_err(wrong)?.unwrap_or_default();
+            let symbols: String = request
+                .query("symbols")
+                .map_err(bad_request)?
+                .unwrap_or_default();
             let found = symbols
                 .split(',')
-                .map(|symbol| (symbol.to_owned(), render::stock(symbol)));
+                .map(|symbol| (symbol.to_owned(), render::stock_contracts(symbol)));
             Ok(Value::Object(found.collect()))
         }
         ("GET", ["iserver", "marketdata", "snapshot"]) => {
-            let conids: String = asked.query("conids").map_err(wrong)?.unwrap_or_default();
+            let conids: String = request
+                .query("conids")
+                .map_err(bad_request)?
+                .unwrap_or_default();
             let conids = conids.split(',').filter_map(|conid| conid.parse().ok());
             Ok(conids.map(|conid| render::quote(conid, market)).collect())
         }
         ("GET", ["portfolio", "accounts"]) => Ok(json!([render::portfolio_account(&number)])),
-        ("GET", ["portfolio", named, "ledger"]) if *named == number => {
+        ("GET", ["portfolio", account_id, "ledger"]) if *account_id == number => {
             Ok(render::ledger(account, market))
         }
-        ("GET", ["portfolio2", named, "positions"]) if *named == number => {
-            Ok(render::fresh_positions(account, market))
+        ("GET", ["portfolio2", account_id, "positions"]) if *account_id == number => {
+            Ok(render::realtime_positions(account, market))
         }
         _ => Err((StatusCode::NOT_FOUND, "Not found".into())),
     }
 }
 
 /// Asks back before it obeys, if there is something to ask. Another order makes an open question void.
-fn ask_back(state: &mut State, login: &Login, wanted: parse::Submission) -> Value {
-    match state.ibkr.question(&login.0, &wanted) {
+fn confirm_or_submit(
+    state: &mut VenueState,
+    login: &Credentials,
+    submission: parse::Submission,
+) -> Value {
+    match state.ibkr.request_confirmation(&login.0, &submission) {
         Some(question) => question,
-        None => obey(state, login, wanted),
+        None => submit(state, login, submission),
     }
 }
 
-fn obey(state: &mut State, login: &Login, wanted: parse::Submission) -> Value {
-    let Some((market, member)) = state.enter(&login.0, &login.1) else {
+fn submit(state: &mut VenueState, login: &Credentials, submission: parse::Submission) -> Value {
+    let Some((market, customer)) = state.authenticate(&login.0, &login.1) else {
         return json!({"error": "no bridge"});
     };
-    let done = match wanted {
-        parse::Submission::New(wish) => place(market, member, wish),
-        parse::Submission::Changed(id, wish) => change(market, member, &id, &wish),
+    let response = match submission {
+        parse::Submission::New(order_request) => place_order(market, customer, order_request),
+        parse::Submission::Modify(id, order_request) => {
+            modify_order(market, customer, &id, &order_request)
+        }
     };
-    member.tell();
-    done
+    customer.publish_updates();
+    response
 }
 
 /// Changes an order: it keeps its number, and its place in a group.
-fn change(market: &mut Market, member: &mut Member, id: &str, wish: &Wish) -> Value {
-    let account = &mut member.account;
-    let Some(old) = render::found(account, id).cloned() else {
+fn modify_order(
+    market: &mut Market,
+    customer: &mut Customer,
+    id: &str,
+    order_request: &OrderRequest,
+) -> Value {
+    let account = &mut customer.account;
+    let Some(old) = render::find_order(account, id).cloned() else {
         return json!({"error": format!("OrderID {id} doesn't exist")});
     };
-    let is_same =
-        (&old.symbol, old.side, old.kind.name()) == (&wish.symbol, wish.side, wish.kind.name());
+    let is_same = (&old.symbol, old.side, old.kind.name())
+        == (
+            &order_request.symbol,
+            order_request.side,
+            order_request.kind.name(),
+        );
     if !is_same {
         return json!({"error": "only the price, the quantity and the time in force can be changed here"});
     }
-    let (quote, now) = (market.quote(&wish.symbol), SystemTime::now());
-    match account.change(old.id, wish.kind, wish.quantity, quote, now) {
+    let (quote, now) = (market.quote(&order_request.symbol), SystemTime::now());
+    match account.modify(
+        old.id,
+        order_request.kind,
+        order_request.quantity,
+        quote,
+        now,
+    ) {
         Ok(()) => json!([{"order_id": id, "order_status": "PreSubmitted", "encrypt_message": "1"}]),
-        Err(refusal) => json!({"error": render::refusal(&refusal)}),
+        Err(error) => json!({"error": render::order_error(&error)}),
     }
 }
 
 /// Takes an order, and says it as the broker does: with status 200, whatever came of it.
-fn place(market: &mut Market, member: &mut Member, mut wish: Wish) -> Value {
-    let (quote, now) = (market.quote(&wish.symbol), SystemTime::now());
-    let name = wish.client_id.clone();
-    let mut lost = 0;
-    if wish.exits.is_some() && member.faults.has(FaultKind::RefuseExits) {
-        wish.exits = None;
-        lost = 2;
+fn place_order(
+    market: &mut Market,
+    customer: &mut Customer,
+    mut order_request: OrderRequest,
+) -> Value {
+    let (quote, now) = (market.quote(&order_request.symbol), SystemTime::now());
+    let name = order_request.client_id.clone();
+    let mut rejected_exits = 0;
+    if order_request.exits.is_some() && customer.faults.take(FaultKind::RefuseExits) {
+        order_request.exits = None;
+        rejected_exits = 2;
     }
-    let placed = match member.faults.has(FaultKind::RefuseLater) {
+    let placed = match customer.faults.take(FaultKind::RefuseLater) {
         true => {
-            let why = "The margin requirement is not met.";
-            Ok(member.account.reject(&wish, why.into(), now))
+            let message = "The margin requirement is not met.";
+            Ok(customer.account.reject(&order_request, message.into(), now))
         }
-        false => member.account.place(wish, quote, now),
+        false => customer.account.place(order_request, quote, now),
     };
     match placed {
-        Ok(id) => answers(&member.account, id, lost),
-        Err(ExchangeRefusal::Twice) => {
+        Ok(id) => placement_response(&customer.account, id, rejected_exits),
+        Err(OrderError::DuplicateClientId) => {
             let name = name.unwrap_or_default();
             json!({"error": format!("Order couldn't be submitted: Local order ID={name} is already registered")})
         }
-        Err(refusal) => json!({"error": render::refusal(&refusal)}),
+        Err(error) => json!({"error": render::order_error(&error)}),
     }
 }
 
 /// The same of a group without an entry: each row has the name that was sent (recorded on a paper account in 2026).
-fn group(account: &Account, id: Uuid) -> Value {
-    let both = account.exits_with(id).into_iter().flatten().rev();
+fn oco_response(account: &Account, id: Uuid) -> Value {
+    let both = account.oco_legs(id).into_iter().flatten().rev();
     let both = both.filter_map(|id| account.order(id));
     let row = |order: &Order| {
         let number = render::order_number(account, order.id).to_string();
@@ -359,17 +407,17 @@ fn group(account: &Account, id: Uuid) -> Value {
 }
 
 /// One for each ticket: recorded answers have the exits first. So many exits were refused.
-fn answers(account: &Account, id: Uuid, lost: usize) -> Value {
+fn placement_response(account: &Account, id: Uuid, rejected_exits: usize) -> Value {
     let entry = account.order(id);
-    let exits = match entry.map(|entry| entry.part) {
-        Some(Part::Entry { profit, loss }) => vec![loss, profit],
-        Some(Part::Exit { .. }) => return group(account, id),
+    let exits = match entry.map(|entry| entry.link) {
+        Some(OrderLink::Entry { profit, loss }) => vec![loss, profit],
+        Some(OrderLink::Exit { .. }) => return oco_response(account, id),
         _ => vec![],
     };
     let parent = render::order_number(account, id).to_string();
     let row = |number: &str, name: &str, value: Value| json!({"order_id": number, "order_status": "PreSubmitted", "encrypt_message": "1", name: value});
     let refused = json!({"order_id": "-1", "order_status": "Failed", "text": "Invalid price", "encrypt_message": "1"});
-    let mut rows = vec![refused; lost];
+    let mut rows = vec![refused; rejected_exits];
     rows.extend(exits.iter().map(|exit| {
         let number = render::order_number(account, *exit).to_string();
         row(&number, "parent_order_id", json!(parent))

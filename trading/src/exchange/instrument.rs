@@ -5,7 +5,7 @@ use rust_decimal::Decimal;
 use crate::instrument::{US_OPTION_MULTIPLIER, option_right};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Listing {
+pub(super) enum InstrumentKind {
     /// `AAPL`
     UsStock,
     /// `T:TSE`. It is priced in Canadian dollars, at par.
@@ -16,7 +16,7 @@ pub(super) enum Listing {
     Crypto,
 }
 
-impl Listing {
+impl InstrumentKind {
     pub(super) fn of(symbol: &str) -> Self {
         match () {
             () if symbol.contains(':') => Self::ForeignStock,
@@ -36,16 +36,16 @@ impl Listing {
 
 /// The units that the price of one contract is for.
 pub(super) fn multiplier(symbol: &str) -> Decimal {
-    match Listing::of(symbol) {
-        Listing::Option => US_OPTION_MULTIPLIER.into(),
+    match InstrumentKind::of(symbol) {
+        InstrumentKind::Option => US_OPTION_MULTIPLIER.into(),
         _ => Decimal::ONE,
     }
 }
 
 /// The ticker, which a foreign listing and an option share with a US stock.
 pub(super) fn ticker(symbol: &str) -> &str {
-    match Listing::of(symbol) {
-        Listing::UsStock => symbol,
+    match InstrumentKind::of(symbol) {
+        InstrumentKind::UsStock => symbol,
         _ => (symbol.split(|c: char| !c.is_ascii_alphabetic()).next()).unwrap_or(symbol),
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use fastrand::Rng;
 use rust_decimal::{Decimal, prelude::ToPrimitive};
 
-use super::{fees::Charging, hours::Hours, instrument::multiplier, order::Quote};
+use super::{fees::FeeSchedule, hours::MarketHours, instrument::multiplier, order::Quote};
 
 /// Half of what lies between the prices of sellers and buyers.
 const HALF_SPREAD: Decimal = Decimal::from_parts(1, 0, 0, false, 2);
@@ -13,18 +13,18 @@ const HALF_SPREAD: Decimal = Decimal::from_parts(1, 0, 0, false, 2);
 #[derive(Debug, Default)]
 pub(super) struct Market {
     seed: u64,
-    pub(super) hours: Hours,
-    pub(super) charging: Charging,
-    prices: BTreeMap<String, Price>,
+    pub(super) hours: MarketHours,
+    pub(super) fee_schedule: FeeSchedule,
+    prices: BTreeMap<String, SymbolPrice>,
 }
 
 #[derive(Debug)]
-struct Price {
+struct SymbolPrice {
     /// The middle, in cents.
     cents: u64,
     /// Whether somebody has set it: then it stays.
-    is_set: bool,
-    chance: Rng,
+    is_pinned: bool,
+    rng: Rng,
 }
 
 impl Market {
@@ -46,14 +46,14 @@ impl Market {
 
     /// The current market value of a position.
     pub(super) fn value(&mut self, symbol: &str, quantity: Decimal) -> Decimal {
-        quantity * self.quote(symbol).price() * multiplier(symbol)
+        quantity * self.quote(symbol).mid() * multiplier(symbol)
     }
 
     /// Sets a price that stays; without one it moves again.
-    pub(super) fn set(&mut self, symbol: &str, cents: Option<u64>) {
+    pub(super) fn pin_price(&mut self, symbol: &str, cents: Option<u64>) {
         let price = self.price(symbol);
         price.cents = cents.unwrap_or(price.cents).max(2);
-        price.is_set = cents.is_some();
+        price.is_pinned = cents.is_some();
     }
 
     /// Each share becomes so many, and costs so much less.
@@ -65,23 +65,23 @@ impl Market {
 
     /// A moment later.
     pub(super) fn step(&mut self) {
-        for price in self.prices.values_mut().filter(|price| !price.is_set) {
+        for price in self.prices.values_mut().filter(|price| !price.is_pinned) {
             // At most a thousandth, up as often as down.
-            let most = (price.cents / 1000).max(1);
-            let change = price.chance.u64(0..=2 * most);
-            price.cents = (price.cents + change).saturating_sub(most).max(2);
+            let max_change = (price.cents / 1000).max(1);
+            let change = price.rng.u64(0..=2 * max_change);
+            price.cents = (price.cents + change).saturating_sub(max_change).max(2);
         }
     }
 
-    fn price(&mut self, symbol: &str) -> &mut Price {
+    fn price(&mut self, symbol: &str) -> &mut SymbolPrice {
         let seed = self.seed;
         self.prices.entry(symbol.to_owned()).or_insert_with(|| {
             let mix = |sum: u64, byte: u8| (sum ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
-            let mut chance = Rng::with_seed(symbol.bytes().fold(seed, mix));
-            Price {
-                cents: chance.u64(2_000..50_000),
-                is_set: false,
-                chance,
+            let mut rng = Rng::with_seed(symbol.bytes().fold(seed, mix));
+            SymbolPrice {
+                cents: rng.u64(2_000..50_000),
+                is_pinned: false,
+                rng,
             }
         })
     }
@@ -92,8 +92,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prices_move_the_same_way_for_the_same_seed_unless_they_are_set() {
-        let course = |seed: u64| {
+    fn prices_are_deterministic_per_seed_unless_pinned() {
+        let price_path = |seed: u64| {
             let mut market = Market::new(seed);
             let mut quotes = vec![market.quote("AAPL")];
             for _ in 0..100 {
@@ -102,16 +102,16 @@ mod tests {
             }
             quotes
         };
-        assert_eq!(course(1), course(1));
-        assert_ne!(course(1), course(2));
-        assert!(course(1).iter().all(|quote| quote.bid < quote.ask));
+        assert_eq!(price_path(1), price_path(1));
+        assert_ne!(price_path(1), price_path(2));
+        assert!(price_path(1).iter().all(|quote| quote.bid < quote.ask));
 
         let mut market = Market::new(1);
-        market.set("AAPL", Some(15_000));
+        market.pin_price("AAPL", Some(15_000));
         market.step();
-        assert_eq!(market.quote("AAPL").price(), Decimal::new(150, 0));
-        market.set("AAPL", None);
+        assert_eq!(market.quote("AAPL").mid(), Decimal::new(150, 0));
+        market.pin_price("AAPL", None);
         (0..50).for_each(|_| market.step());
-        assert_ne!(market.quote("AAPL").price(), Decimal::new(150, 0));
+        assert_ne!(market.quote("AAPL").mid(), Decimal::new(150, 0));
     }
 }

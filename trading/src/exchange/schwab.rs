@@ -20,11 +20,11 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::{
-    account::{Account, ExchangeRefusal, Wish},
-    carry_out,
+    account::{Account, OrderError, OrderRequest},
     market::Market,
-    order::{Order, Part},
-    venue::{Floor, Member},
+    order::{Order, OrderLink},
+    run_with_fault,
+    venue::{Customer, Venue},
 };
 use crate::{
     http::{self, HttpRequest, HttpResponse},
@@ -39,95 +39,107 @@ mod streamer;
 mod transactions;
 
 pub(super) use logins::Logins;
-pub(super) use quirks::Manners;
-use quirks::Names;
+use quirks::LocationHeader;
+pub(super) use quirks::Quirks;
 pub(super) use streamer::stream;
 
 /// Where the broker says that its orders are, wherever it is itself: its clients look for that.
-const ORIGIN: &str = "https://api.schwabapi.com/trader/v1";
+const LOCATION_BASE_URL: &str = "https://api.schwabapi.com/trader/v1";
 /// The first order of an account has the next number.
-const FIRST: usize = 1_000_000_000;
+const ORDER_ID_BASE: usize = 1_000_000_000;
 /// Requests that an account may make, and within which time.
-const LIMIT: (u32, Duration) = (120, Duration::from_secs(60));
+const RATE_LIMIT: (u32, Duration) = (120, Duration::from_secs(60));
 
 /// A status, what is said, and where a new order is.
-type Outcome = Result<(StatusCode, Value, Option<String>), (StatusCode, String)>;
+type ApiResult = Result<(StatusCode, Value, Option<String>), (StatusCode, String)>;
 
-fn wrong(message: String) -> (StatusCode, String) {
+fn bad_request(message: String) -> (StatusCode, String) {
     (StatusCode::BAD_REQUEST, message)
 }
 
-fn missing() -> (StatusCode, String) {
+fn not_found() -> (StatusCode, String) {
     (StatusCode::NOT_FOUND, "Not Found".into())
 }
 
-fn good(body: Value) -> Outcome {
+fn ok_response(body: Value) -> ApiResult {
     Ok((StatusCode::OK, body, None))
 }
 
 /// Answers a request; none, if the answer is to be lost.
-pub(super) async fn answer(floor: &Floor, asked: &HttpRequest) -> Option<HttpResponse> {
-    if let Some(what) = asked.path.strip_prefix("/v1/oauth/") {
-        return Some(logins::answer(floor, asked, what));
+pub(super) async fn handle_request(venue: &Venue, request: &HttpRequest) -> Option<HttpResponse> {
+    if let Some(endpoint) = request.path.strip_prefix("/v1/oauth/") {
+        return Some(logins::handle_request(venue, request, endpoint));
     }
-    let entered = {
-        let mut state = floor.lock();
-        let login = state.schwab.of_token(asked.token().unwrap_or_default());
+    let authenticated = {
+        let mut state = venue.lock();
+        let login = state
+            .schwab
+            .credentials_for_token(request.bearer_token().unwrap_or_default());
         login.and_then(|(key, secret)| {
-            let (_, member) = state.enter(&key, &secret)?;
-            let fault = member.faults.of_request(asked.method.as_str());
+            let (_, customer) = state.authenticate(&key, &secret)?;
+            let fault = customer.faults.take_for_request(request.method.as_str());
             // Only what changes orders is counted.
-            let is_counted = asked.method != "GET";
-            let room = is_counted.then(|| state.count(&key, LIMIT)).flatten();
-            let is_over = room.is_some_and(|room| room.is_over);
-            Some((fault, is_over, state.schwab.manners(&key), (key, secret)))
+            let is_counted = request.method != "GET";
+            let rate_limit = is_counted
+                .then(|| state.count_request(&key, RATE_LIMIT))
+                .flatten();
+            let is_rate_limited = rate_limit.is_some_and(|rate_limit| rate_limit.is_exceeded);
+            Some((
+                fault,
+                is_rate_limited,
+                state.schwab.quirks(&key),
+                (key, secret),
+            ))
         })
     };
-    let Some((fault, is_over, manners, (key, secret))) = entered else {
+    let Some((fault, is_rate_limited, quirks, (key, secret))) = authenticated else {
         let detail = "Client not authorized".to_owned();
-        return Some(say(Err((StatusCode::UNAUTHORIZED, detail))));
+        return Some(to_response(Err((StatusCode::UNAUTHORIZED, detail))));
     };
-    if is_over {
-        return Some(say(Err((StatusCode::TOO_MANY_REQUESTS, String::new()))));
+    if is_rate_limited {
+        return Some(to_response(Err((
+            StatusCode::TOO_MANY_REQUESTS,
+            String::new(),
+        ))));
     }
-    let act = || {
-        let mut state = floor.lock();
+    let action = || {
+        let mut state = venue.lock();
         let mut all = Vec::new();
-        let mut its = key.clone();
-        for one in manners.keys(&key) {
-            let Some((_, member)) = state.enter(&one, &secret) else {
-                return say(Err(missing()));
+        let mut selected_key = key.clone();
+        for one in quirks.account_keys(&key) {
+            let Some((_, customer)) = state.authenticate(&one, &secret) else {
+                return to_response(Err(not_found()));
             };
-            let hash = render::hash(&member.account);
-            if asked.path.split('/').any(|part| part == hash) {
-                its = one;
+            let hash = render::account_hash(&customer.account);
+            if request.path.split('/').any(|part| part == hash) {
+                selected_key = one;
             }
-            all.push(json!({"accountNumber": render::number(&member.account), "hashValue": hash}));
+            all.push(json!({"accountNumber": render::account_number(&customer.account), "hashValue": hash}));
         }
-        let Some((market, member)) = state.enter(&its, &secret) else {
-            return say(Err(missing()));
+        let Some((market, customer)) = state.authenticate(&selected_key, &secret) else {
+            return to_response(Err(not_found()));
         };
-        if asked.path == "/trader/v1/accounts/accountNumbers" && asked.method == "GET" {
-            return say(good(json!(all)));
+        if request.path == "/trader/v1/accounts/accountNumbers" && request.method == "GET" {
+            return to_response(ok_response(json!(all)));
         }
-        let outcome = act(market, member, asked, &manners);
-        member.tell();
-        say(outcome)
+        let result = route(market, customer, request, &quirks);
+        customer.publish_updates();
+        to_response(result)
     };
-    let fail = |status| say(Err((status, "it was to fail".into())));
-    let mut answer = carry_out(fault, act, fail).await?;
-    if manners.clock != 0 {
-        let date = render::date(manners.theirs(SystemTime::now()));
+    let fail = |status| to_response(Err((status, "it was to fail".into())));
+    let mut response = run_with_fault(fault, action, fail).await?;
+    if quirks.clock_skew_secs != 0 {
+        let date = render::http_date(quirks.broker_time(SystemTime::now()));
         if let Ok(date) = HeaderValue::try_from(date) {
-            answer.headers_mut().insert(DATE, date);
+            response.headers_mut().insert(DATE, date);
         }
     }
-    Some(answer)
+    Some(response)
 }
 
-fn say(outcome: Outcome) -> HttpResponse {
-    let (status, body, location) = match outcome {
-        Ok(outcome) => outcome,
+fn to_response(result: ApiResult) -> HttpResponse {
+    let (status, body, location) = match result {
+        Ok(result) => result,
         Err((status, message)) => {
             let body = match status.as_u16() {
                 401 | 404 => {
@@ -141,11 +153,11 @@ fn say(outcome: Outcome) -> HttpResponse {
             (status, body, None)
         }
     };
-    let mut answer = match body {
-        Value::Null => http::nothing(status),
+    let mut response = match body {
+        Value::Null => http::empty(status),
         body => http::json(status, &body),
     };
-    let headers = answer.headers_mut();
+    let headers = response.headers_mut();
     let correlation = Uuid::from_u128(fastrand::u128(..)).to_string();
     for (name, value) in [
         (LOCATION, location),
@@ -158,57 +170,70 @@ fn say(outcome: Outcome) -> HttpResponse {
             headers.insert(name, value);
         }
     }
-    answer
+    response
 }
 
-fn act(
+fn route(
     market: &mut Market,
-    member: &mut Member,
-    asked: &HttpRequest,
-    manners: &Manners,
-) -> Outcome {
-    let path: Vec<&str> = asked.path.trim_matches('/').split('/').collect();
-    let account = &mut member.account;
+    customer: &mut Customer,
+    request: &HttpRequest,
+    quirks: &Quirks,
+) -> ApiResult {
+    let path: Vec<&str> = request.path.trim_matches('/').split('/').collect();
+    let account = &mut customer.account;
     // «live until one of the orders receives a partial or complete execution. When this occurs, a request to cancel the
     // other order is sent» (help of StreetSmart Central, Advanced Order Types)
-    account.ends_on_part = true;
-    let hash = render::hash(account);
-    match (asked.method.as_str(), &path[..]) {
+    account.cancels_oco_on_partial_fill = true;
+    let hash = render::account_hash(account);
+    match (request.method.as_str(), &path[..]) {
         ("GET", ["marketdata", "v1", "quotes"]) => {
-            let symbols: String = asked.query("symbols").map_err(wrong)?.unwrap_or_default();
+            let symbols: String = request
+                .query("symbols")
+                .map_err(bad_request)?
+                .unwrap_or_default();
             let symbols = symbols.split(',').filter(|symbol| !symbol.is_empty());
-            good(quotes(market, symbols))
+            ok_response(quotes(market, symbols))
         }
         ("GET", ["marketdata", "v1", symbol, "quotes"]) => {
-            good(quotes(market, [*symbol].into_iter()))
+            ok_response(quotes(market, [*symbol].into_iter()))
         }
         ("GET", ["marketdata", "v1", "markets"]) => {
-            let day: Option<String> = asked.query("date").map_err(wrong)?;
-            good(
+            let day: Option<String> = request.query("date").map_err(bad_request)?;
+            ok_response(
                 market
                     .hours
-                    .markets(day.as_deref(), SystemTime::now().into()),
+                    .schwab_market_hours(day.as_deref(), SystemTime::now().into()),
             )
         }
         ("GET", ["trader", "v1", "userPreference"]) => {
-            let host = asked.header("host").unwrap_or_default();
-            good(render::preferences(account, host))
+            let host = request.header("host").unwrap_or_default();
+            ok_response(render::preferences(account, host))
         }
         ("GET", ["trader", "v1", "accounts"]) => {
-            good(json!([render::account(account, market, manners)]))
+            ok_response(json!([render::account(account, market, quirks)]))
         }
-        ("GET", ["trader", "v1", "accounts", named]) if *named == hash => {
-            good(render::account(account, market, manners))
+        ("GET", ["trader", "v1", "accounts", account_hash]) if *account_hash == hash => {
+            ok_response(render::account(account, market, quirks))
         }
-        ("GET", ["trader", "v1", "accounts", named, "transactions"]) if *named == hash => {
+        ("GET", ["trader", "v1", "accounts", account_hash, "transactions"])
+            if *account_hash == hash =>
+        {
             let now = SystemTime::now();
-            let wanted = transactions::TransactionQuery::read(asked).map_err(wrong)?;
-            good(wanted.of(account, &market.charging, manners, now))
+            let query = transactions::TransactionQuery::parse(request).map_err(bad_request)?;
+            ok_response(query.execute(account, &market.fee_schedule, quirks, now))
         }
-        (method, ["trader", "v1", "accounts", named, "orders", rest @ ..]) if *named == hash => {
-            orders(method, rest, asked, market, account, manners)
-        }
-        _ => Err(missing()),
+        (
+            method,
+            [
+                "trader",
+                "v1",
+                "accounts",
+                account_hash,
+                "orders",
+                rest @ ..,
+            ],
+        ) if *account_hash == hash => handle_orders(method, rest, request, market, account, quirks),
+        _ => Err(not_found()),
     }
 }
 
@@ -217,142 +242,156 @@ fn quotes<'a>(market: &mut Market, symbols: impl Iterator<Item = &'a str>) -> Va
     Value::Object(quotes.collect())
 }
 
-fn orders(
+fn handle_orders(
     method: &str,
     path: &[&str],
-    asked: &HttpRequest,
+    request: &HttpRequest,
     market: &mut Market,
     account: &mut Account,
-    manners: &Manners,
-) -> Outcome {
+    quirks: &Quirks,
+) -> ApiResult {
     let now = SystemTime::now();
-    let new = |account: &Account, id: Uuid| {
-        let its = account.exits_with(id).map_or(id, |[_, last]| last);
-        let number = match manners.names {
-            Names::It => Some(render::order_number(account, its)),
-            Names::Another => Some(FIRST + 1),
-            Names::Nothing => None,
+    let created_response = |account: &Account, id: Uuid| {
+        let reported_id = account.oco_legs(id).map_or(id, |[_, last]| last);
+        let number = match quirks.location_header {
+            LocationHeader::NewOrder => Some(render::order_number(account, reported_id)),
+            LocationHeader::OtherOrder => Some(ORDER_ID_BASE + 1),
+            LocationHeader::Missing => None,
         };
-        let place = |number| {
+        let location = |number| {
             format!(
-                "{ORIGIN}/accounts/{}/orders/{number}",
-                render::hash(account)
+                "{LOCATION_BASE_URL}/accounts/{}/orders/{number}",
+                render::account_hash(account)
             )
         };
-        Ok((StatusCode::CREATED, Value::Null, number.map(place)))
+        Ok((StatusCode::CREATED, Value::Null, number.map(location)))
     };
     match (method, path) {
         ("POST", []) => {
-            let wish = asked.json::<parse::Order>().and_then(parse::Order::wish);
-            let wish = wish.map_err(wrong)?;
+            let order_request = request
+                .json::<parse::OrderBody>()
+                .and_then(parse::OrderBody::into_request);
+            let order_request = order_request.map_err(bad_request)?;
             // What it refuses, it says later.
-            let id = match manners.closing_only && !is_closing(account, &wish) {
+            let id = match quirks.closing_only && !is_closing(account, &order_request) {
                 true => {
-                    let why = "This account may only close positions.".to_owned();
-                    account.reject(&wish, why, now)
+                    let reason = "This account may only close positions.".to_owned();
+                    account.reject(&order_request, reason, now)
                 }
                 false => {
-                    let quote = market.quote(&wish.symbol);
-                    let placed = account.place(wish.clone(), quote, now);
-                    placed.unwrap_or_else(|refusal| {
-                        account.reject(&wish, render::refusal(&refusal), now)
+                    let quote = market.quote(&order_request.symbol);
+                    let placed = account.place(order_request.clone(), quote, now);
+                    placed.unwrap_or_else(|error| {
+                        account.reject(&order_request, render::order_error(&error), now)
                     })
                 }
             };
-            new(account, id)
+            created_response(account, id)
         }
         ("GET", []) => {
-            let moment = |name| -> Result<SystemTime, String> {
-                let text: Option<String> = asked.query(name)?;
-                super::moment(&text.ok_or_else(|| format!("{name} is required"))?)
+            let time_param = |name| -> Result<SystemTime, String> {
+                let text: Option<String> = request.query(name)?;
+                super::query_time(&text.ok_or_else(|| format!("{name} is required"))?)
             };
-            let from = moment("fromEnteredTime").map_err(wrong)?;
-            let to = moment("toEnteredTime").map_err(wrong)?;
-            let most = asked.query("maxResults").map_err(wrong)?.unwrap_or(3_000);
+            let from = time_param("fromEnteredTime").map_err(bad_request)?;
+            let to = time_param("toEnteredTime").map_err(bad_request)?;
+            let max_results = request
+                .query("maxResults")
+                .map_err(bad_request)?
+                .unwrap_or(3_000);
             let orders = account.orders().iter().rev();
-            let entered = |order: &Order| manners.theirs(order.created);
-            let orders = orders.filter(|order| (from..=to).contains(&entered(order)));
+            let entered_at = |order: &Order| quirks.broker_time(order.created_at);
+            let orders = orders.filter(|order| (from..=to).contains(&entered_at(order)));
             // Exits stand below their entry, or together.
-            let is_first = |order: &Order| match account.exits_with(order.id) {
-                Some([first, _]) => order.is_of_pair() && order.id == first,
+            let is_first = |order: &Order| match account.oco_legs(order.id) {
+                Some([first, _]) => order.is_oco_leg() && order.id == first,
                 None => true,
             };
-            let orders = orders.filter(|order| is_first(order)).take(most);
-            good(
+            let orders = orders.filter(|order| is_first(order)).take(max_results);
+            ok_response(
                 orders
-                    .map(|order| match account.exits_with(order.id) {
-                        Some(both) => render::pair(account, both, manners),
-                        None => render::order(account, order, manners),
+                    .map(|order| match account.oco_legs(order.id) {
+                        Some(both) => render::oco_order(account, both, quirks),
+                        None => render::order(account, order, quirks),
                     })
                     .collect(),
             )
         }
         (_, [number]) => {
             let at = number.parse::<usize>().ok();
-            let at = at.and_then(|number| number.checked_sub(FIRST + 1));
+            let at = at.and_then(|number| number.checked_sub(ORDER_ID_BASE + 1));
             let order = at.and_then(|at| account.orders().get(at));
-            let order = order.ok_or_else(missing)?.clone();
+            let order = order.ok_or_else(not_found)?.clone();
             match method {
                 // What holds it and another one together has the same number.
-                "GET" => good(match account.exits_with(order.id) {
-                    Some(both) if both[1] == order.id => render::pair(account, both, manners),
-                    _ => render::order(account, &order, manners),
+                "GET" => ok_response(match account.oco_legs(order.id) {
+                    Some(both) if both[1] == order.id => render::oco_order(account, both, quirks),
+                    _ => render::order(account, &order, quirks),
                 }),
                 "DELETE" => match account.cancel(order.id, now) {
-                    Ok(()) => good(Value::Null),
-                    Err(refusal) => Err(wrong(render::refusal(&refusal))),
+                    Ok(()) => ok_response(Value::Null),
+                    Err(error) => Err(bad_request(render::order_error(&error))),
                 },
-                "PUT" if !matches!(order.part, Part::Alone) => {
-                    let wish = asked.json::<parse::Order>().and_then(parse::Order::wish);
-                    let wish = wish.map_err(wrong)?;
-                    let id = replace(account, &order, wish, market).map_err(wrong)?;
-                    new(account, id)
+                "PUT" if !matches!(order.link, OrderLink::Standalone) => {
+                    let order_request = request
+                        .json::<parse::OrderBody>()
+                        .and_then(parse::OrderBody::into_request);
+                    let order_request = order_request.map_err(bad_request)?;
+                    let id = replace_group(account, &order, order_request, market)
+                        .map_err(bad_request)?;
+                    created_response(account, id)
                 }
                 "PUT" => {
-                    let wish = asked.json::<parse::Order>().and_then(parse::Order::change);
-                    let change = wish.map_err(wrong)?;
+                    let order_request = request
+                        .json::<parse::OrderBody>()
+                        .and_then(parse::OrderBody::into_replace_request);
+                    let change = order_request.map_err(bad_request)?;
                     let quote = |symbol: &str| market.quote(symbol);
                     let id = account.replace(order.id, change, quote, now);
-                    new(
+                    created_response(
                         account,
-                        id.map_err(|refusal: ExchangeRefusal| wrong(render::refusal(&refusal)))?,
+                        id.map_err(|error: OrderError| bad_request(render::order_error(&error)))?,
                     )
                 }
-                _ => Err(missing()),
+                _ => Err(not_found()),
             }
         }
-        _ => Err(missing()),
+        _ => Err(not_found()),
     }
 }
 
 /// Puts other orders in the place of one, and of those that belong to it. No document says what becomes of a group of
 /// which one order is replaced, so that is not done here.
-fn replace(
+fn replace_group(
     account: &mut Account,
     order: &Order,
-    wish: Wish,
+    order_request: OrderRequest,
     market: &mut Market,
 ) -> Result<Uuid, String> {
-    let old = match (order.part, account.exits_with(order.id)) {
-        (Part::Entry { profit, loss }, _) if wish.exits.is_some() => vec![order.id, profit, loss],
-        (_, Some(both)) if wish.or_stop.is_some() => both.to_vec(),
+    let old = match (order.link, account.oco_legs(order.id)) {
+        (OrderLink::Entry { profit, loss }, _) if order_request.exits.is_some() => {
+            vec![order.id, profit, loss]
+        }
+        (_, Some(both)) if order_request.oco_stop.is_some() => both.to_vec(),
         _ => return Err("an order of a group is replaced together with the others here".into()),
     };
-    let (quote, now) = (market.quote(&wish.symbol), SystemTime::now());
-    match account.replace_all(&old, wish.clone(), quote, now) {
-        Err(refusal @ (ExchangeRefusal::Money { .. } | ExchangeRefusal::Shares { .. })) => {
+    let (quote, now) = (market.quote(&order_request.symbol), SystemTime::now());
+    match account.replace_all(&old, order_request.clone(), quote, now) {
+        Err(
+            error @ (OrderError::InsufficientFunds { .. } | OrderError::InsufficientShares { .. }),
+        ) => {
             // What it refuses, it says later; the old ones stay.
-            Ok(account.reject(&wish, render::refusal(&refusal), now))
+            Ok(account.reject(&order_request, render::order_error(&error), now))
         }
-        placed => placed.map_err(|refusal| render::refusal(&refusal)),
+        placed => placed.map_err(|error| render::order_error(&error)),
     }
 }
 
 /// Whether an order makes a position smaller.
-fn is_closing(account: &Account, wish: &Wish) -> bool {
-    let held = account.positions.get(&wish.symbol);
+fn is_closing(account: &Account, order_request: &OrderRequest) -> bool {
+    let held = account.positions.get(&order_request.symbol);
     let held = held.map_or(Decimal::ZERO, |held| held.quantity);
-    match wish.side {
+    match order_request.side {
         Side::Buy => held < Decimal::ZERO,
         Side::Sell => held > Decimal::ZERO,
     }

@@ -13,14 +13,14 @@ use crate::http::{self, HttpResponse};
 pub(super) type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
 /// Answers a request, and serves the socket that it becomes.
-pub(super) fn open<F>(
+pub(super) fn accept_upgrade<F>(
     request: &mut Request<Incoming>,
     serve: impl FnOnce(Socket) -> F + Send + 'static,
 ) -> HttpResponse
 where
     F: Future<Output = Result<(), Error>> + Send + 'static,
 {
-    let Ok(answer) = create_response_with_body(request, Default::default) else {
+    let Ok(response) = create_response_with_body(request, Default::default) else {
         let message = json!({"message": "this is a WebSocket"});
         return http::json(StatusCode::BAD_REQUEST, &message);
     };
@@ -33,5 +33,5 @@ where
             let _ = serve(socket).await;
         }
     });
-    answer
+    response
 }

@@ -11,11 +11,11 @@ use rust_decimal::Decimal;
 use tokio::sync::broadcast::{Receiver, Sender, error::RecvError};
 
 use super::{
-    Settings,
-    account::{Account, Happened},
+    ExchangeConfig,
+    account::{Account, OrderUpdate},
     alpaca::oauth::TOKEN_PREFIX,
-    consent::{Codes, Login},
-    faults::Faults,
+    consent::{AuthorizationCodes, Credentials},
+    faults::FaultQueue,
     ibkr,
     market::Market,
     schwab,
@@ -23,105 +23,111 @@ use super::{
 use crate::locks::lock;
 
 /// How often prices move and orders are filled.
-const STEP: Duration = Duration::from_millis(100);
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
 const MINUTE: Duration = Duration::from_secs(60);
 /// What happened and was not yet sent; a stream that is further behind misses some.
-const BEHIND: usize = 1000;
+const UPDATE_CHANNEL_CAPACITY: usize = 1000;
 
-pub(super) struct Floor(Mutex<State>);
+pub(super) struct Venue(Mutex<VenueState>);
 
-pub(super) struct State {
-    settings: Settings,
+pub(super) struct VenueState {
+    config: ExchangeConfig,
     pub(super) market: Market,
-    members: BTreeMap<String, Member>,
-    pub(super) codes: Codes,
+    customers: BTreeMap<String, Customer>,
+    pub(super) codes: AuthorizationCodes,
     /// The access tokens of Alpaca's OAuth logins.
-    pub(super) alpaca_tokens: BTreeMap<String, Login>,
+    pub(super) alpaca_tokens: BTreeMap<String, Credentials>,
     pub(super) schwab: schwab::Logins,
     pub(super) ibkr: ibkr::Sessions,
 }
 
 /// An account, and how its owner is dealt with.
-pub(super) struct Member {
+pub(super) struct Customer {
     secret: String,
     pub(super) account: Account,
-    pub(super) faults: Faults,
-    pub(super) updates: Sender<Happened>,
+    pub(super) faults: FaultQueue,
+    pub(super) updates: Sender<OrderUpdate>,
     /// The requests of the last minute.
-    asked: VecDeque<Instant>,
+    request_times: VecDeque<Instant>,
 }
 
 /// How many requests an account may still make.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Room {
+pub(super) struct RateLimitStatus {
     pub(super) limit: u32,
-    pub(super) left: u32,
+    pub(super) remaining: u32,
     /// When there is more.
-    pub(super) more_at: SystemTime,
-    pub(super) is_over: bool,
+    pub(super) reset_at: SystemTime,
+    pub(super) is_exceeded: bool,
 }
 
-impl Floor {
-    pub(super) fn new(settings: Settings) -> Self {
-        Self(Mutex::new(State {
-            market: Market::new(settings.seed),
-            settings,
-            members: BTreeMap::new(),
-            codes: Codes::default(),
+impl Venue {
+    pub(super) fn new(config: ExchangeConfig) -> Self {
+        Self(Mutex::new(VenueState {
+            market: Market::new(config.seed),
+            config,
+            customers: BTreeMap::new(),
+            codes: AuthorizationCodes::default(),
             alpaca_tokens: BTreeMap::new(),
             schwab: schwab::Logins::default(),
             ibkr: ibkr::Sessions::default(),
         }))
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, VenueState> {
         lock(&self.0)
     }
 
     /// Lets time pass.
     pub(super) async fn run(&self) {
-        let mut steps = tokio::time::interval(STEP);
+        let mut steps = tokio::time::interval(TICK_INTERVAL);
         loop {
             steps.tick().await;
             let now = SystemTime::now();
-            let State {
-                market, members, ..
+            let VenueState {
+                market, customers, ..
             } = &mut *self.lock();
-            let is_open = market.hours.opens(now.into()).is_none();
+            let is_open = market.hours.reopens_at(now.into()).is_none();
             market.step();
-            for member in members.values_mut() {
+            for customer in customers.values_mut() {
                 if is_open {
-                    member.account.trade(|symbol| market.quote(symbol), now);
+                    customer
+                        .account
+                        .match_orders(|symbol| market.quote(symbol), now);
                 }
-                member.tell();
+                customer.publish_updates();
             }
         }
     }
 }
 
-impl State {
+impl VenueState {
     /// The account of this key, opened by whoever names it first; none if the secret is another.
-    pub(super) fn enter(&mut self, key: &str, secret: &str) -> Option<(&mut Market, &mut Member)> {
-        let member = self
-            .members
+    pub(super) fn authenticate(
+        &mut self,
+        key: &str,
+        secret: &str,
+    ) -> Option<(&mut Market, &mut Customer)> {
+        let customer = self
+            .customers
             .entry(key.to_owned())
-            .or_insert_with(|| Member {
+            .or_insert_with(|| Customer {
                 secret: secret.to_owned(),
                 account: Account::new(
-                    number(key),
-                    self.settings.cash,
+                    account_number(key),
+                    self.config.cash,
                     Rng::new(),
                     SystemTime::now(),
                 ),
-                faults: Faults::default(),
-                updates: Sender::new(BEHIND),
-                asked: VecDeque::new(),
+                faults: FaultQueue::default(),
+                updates: Sender::new(UPDATE_CHANNEL_CAPACITY),
+                request_times: VecDeque::new(),
             });
-        (member.secret == secret).then_some((&mut self.market, member))
+        (customer.secret == secret).then_some((&mut self.market, customer))
     }
 
     /// Replaces an access token by the key and the secret that it stands for; none, if it was revoked.
-    pub(super) fn resolve(&self, login: Login) -> Option<Login> {
+    pub(super) fn resolve_token(&self, login: Credentials) -> Option<Credentials> {
         match login.0.starts_with(TOKEN_PREFIX) && login.1.is_empty() {
             true => self.alpaca_tokens.get(&login.0).cloned(),
             false => Some(login),
@@ -131,30 +137,37 @@ impl State {
     /// Splits shares, for all who hold them.
     pub(super) fn split(&mut self, symbol: &str, into: Decimal) {
         self.market.split(symbol, into);
-        for member in self.members.values_mut() {
-            member.account.split(symbol, into);
+        for customer in self.customers.values_mut() {
+            customer.account.split(symbol, into);
         }
     }
 
     /// Counts a request where the broker takes so many within a time.
-    pub(super) fn count(&mut self, key: &str, brokers: (u32, Duration)) -> Option<Room> {
-        let (limit, within) = self.settings.rate.map_or(brokers, |rate| (rate, MINUTE));
-        let member = self.members.get_mut(key)?;
-        (limit > 0).then(|| member.count(limit, within, Instant::now()))
+    pub(super) fn count_request(
+        &mut self,
+        key: &str,
+        broker_limit: (u32, Duration),
+    ) -> Option<RateLimitStatus> {
+        let (limit, window) = self
+            .config
+            .requests_per_minute
+            .map_or(broker_limit, |rate| (rate, MINUTE));
+        let customer = self.customers.get_mut(key)?;
+        (limit > 0).then(|| customer.count_request(limit, window, Instant::now()))
     }
 }
 
 /// The number of an account, the same whenever the exchange is opened. So begin accounts on paper.
-fn number(key: &str) -> String {
+fn account_number(key: &str) -> String {
     format!("PA{:08X}", crc32fast::hash(key.as_bytes()))
 }
 
 /// What happens next; nothing, where nobody listens.
-pub(super) async fn next(updates: Option<&mut Receiver<Happened>>) -> Happened {
+pub(super) async fn next_update(updates: Option<&mut Receiver<OrderUpdate>>) -> OrderUpdate {
     if let Some(updates) = updates {
         loop {
             match updates.recv().await {
-                Ok(happened) => return happened,
+                Ok(update) => return update,
                 Err(RecvError::Lagged(_)) => {}
                 Err(RecvError::Closed) => break,
             }
@@ -163,31 +176,38 @@ pub(super) async fn next(updates: Option<&mut Receiver<Happened>>) -> Happened {
     std::future::pending().await
 }
 
-impl Member {
+impl Customer {
     /// Tells the streams what has happened.
-    pub(super) fn tell(&mut self) {
-        for happened in self.account.take_happened() {
-            if !self.faults.of_update() {
+    pub(super) fn publish_updates(&mut self) {
+        for update in self.account.take_updates() {
+            if !self.faults.take_dropped_update() {
                 // Nobody may be listening.
-                let _ = self.updates.send(happened);
+                let _ = self.updates.send(update);
             }
         }
     }
 
-    fn count(&mut self, limit: u32, within: Duration, now: Instant) -> Room {
-        while self.asked.front().is_some_and(|at| now - *at >= within) {
-            self.asked.pop_front();
+    fn count_request(&mut self, limit: u32, window: Duration, now: Instant) -> RateLimitStatus {
+        while self
+            .request_times
+            .front()
+            .is_some_and(|at| now - *at >= window)
+        {
+            self.request_times.pop_front();
         }
-        let is_over = self.asked.len() >= limit as usize;
-        if !is_over {
-            self.asked.push_back(now);
+        let is_exceeded = self.request_times.len() >= limit as usize;
+        if !is_exceeded {
+            self.request_times.push_back(now);
         }
-        let waits = self.asked.front().map_or(within, |at| within - (now - *at));
-        Room {
+        let waits = self
+            .request_times
+            .front()
+            .map_or(window, |at| window - (now - *at));
+        RateLimitStatus {
             limit,
-            left: limit - self.asked.len() as u32,
-            more_at: SystemTime::now() + waits,
-            is_over,
+            remaining: limit - self.request_times.len() as u32,
+            reset_at: SystemTime::now() + waits,
+            is_exceeded,
         }
     }
 }
@@ -199,28 +219,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_holds_for_each_minute_and_each_account() {
-        let settings = Settings {
+    fn rate_limit_is_per_account_sliding_window() {
+        let config = ExchangeConfig {
             seed: 1,
             cash: Decimal::ONE_HUNDRED,
-            rate: Some(2),
+            requests_per_minute: Some(2),
         };
-        let floor = Floor::new(settings);
-        let mut state = floor.lock();
-        assert!(state.enter("a", "secret").is_some());
-        assert!(state.enter("a", "other").is_none());
-        let (_, member) = state.enter("a", "secret").unwrap();
+        let venue = Venue::new(config);
+        let mut state = venue.lock();
+        assert!(state.authenticate("a", "secret").is_some());
+        assert!(state.authenticate("a", "other").is_none());
+        let (_, customer) = state.authenticate("a", "secret").unwrap();
         let begin = Instant::now();
-        let mut left = |seconds| {
-            let room = member.count(2, MINUTE, begin + Duration::from_secs(seconds));
-            (room.left, room.is_over)
+        let mut remaining = |seconds| {
+            let status = customer.count_request(2, MINUTE, begin + Duration::from_secs(seconds));
+            (status.remaining, status.is_exceeded)
         };
         assert_eq!(
-            [left(0), left(30), left(59)],
+            [remaining(0), remaining(30), remaining(59)],
             [(1, false), (0, false), (0, true)]
         );
-        assert_eq!([left(60), left(61)], [(0, false), (0, true)]);
-        state.enter("b", "secret").unwrap();
-        assert_eq!(state.count("b", (9, MINUTE)).map(|room| room.left), Some(1));
+        assert_eq!([remaining(60), remaining(61)], [(0, false), (0, true)]);
+        state.authenticate("b", "secret").unwrap();
+        assert_eq!(
+            state
+                .count_request("b", (9, MINUTE))
+                .map(|status| status.remaining),
+            Some(1)
+        );
     }
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
 
-use super::{NoProfit, Trade};
+use super::{Trade, UnknownPnlReason};
 
 /// How long a position may lag behind a trade.
 pub(crate) const POSITION_LAG_MS: u64 = 120_000;
@@ -29,8 +29,8 @@ impl Holdings {
     pub(crate) fn changes_since(&self, before: &Self) -> Self {
         let symbols: BTreeSet<&String> = self.shares.keys().chain(before.shares.keys()).collect();
         let changed = symbols.into_iter().filter_map(|symbol| {
-            let held = self.of(symbol)?;
-            (before.of(symbol) != Some(held)).then(|| (symbol.clone(), held))
+            let held = self.shares_of(symbol)?;
+            (before.shares_of(symbol) != Some(held)).then(|| (symbol.clone(), held))
         });
         Self {
             at: self.at,
@@ -39,7 +39,7 @@ impl Holdings {
         }
     }
 
-    fn of(&self, symbol: &str) -> Option<Decimal> {
+    fn shares_of(&self, symbol: &str) -> Option<Decimal> {
         let none = self.is_complete.then_some(Decimal::ZERO);
         self.shares.get(symbol).copied().or(none)
     }
@@ -53,11 +53,11 @@ pub(super) struct Discrepancy {
     /// The first trade after the position was reported.
     pub(super) next: usize,
     pub(super) held: Decimal,
-    pub(super) reason: NoProfit,
+    pub(super) reason: UnknownPnlReason,
 }
 
 /// Compares the trades of one symbol, oldest first, with its positions.
-pub(super) fn discrepancies(trades: &[&Trade], holdings: &[Holdings]) -> Vec<Discrepancy> {
+pub(super) fn find_discrepancies(trades: &[&Trade], holdings: &[Holdings]) -> Vec<Discrepancy> {
     let Some(symbol) = trades.first().map(|trade| &trade.symbol) else {
         return Vec::new();
     };
@@ -71,7 +71,7 @@ pub(super) fn discrepancies(trades: &[&Trade], holdings: &[Holdings]) -> Vec<Dis
     let (mut found, mut offset, mut verified) = (Vec::new(), Decimal::ZERO, 0);
     let positions = holdings
         .iter()
-        .filter_map(|it| Some((it.at, it.of(symbol)?)));
+        .filter_map(|it| Some((it.at, it.shares_of(symbol)?)));
     let mut positions = positions.enumerate().peekable();
     while let Some((index, (at, held))) = positions.next() {
         let earliest = count_until(at.saturating_sub(POSITION_LAG_MS));
@@ -95,9 +95,9 @@ pub(super) fn discrepancies(trades: &[&Trade], holdings: &[Holdings]) -> Vec<Dis
             next,
             held,
             reason: match index {
-                _ if may_lag => NoProfit::Unconfirmed,
-                0 => NoProfit::HeldBefore,
-                _ => NoProfit::PositionChanged,
+                _ if may_lag => UnknownPnlReason::Unconfirmed,
+                0 => UnknownPnlReason::HeldBefore,
+                _ => UnknownPnlReason::PositionChanged,
             },
         });
         (offset, verified) = (held - sums[next], next);

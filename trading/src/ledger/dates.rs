@@ -5,15 +5,15 @@ use std::collections::HashMap;
 
 use rust_decimal::Decimal;
 
-use super::{Ledger, Trade, day};
+use super::{Ledger, Trade, trading_day};
 use crate::fill::Fill;
 
 /// The fills of own orders, by the orders' ids.
 #[derive(Debug, Default)]
-pub(crate) struct OwnFills(HashMap<String, Vec<Part>>);
+pub(crate) struct OwnFills(HashMap<String, Vec<OwnFill>>);
 
 #[derive(Clone, Copy, Debug)]
-struct Part {
+struct OwnFill {
     at: u64,
     quantity: Decimal,
     price: Decimal,
@@ -22,8 +22,8 @@ struct Part {
 impl OwnFills {
     /// Ignores the fill of an external order.
     pub(crate) fn add(&mut self, ledger: &Ledger, fill: &Fill) {
-        if let Some(order) = ledger.orders.get(&fill.order) {
-            self.0.entry(order.clone()).or_default().push(Part {
+        if let Some(order) = ledger.order_ids_by_broker_id.get(&fill.order) {
+            self.0.entry(order.clone()).or_default().push(OwnFill {
                 at: fill.at,
                 quantity: fill.quantity,
                 price: fill.price,
@@ -32,7 +32,7 @@ impl OwnFills {
     }
 
     /// Gives each trade the time of its last fill, and splits one whose fills are of several days.
-    pub(crate) fn date(mut self, trades: &mut Vec<Trade>) {
+    pub(crate) fn assign_dates(mut self, trades: &mut Vec<Trade>) {
         let mut filled: HashMap<&str, Decimal> = HashMap::new();
         for trade in trades.iter() {
             *filled.entry(&trade.order).or_default() += trade.quantity;
@@ -54,7 +54,7 @@ impl OwnFills {
 }
 
 /// Leaves the trade with its last day, and returns a trade for each day before.
-fn split_off_earlier_days(trade: &mut Trade, parts: &[Part]) -> Vec<Trade> {
+fn split_off_earlier_days(trade: &mut Trade, parts: &[OwnFill]) -> Vec<Trade> {
     let (begin, end) = (trade.filled - trade.quantity, trade.filled);
     let (mut days, mut total) = (Vec::<Trade>::new(), Decimal::ZERO);
     for part in parts {
@@ -63,7 +63,7 @@ fn split_off_earlier_days(trade: &mut Trade, parts: &[Part]) -> Vec<Trade> {
         if quantity <= Decimal::ZERO {
             continue;
         }
-        let same_day = days.pop_if(|last| day(last.at) == day(part.at));
+        let same_day = days.pop_if(|last| trading_day(last.at) == trading_day(part.at));
         let (before, cost) = same_day.map_or_else(Default::default, |it| (it.quantity, it.cost));
         let filled = total.min(end);
         days.push(Trade {
@@ -91,7 +91,7 @@ mod tests {
     use crate::order_types::Side;
 
     #[test]
-    fn a_trade_over_new_year_is_split_by_its_fills() {
+    fn trade_spanning_new_year_is_split_by_fill_dates() {
         const DAY_MS: u64 = 24 * 3_600_000;
         // 2026-12-31, 13:00 in New York.
         const EVE_MS: u64 = 1_798_740_000_000;
@@ -100,7 +100,7 @@ mod tests {
             polled.order = "own".into();
             let mut ledger = Ledger {
                 trades: vec![polled],
-                orders: [("17".to_owned(), "own".to_owned())].into(),
+                order_ids_by_broker_id: [("17".to_owned(), "own".to_owned())].into(),
             };
             let mut own = OwnFills::default();
             for (at, quantity, price) in fills.iter().copied() {
@@ -113,8 +113,8 @@ mod tests {
                 };
                 own.add(&ledger, &fill);
             }
-            own.date(&mut ledger.trades);
-            let row = |it: &Trade| format!("{} {} {}", day(it.at), it.quantity, it.cost);
+            own.assign_dates(&mut ledger.trades);
+            let row = |it: &Trade| format!("{} {} {}", trading_day(it.at), it.quantity, it.cost);
             ledger.trades.iter().map(row).collect::<Vec<_>>()
         };
         let fills = [

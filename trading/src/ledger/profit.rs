@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use rust_decimal::Decimal;
 
 use super::{
-    Entry, NoProfit, Trade,
-    cost_basis::{Discrepancy, Holdings, discrepancies},
+    LedgerEntry, Trade, UnknownPnlReason,
+    cost_basis::{Discrepancy, Holdings, find_discrepancies},
 };
 use crate::order_types::Side;
 
@@ -15,33 +15,33 @@ struct Lot {
     /// Negative for a short position.
     shares: Decimal,
     /// The price of one share, or why it is not known.
-    price: Result<Decimal, NoProfit>,
+    price: Result<Decimal, UnknownPnlReason>,
     /// The fee for one share.
     fee: Option<Decimal>,
 }
 
 /// Returns the trades, oldest first, with their profits. `holdings` are in the same order.
-pub(crate) fn entries(mut trades: Vec<Trade>, holdings: &[Holdings]) -> Vec<Entry> {
+pub(crate) fn compute_entries(mut trades: Vec<Trade>, holdings: &[Holdings]) -> Vec<LedgerEntry> {
     trades.sort_by_key(|trade| trade.at);
-    let mut entries: Vec<Entry> = trades.into_iter().map(Entry::from).collect();
-    let mut by_symbol: BTreeMap<String, Vec<&mut Entry>> = BTreeMap::new();
-    for entry in &mut entries {
+    let mut ledger_entries: Vec<LedgerEntry> = trades.into_iter().map(LedgerEntry::from).collect();
+    let mut by_symbol: BTreeMap<String, Vec<&mut LedgerEntry>> = BTreeMap::new();
+    for entry in &mut ledger_entries {
         match entry.trade.instrument.is_tradable() {
             true => (by_symbol.entry(entry.trade.symbol.clone()).or_default()).push(entry),
             // Exercises and exchange rates are not followed.
-            false => entry.no_profit = Some(NoProfit::Instrument),
+            false => entry.unknown_pnl_reason = Some(UnknownPnlReason::Instrument),
         }
     }
-    for entries in by_symbol.values_mut() {
-        let trades: Vec<&Trade> = entries.iter().map(|entry| &entry.trade).collect();
-        let discrepancies = discrepancies(&trades, holdings);
-        match_lots(entries, &discrepancies);
+    for ledger_entries in by_symbol.values_mut() {
+        let trades: Vec<&Trade> = ledger_entries.iter().map(|entry| &entry.trade).collect();
+        let discrepancies = find_discrepancies(&trades, holdings);
+        match_lots(ledger_entries, &discrepancies);
     }
-    entries
+    ledger_entries
 }
 
 /// Computes the profits of one symbol.
-fn match_lots(entries: &mut [&mut Entry], discrepancies: &[Discrepancy]) {
+fn match_lots(entries: &mut [&mut LedgerEntry], discrepancies: &[Discrepancy]) {
     let mut lots = VecDeque::new();
     let mut pending = discrepancies.iter().peekable();
     let mut oversold_orders = HashMap::new();
@@ -59,7 +59,7 @@ fn match_lots(entries: &mut [&mut Entry], discrepancies: &[Discrepancy]) {
         let ahead = pending.peek().filter(|it| it.verified <= index);
         if trade.only_closes && !left.is_zero() {
             // It closed shares that no trade has opened.
-            let reason = ahead.map_or(NoProfit::PositionChanged, |it| it.reason);
+            let reason = ahead.map_or(UnknownPnlReason::PositionChanged, |it| it.reason);
             oversold_orders.insert(trade.order.clone(), reason);
         } else if !left.is_zero() {
             lots.push_back(Lot {
@@ -70,21 +70,21 @@ fn match_lots(entries: &mut [&mut Entry], discrepancies: &[Discrepancy]) {
         }
         // The position changed before or after this trade, and nobody knows which.
         if let Some(discrepancy) = ahead
-            && (entry.won.is_some() || trade.side == Side::Sell)
+            && (entry.realized_pnl.is_some() || trade.side == Side::Sell)
         {
-            entry.void_profit(discrepancy.reason);
+            entry.mark_pnl_unknown(discrepancy.reason);
         }
     }
     for entry in entries {
         if let Some(reason) = oversold_orders.get(&entry.trade.order) {
-            entry.void_profit(*reason);
+            entry.mark_pnl_unknown(*reason);
         }
     }
 }
 
 /// Closes the oldest lots that a trade is against, and sets its profit. Returns the signed quantity
 /// that closed nothing.
-fn close_lots(entry: &mut Entry, lots: &mut VecDeque<Lot>) -> Decimal {
+fn close_lots(entry: &mut LedgerEntry, lots: &mut VecDeque<Lot>) -> Decimal {
     let (price, fee) = (entry.trade.price(), fee_per_share(&entry.trade));
     let mut left = entry.trade.signed_quantity();
     let (mut profit, mut fees) = (Ok(Decimal::ZERO), Some(Decimal::ZERO));
@@ -113,16 +113,16 @@ fn close_lots(entry: &mut Entry, lots: &mut VecDeque<Lot>) -> Decimal {
     match profit {
         _ if left == entry.trade.signed_quantity() => {}
         Ok(profit) => {
-            entry.won = Some(rounded(profit));
-            entry.net = fees.map(|fees| rounded(profit.saturating_sub(fees)));
+            entry.realized_pnl = Some(rounded(profit));
+            entry.net_pnl = fees.map(|fees| rounded(profit.saturating_sub(fees)));
         }
-        Err(reason) => entry.void_profit(reason),
+        Err(reason) => entry.mark_pnl_unknown(reason),
     }
     left
 }
 
 fn fee_per_share(trade: &Trade) -> Option<Decimal> {
-    trade.fee.own()?.checked_div(trade.quantity)
+    trade.fee.trade_amount()?.checked_div(trade.quantity)
 }
 
 #[cfg(test)]

@@ -4,30 +4,30 @@ use std::{collections::HashMap, num::NonZeroU32};
 
 use super::{Ledger, Trade};
 use crate::{
-    book::{Book, Record},
-    order::{Event, NewsKind, Traded},
+    book::{JournalRecord, OrderBook},
+    order::{Execution, NotificationKind, OrderEvent},
 };
 
 /// Replays an account's records in two passes: [`Self::count`] for each, then [`Self::apply`] for
 /// each. So an order is in memory only from its first record to its last.
 #[derive(Debug, Default)]
-pub(crate) struct Replay {
+pub(crate) struct JournalReplay {
     /// Records that are still to come, by the id of an order or of an exit's entry.
     remaining: HashMap<String, u32>,
     /// Each such order with its exits, and their trades.
-    open: HashMap<String, (Book, Vec<Trade>)>,
+    open: HashMap<String, (OrderBook, Vec<Trade>)>,
     ledger: Ledger,
 }
 
-impl Replay {
-    pub(crate) fn count(&mut self, record: &Record) {
+impl JournalReplay {
+    pub(crate) fn count(&mut self, record: &JournalRecord) {
         if let Some(entry) = entry_id(record) {
             *self.remaining.entry(entry.to_owned()).or_default() += 1;
         }
     }
 
     /// Ignores records that were written after the count.
-    pub(crate) fn apply(&mut self, record: Record) {
+    pub(crate) fn apply(&mut self, record: JournalRecord) {
         let Some(entry) = entry_id(&record).map(str::to_owned) else {
             return;
         };
@@ -36,7 +36,8 @@ impl Replay {
         };
         *remaining -= 1;
         let open = self.open.remove(&entry);
-        let (mut book, mut trades) = open.unwrap_or_else(|| (Book::new(NonZeroU32::MIN), vec![]));
+        let (mut book, mut trades) =
+            open.unwrap_or_else(|| (OrderBook::new(NonZeroU32::MIN), vec![]));
         book.apply(&record);
         take_trades(&mut book, &record, &mut trades);
         if *remaining > 0 {
@@ -45,7 +46,9 @@ impl Replay {
         }
         self.remaining.remove(&entry);
         self.ledger.trades.extend(trades);
-        self.ledger.orders.extend(book.into_broker_ids());
+        self.ledger
+            .order_ids_by_broker_id
+            .extend(book.into_broker_ids());
     }
 
     pub(crate) fn finish(self) -> Ledger {
@@ -54,51 +57,58 @@ impl Replay {
 }
 
 /// None for a record that says nothing about trades.
-fn entry_id(record: &Record) -> Option<&str> {
+fn entry_id(record: &JournalRecord) -> Option<&str> {
     let suffixes = [".profit", ".loss"];
     let entry = suffixes.iter().find_map(|it| record.order.strip_suffix(it));
-    (!matches!(record.event, Event::Told(_))).then(|| entry.unwrap_or(&record.order))
+    (!matches!(record.event, OrderEvent::Notified(_))).then(|| entry.unwrap_or(&record.order))
 }
 
-fn take_trades(book: &mut Book, record: &Record, trades: &mut Vec<Trade>) {
-    while let Some(news) = book.news().cloned() {
-        if let Some(order) = book.order(&news.order) {
-            let trade = |traded: Traded| Trade {
-                at: traded.filled_at.unwrap_or(news.at),
-                local_bounds: Some((order.sent.max(order.created).min(news.at), news.at)),
-                id: news.id.clone(),
-                order: news.order.clone(),
-                symbol: order.wish.symbol.clone(),
-                side: order.wish.side,
-                quantity: traded.quantity,
-                cost: traded.cost,
-                filled: traded.filled,
+fn take_trades(book: &mut OrderBook, record: &JournalRecord, trades: &mut Vec<Trade>) {
+    while let Some(notification) = book.next_notification().cloned() {
+        if let Some(order) = book.order(&notification.order) {
+            let trade = |execution: Execution| Trade {
+                at: execution.filled_at.unwrap_or(notification.at),
+                local_bounds: Some((
+                    order.sent_at.max(order.created_at).min(notification.at),
+                    notification.at,
+                )),
+                id: notification.id.clone(),
+                order: notification.order.clone(),
+                symbol: order.request.symbol.clone(),
+                side: order.request.side,
+                quantity: execution.quantity,
+                cost: execution.cost,
+                filled: execution.filled,
                 only_closes: order.only_closes(),
                 ..Trade::default()
             };
-            match news.what {
-                NewsKind::Filled(traded) => trades.push(trade(traded)),
-                NewsKind::Corrected(traded) => correct(trades, trade(traded)),
-                NewsKind::Failed(_) | NewsKind::Unprotected(_) => {}
+            match notification.kind {
+                NotificationKind::Filled(execution) => trades.push(trade(execution)),
+                NotificationKind::Corrected(execution) => {
+                    apply_correction(trades, trade(execution))
+                }
+                NotificationKind::Failed(_) | NotificationKind::Unprotected(_) => {}
             }
         }
-        book.apply(&Record {
-            event: Event::Told(news.id),
+        book.apply(&JournalRecord {
+            event: OrderEvent::Notified(notification.id),
             ..record.clone()
         });
     }
 }
 
 /// Applies a broker's correction to the order's last trade, and drops that trade if nothing is left.
-fn correct(trades: &mut Vec<Trade>, by: Trade) {
-    let last = trades.iter_mut().rfind(|trade| trade.order == by.order);
+fn apply_correction(trades: &mut Vec<Trade>, correction: Trade) {
+    let last = trades
+        .iter_mut()
+        .rfind(|trade| trade.order == correction.order);
     match last {
         Some(last) => {
-            last.quantity += by.quantity;
-            last.cost += by.cost;
-            last.filled = by.filled;
+            last.quantity += correction.quantity;
+            last.cost += correction.cost;
+            last.filled = correction.filled;
         }
-        None => trades.push(by),
+        None => trades.push(correction),
     }
     trades.retain(|trade| !trade.quantity.is_zero());
 }
@@ -111,30 +121,30 @@ mod tests {
     use crate::order_types::Side;
 
     #[test]
-    fn the_journal_has_each_trade_with_its_corrections() {
+    fn replay_yields_trades_with_corrections() {
         let records = include_bytes!("../journal/released-1");
         let lines = records.split(|byte| *byte == b'\n').skip(1);
         let lines = lines.filter_map(|line| line.split_at_checked(9));
         let records =
-            lines.flat_map(|(_, json)| serde_json::from_slice::<Vec<Record>>(json).unwrap());
-        let mut replay = Replay::default();
+            lines.flat_map(|(_, json)| serde_json::from_slice::<Vec<JournalRecord>>(json).unwrap());
+        let mut replay = JournalReplay::default();
         records.clone().for_each(|record| replay.count(&record));
         records.for_each(|record| replay.apply(record));
         assert!(replay.open.is_empty() && replay.remaining.is_empty());
         let trades = replay.finish().trades;
         for (order, shares) in [("market", 3), ("lost", 1), ("dear", 0)] {
-            let its = trades.iter().filter(|trade| trade.order == order);
-            let sum: Decimal = its.map(|trade| trade.quantity).sum();
+            let order_trades = trades.iter().filter(|trade| trade.order == order);
+            let sum: Decimal = order_trades.map(|trade| trade.quantity).sum();
             assert_eq!(sum, shares.into(), "{order}");
         }
 
         let mut all = vec![trade(1, Side::Buy, 10, 100)];
-        let back = Trade {
+        let reversal = Trade {
             quantity: (-4).into(),
             cost: (-400).into(),
             ..all[0].clone()
         };
-        correct(&mut all, back);
+        apply_correction(&mut all, reversal);
         assert_eq!((all[0].quantity, all[0].cost), (6.into(), 600.into()));
     }
 }

@@ -9,41 +9,47 @@ impl OAuth {
     /// Answers a browser that comes back. Its user sees for whom the login is before it counts: the link may have come
     /// from somebody else. If it has several accounts, one is asked for. The second value is the account that has a
     /// login now.
-    pub(crate) async fn page(&self, asked: &HttpRequest) -> (HttpResponse, Option<String>) {
-        let query = |name| asked.query::<String>(name).ok().flatten();
+    pub(crate) async fn handle_callback(
+        &self,
+        request: &HttpRequest,
+    ) -> (HttpResponse, Option<String>) {
+        let query = |name| request.query::<String>(name).ok().flatten();
         let state = query("state").unwrap_or_default();
         let (code, error) = (query("code"), query("error"));
         let code = code.as_deref();
         let code = code.ok_or(error.as_deref().unwrap_or("it gives no code"));
-        let begun = self.whose(&state);
-        if let (Some(begun), "GET", Ok(_)) = (&begun, asked.method.as_str(), code) {
-            let account = &begun.account;
-            let page = match begun.choices.is_empty() {
+        let pending = self.pending_login(&state);
+        if let (Some(pending), "GET", Ok(_)) = (&pending, request.method.as_str(), code) {
+            let account = &pending.account;
+            let callback_page = match pending.choices.is_empty() {
                 true => {
                     let question = format!("Connect your account at the broker to {account}?");
-                    http::question(&question, "Connect")
+                    http::confirm_page(&question, "Connect")
                 }
-                false => which(account, &begun.choices),
+                false => account_choice_page(account, &pending.choices),
             };
-            return (page, None);
+            return (callback_page, None);
         }
-        let number = asked.form().remove("number");
-        match self.end(&state, code, number.as_deref()).await {
-            Ok(ended) if ended.choices.is_empty() => {
-                let page = http::page(StatusCode::OK, "Your broker is connected.");
-                (page, Some(ended.account))
+        let number = request.form().remove("number");
+        match self.finish_login(&state, code, number.as_deref()).await {
+            Ok(outcome) if outcome.choices.is_empty() => {
+                let callback_page = http::message_page(StatusCode::OK, "Your broker is connected.");
+                (callback_page, Some(outcome.account))
             }
-            Ok(ended) => (which(&ended.account, &ended.choices), Some(ended.account)),
-            Err(why) => {
-                let why = format!("Not connected: {why}.");
-                (http::page(StatusCode::BAD_REQUEST, &why), None)
+            Ok(outcome) => (
+                account_choice_page(&outcome.account, &outcome.choices),
+                Some(outcome.account),
+            ),
+            Err(reason) => {
+                let reason = format!("Not connected: {reason}.");
+                (http::message_page(StatusCode::BAD_REQUEST, &reason), None)
             }
         }
     }
 }
 
 /// Asks which account is meant.
-fn which(account: &str, numbers: &[String]) -> HttpResponse {
+fn account_choice_page(account: &str, numbers: &[String]) -> HttpResponse {
     let question = format!("Which of your accounts at the broker is {account} to trade?");
-    http::choice(&question, "number", numbers, "Connect")
+    http::choice_page(&question, "number", numbers, "Connect")
 }

@@ -1,9 +1,9 @@
 //! Where the brokers' logins differ.
 
-use super::{NoLogin, OAuthAccount};
+use super::{LoginError, OAuthAccount};
 use crate::{
-    broker::{Failure, NoTokens, alpaca, schwab},
-    client::Client,
+    broker::{BrokerError, TokenError, alpaca, schwab},
+    client::HttpClient,
     settings::Environment,
 };
 
@@ -18,14 +18,14 @@ pub(super) struct Grant {
     /// The token to store: an access token at Alpaca, a refresh token at Schwab.
     pub(super) token: String,
     /// The numbers of the accounts that it reaches.
-    pub(super) accounts: Result<Vec<String>, Failure>,
+    pub(super) accounts: Result<Vec<String>, BrokerError>,
 }
 
 impl OAuthAccount {
     pub(super) fn authorize_url(&self, state: &str) -> String {
         let mut query = form_urlencoded::Serializer::new(String::new());
         query
-            .append_pair("client_id", &self.program.key)
+            .append_pair("client_id", &self.credentials.key)
             .append_pair("redirect_uri", &self.redirect)
             .append_pair("response_type", "code")
             .append_pair("state", state);
@@ -41,8 +41,12 @@ impl OAuthAccount {
         format!("{page}?{}", query.finish().replace('+', "%20"))
     }
 
-    pub(super) async fn redeem(&self, client: &Client, code: &str) -> Result<Grant, NoLogin> {
-        let (url, application, redirect) = (&self.url, &self.program, &*self.redirect);
+    pub(super) async fn redeem_code(
+        &self,
+        client: &HttpClient,
+        code: &str,
+    ) -> Result<Grant, LoginError> {
+        let (url, application, redirect) = (&self.url, &self.credentials, &*self.redirect);
         match self.provider {
             Provider::Alpaca(_) => {
                 let token = alpaca::oauth::access_token(client, url, application, code, redirect);
@@ -57,21 +61,22 @@ impl OAuthAccount {
                     ("code", code),
                     ("redirect_uri", redirect),
                 ];
-                let tokens = schwab::tokens(client, url, application, &form).await?;
+                let tokens = schwab::request_tokens(client, url, application, &form).await?;
                 Ok(Grant {
-                    token: tokens.renewal.ok_or(NoLogin::Unknown)?,
-                    accounts: schwab::accounts(client, url, &tokens.access).await,
+                    token: tokens.refresh_token.ok_or(LoginError::UnknownState)?,
+                    accounts: schwab::fetch_account_numbers(client, url, &tokens.access_token)
+                        .await,
                 })
             }
         }
     }
 }
 
-impl From<NoTokens> for NoLogin {
-    fn from(error: NoTokens) -> Self {
+impl From<TokenError> for LoginError {
+    fn from(error: TokenError) -> Self {
         match error {
-            NoTokens::Refused(why) => Self::Refused(why),
-            NoTokens::Other(failure) => failure.into(),
+            TokenError::Rejected(reason) => Self::Rejected(reason),
+            TokenError::Other(error) => error.into(),
         }
     }
 }

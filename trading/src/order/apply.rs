@@ -1,338 +1,398 @@
 //! PURE: how events, and what the broker says, change an order.
 
 use super::{
-    Event, Fills, Former, LATE, News, NewsKind, Order, Standing, State, Terms, Traded, View,
-    cost_of_part,
+    BrokerStatus, Execution, FillTotals, MAX_IN_FLIGHT_MS, NotificationKind, Order, OrderEvent,
+    OrderNotification, OrderReport, OrderState, Predecessor, ReplaceRequest, incremental_cost,
 };
 
 /// Nothing waits longer to be sent, in ms, unless it stops a loss.
-const DAY: u64 = 24 * 3_600_000;
+const MAX_REPLACEMENT_VALIDITY_MS: u64 = 24 * 3_600_000;
 
 impl Order {
     /// Takes in what happened; says what the user is to be told.
-    pub(crate) fn apply(&mut self, event: &Event, at: u64) -> Vec<News> {
-        self.updated = at;
+    pub(crate) fn apply(&mut self, event: &OrderEvent, at: u64) -> Vec<OrderNotification> {
+        self.updated_at = at;
         match event {
-            Event::Sending => {
-                self.share = Some(self.quantity());
-                self.sends += 1;
-                self.sent = at;
-                (self.tries, self.absent, self.delay) = (0, None, None);
-                self.state = State::Unknown;
+            OrderEvent::Sending => {
+                self.sent_quantity = Some(self.quantity());
+                self.send_count += 1;
+                self.sent_at = at;
+                (self.poll_count, self.missing_since, self.delay_reason) = (0, None, None);
+                self.state = OrderState::Unknown;
             }
-            Event::Seen(view) => return self.see(view, at),
-            Event::Rejected(why) if self.state == State::Unknown && self.sends == 1 => {
-                return self.ends_as(State::Rejected, why.clone(), at);
+            OrderEvent::Reported(report) => return self.apply_report(report, at),
+            OrderEvent::Rejected(reason)
+                if self.state == OrderState::Unknown && self.send_count == 1 =>
+            {
+                return self.fail_as(OrderState::Rejected, reason.clone(), at);
             }
             // An earlier request may have been taken, and be the reason: look for it.
-            Event::Rejected(why) => self.rejected = Some(why.clone()),
-            Event::Refused(why) if self.state == State::Queued => {
-                return self.ends_as(State::Refused, why.clone(), at);
+            OrderEvent::Rejected(reason) => self.resend_rejection = Some(reason.clone()),
+            OrderEvent::Refused(reason) if self.state == OrderState::Queued => {
+                return self.fail_as(OrderState::Refused, reason.clone(), at);
             }
-            Event::NotPlaced if matches!(self.state, State::Unknown | State::Working) => {
-                (self.gone, self.wants) = (at, None);
-                if self.filled >= self.wish.quantity {
+            OrderEvent::NotPlaced
+                if matches!(self.state, OrderState::Unknown | OrderState::Working) =>
+            {
+                (self.abandoned_at, self.pending_replace) = (at, None);
+                if self.filled >= self.request.quantity {
                     // Those that it was before have done it.
-                    self.state = State::Filled;
+                    self.state = OrderState::Filled;
                     return vec![];
                 }
-                let why = match (self.rejected.clone(), self.delay.take()) {
-                    (Some(why), _) => why,
+                let reason = match (self.resend_rejection.clone(), self.delay_reason.take()) {
+                    (Some(reason), _) => reason,
                     (None, Some(delay)) => format!("the broker does not have it: {delay}"),
                     (None, None) => "the broker does not have it".into(),
                 };
-                let news = self.ends_as(State::NotPlaced, why, at);
-                return if self.wants_cancel { vec![] } else { news };
+                let notifications = self.fail_as(OrderState::NotPlaced, reason, at);
+                return if self.cancel_requested {
+                    vec![]
+                } else {
+                    notifications
+                };
             }
-            Event::CancelWanted => {
-                self.wants_cancel = true;
-                self.look_soon();
-                if self.state == State::Queued {
-                    self.state = State::Canceled;
+            OrderEvent::CancelRequested => {
+                self.cancel_requested = true;
+                self.poll_now();
+                if self.state == OrderState::Queued {
+                    self.state = OrderState::Canceled;
                 }
             }
-            Event::Unsent(why) if self.state == State::Unknown && self.sends == 1 => {
-                (self.sends, self.state, self.share) = (0, State::Queued, None);
-                self.unsent += 1;
-                self.delay = Some(why.clone());
+            OrderEvent::Unsent(reason)
+                if self.state == OrderState::Unknown && self.send_count == 1 =>
+            {
+                (self.send_count, self.state, self.sent_quantity) = (0, OrderState::Queued, None);
+                self.unsent_count += 1;
+                self.delay_reason = Some(reason.clone());
             }
-            Event::Unanswered(why) => self.delay = Some(why.clone()),
-            Event::Several(ids) if self.state == State::Unknown => {
-                (self.state, self.chosen) = (State::AskPerson, None);
+            OrderEvent::Unanswered(reason) => self.delay_reason = Some(reason.clone()),
+            OrderEvent::Ambiguous(ids) if self.state == OrderState::Unknown => {
+                (self.state, self.resolved_broker_id) = (OrderState::NeedsReview, None);
                 self.reason = Some(match &ids[..] {
                     [] => "the broker does not have the order that was named".into(),
                     ids => format!("the broker has several such orders: {}", ids.join(", ")),
                 });
             }
-            Event::Settled(id) if matches!(self.state, State::Unknown | State::AskPerson) => {
+            OrderEvent::ManuallyResolved(id)
+                if matches!(self.state, OrderState::Unknown | OrderState::NeedsReview) =>
+            {
                 self.reason = None;
                 let Some(id) = id else {
-                    self.gone = at;
-                    let why = "the broker does not have it, as a person says";
-                    return self.ends_as(State::NotPlaced, why.into(), at);
+                    self.abandoned_at = at;
+                    let reason = "the broker does not have it, as a person says";
+                    return self.fail_as(OrderState::NotPlaced, reason.into(), at);
                 };
-                (self.chosen, self.state) = (Some(id.clone()), State::Unknown);
-                self.look_soon();
+                (self.resolved_broker_id, self.state) = (Some(id.clone()), OrderState::Unknown);
+                self.poll_now();
             }
-            Event::ReplaceWanted(terms) if self.state == State::Queued => self.take(terms),
-            Event::ReplaceWanted(terms) if !self.state.is_final() => {
-                (self.wants, self.wanted) = (Some(terms.clone()), at);
-                (self.unchanged, self.reason) = (None, None);
-                self.look_soon();
-                if !self.is_ending {
-                    self.canceled = 0;
+            OrderEvent::ReplaceRequested(terms) if self.state == OrderState::Queued => {
+                self.adopt_terms(terms)
+            }
+            OrderEvent::ReplaceRequested(terms) if !self.state.is_final() => {
+                (self.pending_replace, self.replace_requested_at) = (Some(terms.clone()), at);
+                (self.modify_error, self.reason) = (None, None);
+                self.poll_now();
+                if !self.is_canceling_for_replace {
+                    self.cancel_sent_at = 0;
                 }
             }
-            Event::Ending => self.is_ending = true,
-            Event::Refused(why) if self.wants.is_some() => {
-                (self.wants, self.reason) = (None, Some(why.clone()));
+            OrderEvent::CancelingForReplace => self.is_canceling_for_replace = true,
+            OrderEvent::Refused(reason) if self.pending_replace.is_some() => {
+                (self.pending_replace, self.reason) = (None, Some(reason.clone()));
             }
-            Event::Corrected(view) => return self.correct(view, at),
-            Event::Unprotected(quantity) => {
-                self.has_warned = true;
+            OrderEvent::Corrected(report) => return self.apply_correction(report, at),
+            OrderEvent::Unprotected(quantity) => {
+                self.unprotected_notified = true;
                 // Nothing is held any more.
                 if !quantity.is_zero() {
-                    return vec![self.news("unprotected", at, NewsKind::Unprotected(*quantity))];
+                    return vec![self.notification(
+                        "unprotected",
+                        at,
+                        NotificationKind::Unprotected(*quantity),
+                    )];
                 }
             }
-            Event::Refused(_) | Event::NotPlaced => {}
-            Event::Unsent(_) | Event::Several(_) | Event::Settled(_) => {}
-            Event::ReplaceWanted(_) | Event::Wanted(_) | Event::Told(_) => {}
+            OrderEvent::Refused(_) | OrderEvent::NotPlaced => {}
+            OrderEvent::Unsent(_) | OrderEvent::Ambiguous(_) | OrderEvent::ManuallyResolved(_) => {}
+            OrderEvent::ReplaceRequested(_)
+            | OrderEvent::Submitted(_)
+            | OrderEvent::Notified(_) => {}
         }
         vec![]
     }
 
     /// Takes in what the broker says when it is asked; gives what is new.
-    pub(crate) fn is_there(&mut self, view: View, now: u64) -> Option<Event> {
-        (self.absent, self.there) = (None, now);
-        if self.is_passed_on(&view) {
-            return Some(Event::Seen(view));
+    pub(crate) fn on_found(&mut self, report: OrderReport, now: u64) -> Option<OrderEvent> {
+        (self.missing_since, self.confirmed_at) = (None, now);
+        if self.is_broker_replacement(&report) {
+            return Some(OrderEvent::Reported(report));
         }
-        if self.former.iter().any(|former| former.view.id == view.id) {
+        if self
+            .predecessors
+            .iter()
+            .any(|predecessor| predecessor.report.id == report.id)
+        {
             return None;
         }
-        let said = self.fills(&view);
-        if said.quantity > self.filled || (said.quantity, said.cost) == (self.filled, self.cost) {
-            self.odd = None;
-            let is_back = self.state == State::NotPlaced;
-            return (is_back || self.seen.as_ref() != Some(&view)).then_some(Event::Seen(view));
+        let reported = self.total_fills(&report);
+        if reported.quantity > self.filled
+            || (reported.quantity, reported.cost) == (self.filled, self.cost)
+        {
+            self.pending_correction = None;
+            let is_back = self.state == OrderState::NotPlaced;
+            return (is_back || self.last_report.as_ref() != Some(&report))
+                .then_some(OrderEvent::Reported(report));
         }
         // An old answer says that, too, but not for long.
-        match self.odd {
-            Some((since, odd)) if odd == said => {
-                (now >= since + LATE).then_some(Event::Corrected(view))
+        match self.pending_correction {
+            Some((since, pending)) if pending == reported => {
+                (now >= since + MAX_IN_FLIGHT_MS).then_some(OrderEvent::Corrected(report))
             }
             _ => {
-                self.odd = Some((now, said));
+                self.pending_correction = Some((now, reported));
                 None
             }
         }
     }
 
     /// Whether the broker has said after this time that it has it, or is done with it.
-    pub(crate) fn is_known_since(&self, at: u64) -> bool {
-        self.state.is_final() || self.there > at
+    pub(crate) fn is_confirmed_since(&self, at: u64) -> bool {
+        self.state.is_final() || self.confirmed_at > at
     }
 
     /// Takes in that the broker was asked, and does not have it. Gives what follows from that.
-    pub(crate) fn is_missing(&mut self, now: u64) -> Option<Event> {
-        if self.chosen.is_some() && self.state == State::Unknown {
+    pub(crate) fn on_missing(&mut self, now: u64) -> Option<OrderEvent> {
+        if self.resolved_broker_id.is_some() && self.state == OrderState::Unknown {
             // Whoever has named it has erred.
-            return Some(Event::Several(vec![]));
+            return Some(OrderEvent::Ambiguous(vec![]));
         }
-        let since = *self.absent.get_or_insert(now);
+        let since = *self.missing_since.get_or_insert(now);
         let is_over = match self.state {
-            State::Unknown => {
-                let is_given_up = !self.capabilities.is_repeatable || !self.may_be_sent(now);
-                now >= self.sent + LATE && is_given_up
+            OrderState::Unknown => {
+                let is_given_up =
+                    !self.capabilities.has_idempotent_orders || !self.may_be_sent(now);
+                now >= self.sent_at + MAX_IN_FLIGHT_MS && is_given_up
             }
             // The broker had it, and has forgotten it.
-            State::Working => now >= since + LATE,
+            OrderState::Working => now >= since + MAX_IN_FLIGHT_MS,
             _ => false,
         };
-        is_over.then_some(Event::NotPlaced)
+        is_over.then_some(OrderEvent::NotPlaced)
     }
 
-    fn see(&mut self, view: &View, at: u64) -> Vec<News> {
-        self.pass_on(view, at);
-        let mut all = self.former.iter();
-        if let Some(which) = all.position(|former| former.view.id == view.id) {
-            return self.was_filled(which, view, at);
+    fn apply_report(&mut self, report: &OrderReport, at: u64) -> Vec<OrderNotification> {
+        self.apply_broker_replacement(report, at);
+        let mut all = self.predecessors.iter();
+        if let Some(index) = all.position(|predecessor| predecessor.report.id == report.id) {
+            return self.apply_late_fill(index, report, at);
         }
-        let mut news = Vec::new();
-        let before = Fills {
+        let mut notifications = Vec::new();
+        let before = FillTotals {
             quantity: self.filled,
             cost: self.cost,
         };
-        let after = self.fills(view);
+        let after = self.total_fills(report);
         if after.quantity > before.quantity {
-            let filled = NewsKind::Filled(Traded {
+            let filled = NotificationKind::Filled(Execution {
                 quantity: after.quantity - before.quantity,
-                cost: view
-                    .part
+                cost: report
+                    .new_fills
                     .filter(|part| part.quantity == after.quantity - before.quantity)
                     .map_or_else(
-                        || cost_of_part(before, after, view.is_average),
+                        || incremental_cost(before, after, report.is_cost_from_average),
                         |it| it.cost,
                     ),
                 filled: after.quantity,
-                filled_at: view.filled_at,
+                filled_at: report.filled_at,
             });
             (self.filled, self.cost) = (after.quantity, after.cost);
-            news.push(self.news(&self.so_far(), at, filled));
+            notifications.push(self.notification(&self.fill_key(), at, filled));
         }
-        let was_over = self.state.is_final() && self.state != State::NotPlaced;
-        if after.quantity < before.quantity || was_over && view.standing == Standing::Open {
+        let was_final = self.state.is_final() && self.state != OrderState::NotPlaced;
+        if after.quantity < before.quantity || was_final && report.status == BrokerStatus::Open {
             // Something newer is known.
-            return news;
+            return notifications;
         }
-        if self.state != State::Working && view.is_open() {
-            self.look_soon();
+        if self.state != OrderState::Working && report.is_open() {
+            self.poll_now();
         }
-        self.is_changed(view);
-        self.absent = None;
-        self.seen = Some(View {
-            part: None,
-            after: None,
-            ..view.clone()
+        self.sync_terms(report);
+        self.missing_since = None;
+        self.last_report = Some(OrderReport {
+            new_fills: None,
+            predecessor: None,
+            ..report.clone()
         });
-        if was_over && view.standing != Standing::Filled {
-            return news;
+        if was_final && report.status != BrokerStatus::Filled {
+            return notifications;
         }
-        news.extend(self.stand(view, at));
-        news
+        notifications.extend(self.apply_status(report, at));
+        notifications
     }
 
     /// Takes in what the order is for now: somebody has changed it at the broker, or put another one in its place.
-    fn is_changed(&mut self, view: &View) {
-        let earlier = self.earlier().quantity;
-        let (quantity, limit, stop) = match (&view.replaced, &view.now) {
+    fn sync_terms(&mut self, report: &OrderReport) {
+        let earlier = self.predecessor_fills().quantity;
+        let (quantity, limit, stop) = match (&report.replace_chain, &report.current_terms) {
             (Some(replaced), _) => (replaced.quantity, replaced.limit, replaced.stop),
             (None, Some(now)) => (now.quantity, now.limit, now.stop),
             (None, None) => return,
         };
-        let before = self.wish.quantity;
-        let terms = Terms {
-            kind: self.wish.kind.at(stop, limit),
+        let before = self.request.quantity;
+        let terms = ReplaceRequest {
+            kind: self.request.kind.with_prices(stop, limit),
             quantity: match quantity == self.quantity() {
                 true => before,
                 false => earlier + quantity,
             },
-            valid_until: self.wish.valid_until,
+            valid_until: self.request.valid_until,
         };
-        if (terms.kind, terms.quantity) != (self.wish.kind, before) {
-            self.take(&terms);
-            self.share = Some(quantity);
+        if (terms.kind, terms.quantity) != (self.request.kind, before) {
+            self.adopt_terms(&terms);
+            self.sent_quantity = Some(quantity);
         }
-        let Some(wants) = &mut self.wants else { return };
-        if wants.quantity == before {
+        let Some(pending) = &mut self.pending_replace else {
+            return;
+        };
+        if pending.quantity == before {
             // Only other prices were wanted.
-            wants.quantity = terms.quantity;
+            pending.quantity = terms.quantity;
         }
-        let is_done = (wants.kind, wants.quantity) == (terms.kind, earlier + quantity);
-        if is_done && !self.is_ending && view.is_open() {
-            self.wants = None;
+        let is_done = (pending.kind, pending.quantity) == (terms.kind, earlier + quantity);
+        if is_done && !self.is_canceling_for_replace && report.is_open() {
+            self.pending_replace = None;
         }
     }
 
     /// Takes in how far the broker has come with it.
-    fn stand(&mut self, view: &View, at: u64) -> Vec<News> {
-        let (mut wants, mut standing) = (None, view.standing);
-        if self.wish.or_stop.is_some()
-            && !self.wants_cancel
-            && standing == Standing::Canceled
-            && view.legs.iter().any(View::is_open)
+    fn apply_status(&mut self, report: &OrderReport, at: u64) -> Vec<OrderNotification> {
+        let (mut pending, mut status) = (None, report.status);
+        if self.request.oco_stop.is_some()
+            && !self.cancel_requested
+            && status == BrokerStatus::Canceled
+            && report.legs.iter().any(OrderReport::is_open)
         {
             // The stop may have ended it: that is not told yet.
-            standing = Standing::Open;
+            status = BrokerStatus::Open;
         }
-        if standing != Standing::Open {
-            wants = self.wants.take();
-            self.ended = Some(at);
-            (self.tries, self.must_look) = (0, false);
+        if status != BrokerStatus::Open {
+            pending = self.pending_replace.take();
+            self.ended_at = Some(at);
+            (self.poll_count, self.needs_poll) = (0, false);
         }
         // Somebody has put another order in its place already.
-        let wants = wants.filter(|_| standing != Standing::Replaced);
+        let pending = pending.filter(|_| status != BrokerStatus::Replaced);
         // One exit ends the other.
-        let is_closed = self.wish.or_stop.is_some()
-            && view
+        let is_closed = self.request.oco_stop.is_some()
+            && report
                 .legs
                 .iter()
                 .any(|leg| !leg.is_open() && !leg.filled.is_zero());
         let is_leg = self.is_leg || is_closed;
-        let (state, is_wanted) = match standing {
-            Standing::Filled => (State::Filled, true),
-            Standing::Open => (State::Working, true),
-            Standing::Canceled => (State::Canceled, self.wants_cancel || is_leg),
-            Standing::Replaced => (State::Canceled, is_leg),
-            Standing::Expired => (State::Expired, false),
-            Standing::Rejected => (State::Rejected, false),
+        let (state, is_expected) = match status {
+            BrokerStatus::Filled => (OrderState::Filled, true),
+            BrokerStatus::Open => (OrderState::Working, true),
+            BrokerStatus::Canceled => (OrderState::Canceled, self.cancel_requested || is_leg),
+            BrokerStatus::Replaced => (OrderState::Canceled, is_leg),
+            BrokerStatus::Expired => (OrderState::Expired, false),
+            BrokerStatus::Rejected => (OrderState::Rejected, false),
         };
         (self.state, self.reason) = (state, None);
         // An exit that has ended with the other would sell what is not held any more.
-        match wants.filter(|_| state == State::Canceled && !self.wants_cancel && !is_leg) {
-            Some(terms) => self.go_on(&terms, view, at).into_iter().collect(),
-            None if is_wanted => vec![],
-            None => self.ends_as(state, format!("the broker says: {}", view.status), at),
+        match pending.filter(|_| state == OrderState::Canceled && !self.cancel_requested && !is_leg)
+        {
+            Some(terms) => self
+                .requeue_as_replacement(&terms, report, at)
+                .into_iter()
+                .collect(),
+            None if is_expected => vec![],
+            None => self.fail_as(state, format!("the broker says: {}", report.raw_status), at),
         }
     }
 
     /// Puts another order in the place of one that the broker has ended.
-    fn go_on(&mut self, terms: &Terms, view: &View, at: u64) -> Option<News> {
-        self.is_ending = false;
+    fn requeue_as_replacement(
+        &mut self,
+        terms: &ReplaceRequest,
+        report: &OrderReport,
+        at: u64,
+    ) -> Option<OrderNotification> {
+        self.is_canceling_for_replace = false;
         let quantity = self.quantity();
-        let former = Former::new(view.clone(), quantity, at);
+        let predecessor = Predecessor::new(report.clone(), quantity, at);
         if self.filled >= terms.quantity {
-            self.state = State::Filled;
-            self.wish.quantity = self.filled;
+            self.state = OrderState::Filled;
+            self.request.quantity = self.filled;
             return None;
         }
-        if self.wish.exits.is_some() && !self.filled.is_zero() {
+        if self.request.exits.is_some() && !self.filled.is_zero() {
             // The exits of that part have ended with it.
-            let why = "a part of it was filled before it could be replaced";
-            return Some(self.fail(State::Canceled, why.into(), at));
+            let reason = "a part of it was filled before it could be replaced";
+            return Some(self.fail(OrderState::Canceled, reason.into(), at));
         }
-        self.take(terms);
+        self.adopt_terms(terms);
         // The broker may have taken a weekend to end it, and a position must not stay without its stop.
-        let time = terms.valid_until.saturating_sub(self.wanted).min(DAY);
-        self.wish.valid_until = match self.has_guard() {
+        let time = terms
+            .valid_until
+            .saturating_sub(self.replace_requested_at)
+            .min(MAX_REPLACEMENT_VALIDITY_MS);
+        self.request.valid_until = match self.has_protective_stop() {
             true => u64::MAX,
             false => at + time,
         };
-        self.former.push(former);
-        (self.state, self.seen, self.rejected) = (State::Queued, None, None);
-        (self.sends, self.sent, self.unsent) = (0, 0, 0);
-        (self.canceled, self.chosen, self.share) = (0, None, None);
-        (self.delay, self.ended, self.has_warned) = (None, None, false);
+        self.predecessors.push(predecessor);
+        (self.state, self.last_report, self.resend_rejection) = (OrderState::Queued, None, None);
+        (self.send_count, self.sent_at, self.unsent_count) = (0, 0, 0);
+        (
+            self.cancel_sent_at,
+            self.resolved_broker_id,
+            self.sent_quantity,
+        ) = (0, None, None);
+        (self.delay_reason, self.ended_at, self.unprotected_notified) = (None, None, false);
         None
     }
 
     /// It has ended without being done. If it was to take the place of a stop, a position may be left without one.
-    fn ends_as(&mut self, state: State, why: String, at: u64) -> Vec<News> {
-        let mut news = vec![self.fail(state, why, at)];
+    fn fail_as(&mut self, state: OrderState, reason: String, at: u64) -> Vec<OrderNotification> {
+        let mut notifications = vec![self.fail(state, reason, at)];
         // Whatever exits the broker has are watched by themselves.
-        let is_alone = !self.is_leg && self.seen.as_ref().is_none_or(|it| it.legs.is_empty());
-        let is_missed = !self.former.is_empty() && self.has_guard() && is_alone && !self.has_warned;
-        if is_missed && !self.wants_cancel {
-            self.has_warned = true;
-            news.push(self.news("unprotected", at, NewsKind::Unprotected(self.left())));
+        let has_no_legs = !self.is_leg
+            && self
+                .last_report
+                .as_ref()
+                .is_none_or(|it| it.legs.is_empty());
+        let is_unprotected = !self.predecessors.is_empty()
+            && self.has_protective_stop()
+            && has_no_legs
+            && !self.unprotected_notified;
+        if is_unprotected && !self.cancel_requested {
+            self.unprotected_notified = true;
+            notifications.push(self.notification(
+                "unprotected",
+                at,
+                NotificationKind::Unprotected(self.remaining_quantity()),
+            ));
         }
-        news
+        notifications
     }
 
     /// Takes in fills that the broker has taken back or priced anew.
-    fn correct(&mut self, view: &View, at: u64) -> Vec<News> {
-        let Fills { quantity, cost } = self.fills(view);
-        let corrected = NewsKind::Corrected(Traded {
+    fn apply_correction(&mut self, report: &OrderReport, at: u64) -> Vec<OrderNotification> {
+        let FillTotals { quantity, cost } = self.total_fills(report);
+        let corrected = NotificationKind::Corrected(Execution {
             quantity: quantity - self.filled,
             cost: cost - self.cost,
             filled: quantity,
             filled_at: None,
         });
-        (self.filled, self.cost, self.odd) = (quantity, cost, None);
-        self.corrections += 1;
-        self.seen = Some(view.clone());
-        let news = self.news(&self.so_far(), at, corrected);
-        [news].into_iter().chain(self.stand(view, at)).collect()
+        (self.filled, self.cost, self.pending_correction) = (quantity, cost, None);
+        self.correction_count += 1;
+        self.last_report = Some(report.clone());
+        let notification = self.notification(&self.fill_key(), at, corrected);
+        [notification]
+            .into_iter()
+            .chain(self.apply_status(report, at))
+            .collect()
     }
 }

@@ -8,24 +8,26 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     instrument::Instrument,
-    order_types::{Exits, Kind, Side, TimeInForce},
+    order_types::{BracketExits, OrderType, Side, TimeInForce},
 };
 
 /// What a user wants.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
-pub(crate) struct Wish {
+pub(crate) struct OrderRequest {
     pub(crate) symbol: String,
     pub(crate) side: Side,
-    pub(crate) kind: Kind,
-    pub(crate) holds: TimeInForce,
+    pub(crate) kind: OrderType,
+    #[serde(rename = "holds")]
+    pub(crate) time_in_force: TimeInForce,
     pub(crate) quantity: Decimal,
     /// What closes again the position that it opens.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) exits: Option<Exits>,
+    pub(crate) exits: Option<BracketExits>,
     /// Stops the loss of shares that are held already, while the order itself, a limit, takes their profit: one ends
     /// the other. Such an order opens nothing, and has no `exits`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) or_stop: Option<Kind>,
+    #[serde(rename = "or_stop")]
+    pub(crate) oco_stop: Option<OrderType>,
     /// Whether it may only close what is held: a sale never sells short, a purchase only buys back. Without a word, a
     /// sale of what is held closes it only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -34,7 +36,7 @@ pub(crate) struct Wish {
     pub(crate) valid_until: u64,
 }
 
-impl Wish {
+impl OrderRequest {
     /// Whether it may open no position. That is the default for a sale without exits.
     pub(crate) fn only_closes(&self) -> bool {
         let is_sale = self.side == Side::Sell && self.exits.is_none();
@@ -42,7 +44,12 @@ impl Wish {
     }
 
     /// One for a day and without anything beside it, which may be sent at any time.
-    pub(crate) fn new(symbol: &str, side: Side, kind: Kind, quantity: impl Into<Decimal>) -> Self {
+    pub(crate) fn new(
+        symbol: &str,
+        side: Side,
+        kind: OrderType,
+        quantity: impl Into<Decimal>,
+    ) -> Self {
         Self {
             symbol: symbol.to_owned(),
             side,
@@ -56,8 +63,8 @@ impl Wish {
 
 /// What a user wants instead.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
-pub(crate) struct Terms {
-    pub(crate) kind: Kind,
+pub(crate) struct ReplaceRequest {
+    pub(crate) kind: OrderType,
     /// In all, with what is filled already.
     pub(crate) quantity: Decimal,
     pub(crate) valid_until: u64,
@@ -65,12 +72,12 @@ pub(crate) struct Terms {
 
 /// Shares, and what they have cost.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
-pub(crate) struct Fills {
+pub(crate) struct FillTotals {
     pub(crate) quantity: Decimal,
     pub(crate) cost: Decimal,
 }
 
-impl Add for Fills {
+impl Add for FillTotals {
     type Output = Self;
 
     fn add(self, more: Self) -> Self {
@@ -81,14 +88,14 @@ impl Add for Fills {
     }
 }
 
-impl View {
+impl OrderReport {
     /// Whether something may still become of it.
     pub(crate) fn is_open(&self) -> bool {
-        self.standing == Standing::Open
+        self.status == BrokerStatus::Open
     }
 
-    pub(crate) fn fills(&self) -> Fills {
-        Fills {
+    pub(crate) fn fills(&self) -> FillTotals {
+        FillTotals {
             quantity: self.filled,
             cost: self.cost,
         }
@@ -97,7 +104,7 @@ impl View {
 
 /// What an order at the broker says of those that it has replaced, and what it is itself.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
-pub(crate) struct Replaced {
+pub(crate) struct ReplaceChain {
     /// What they have filled, and what that has cost: both are in the view's sums.
     pub(crate) filled: Decimal,
     pub(crate) cost: Decimal,
@@ -109,7 +116,7 @@ pub(crate) struct Replaced {
 
 /// What an order is for, as the broker has it now: a split changes it there, and so does its user.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
-pub(crate) struct Now {
+pub(crate) struct CurrentTerms {
     /// With what is filled of it, and without what it has replaced.
     pub(crate) quantity: Decimal,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -120,12 +127,14 @@ pub(crate) struct Now {
 
 /// What a broker says of an order.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
-pub(crate) struct View {
+pub(crate) struct OrderReport {
     /// The broker's own name for it.
     pub(crate) id: String,
-    pub(crate) standing: Standing,
+    #[serde(rename = "standing")]
+    pub(crate) status: BrokerStatus,
     /// The broker's own word for that.
-    pub(crate) status: String,
+    #[serde(rename = "status")]
+    pub(crate) raw_status: String,
     pub(crate) filled: Decimal,
     /// What the filled part has cost.
     pub(crate) cost: Decimal,
@@ -134,30 +143,35 @@ pub(crate) struct View {
     pub(crate) filled_at: Option<u64>,
     /// Whether the cost is reckoned from an average, which the broker has rounded: then it says little of a small part.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_average: bool,
+    #[serde(rename = "is_average")]
+    pub(crate) is_cost_from_average: bool,
     /// What was filled since the view before, where the broker tells each trade.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) part: Option<Fills>,
+    #[serde(rename = "part")]
+    pub(crate) new_fills: Option<FillTotals>,
     /// What it is for, where the broker says so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) now: Option<Now>,
+    #[serde(rename = "now")]
+    pub(crate) current_terms: Option<CurrentTerms>,
     /// Set if it has replaced others there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) replaced: Option<Box<Replaced>>,
+    #[serde(rename = "replaced")]
+    pub(crate) replace_chain: Option<Box<ReplaceChain>>,
     /// The order in whose place it stands, where the broker tells of each by itself: what that one has filled is not in
     /// these sums.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) after: Option<Box<View>>,
+    #[serde(rename = "after")]
+    pub(crate) predecessor: Option<Box<OrderReport>>,
     /// Its exits: the one that takes the profit, and the one that stops the loss.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) legs: Vec<View>,
+    pub(crate) legs: Vec<OrderReport>,
 }
 
 /// An order at the broker, whoever has made it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Listed {
+pub(crate) struct ListedOrder {
     /// The name that its maker has given it.
-    pub(crate) name: String,
+    pub(crate) client_id: String,
     /// The order that it has replaced.
     pub(crate) replaces: Option<String>,
     pub(crate) symbol: String,
@@ -169,16 +183,16 @@ pub(crate) struct Listed {
     /// As the broker writes these.
     pub(crate) side: String,
     pub(crate) kind: String,
-    pub(crate) holds: String,
+    pub(crate) time_in_force: String,
     pub(crate) quantity: Decimal,
     /// The money that it is about, if it has no quantity.
-    pub(crate) money: Option<Decimal>,
+    pub(crate) notional: Option<Decimal>,
     pub(crate) limit: Option<Decimal>,
     pub(crate) stop: Option<Decimal>,
-    pub(crate) view: View,
+    pub(crate) report: OrderReport,
 }
 
-impl Listed {
+impl ListedOrder {
     /// None for some spreads.
     pub(crate) fn known_side(&self) -> Option<Side> {
         Side::from_broker(&self.side)
@@ -187,17 +201,17 @@ impl Listed {
 
 /// An order at the broker to which something has happened.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Touched<'a> {
+pub(crate) struct StreamUpdate<'a> {
     /// The name that its maker has given it.
-    pub(crate) name: &'a str,
+    pub(crate) client_id: &'a str,
     /// The broker's own.
-    pub(crate) id: &'a str,
+    pub(crate) broker_id: &'a str,
 }
 
 /// Whether something may still become of an order.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Standing {
+pub(crate) enum BrokerStatus {
     #[default]
     Open,
     /// All of it: a status without the quantity is not enough.
@@ -212,11 +226,13 @@ pub(crate) enum Standing {
 /// Something that happened to an order.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Event {
-    Wanted(Wish),
+pub(crate) enum OrderEvent {
+    #[serde(rename = "wanted")]
+    Submitted(OrderRequest),
     /// A request is about to leave.
     Sending,
-    Seen(View),
+    #[serde(rename = "seen")]
+    Reported(OrderReport),
     /// The broker's answer to the request.
     Rejected(String),
     /// The request has no answer, or none that says whether it was taken.
@@ -224,37 +240,44 @@ pub(crate) enum Event {
     /// It is certain that the request has not left.
     Unsent(String),
     /// The broker has several orders that may be this one.
-    Several(Vec<String>),
+    #[serde(rename = "several")]
+    Ambiguous(Vec<String>),
     /// A person has said which order at the broker it is, or that it is none.
-    Settled(Option<String>),
+    #[serde(rename = "settled")]
+    ManuallyResolved(Option<String>),
     /// It will never be sent.
     Refused(String),
-    CancelWanted,
+    #[serde(rename = "cancel_wanted")]
+    CancelRequested,
     /// Another order is wanted in its place.
-    ReplaceWanted(Terms),
+    #[serde(rename = "replace_wanted")]
+    ReplaceRequested(ReplaceRequest),
     /// The broker is about to be asked to end it, so that another order can take its place.
-    Ending,
+    #[serde(rename = "ending")]
+    CancelingForReplace,
     /// The broker does not have it, and no request is under way.
     NotPlaced,
     /// The broker has taken back what it had said of fills.
-    Corrected(View),
+    Corrected(OrderReport),
     /// So many shares are held, and the order that was to stop their loss is gone. With 0 nothing is held any more.
     Unprotected(Decimal),
     /// The user was told.
-    Told(String),
+    #[serde(rename = "told")]
+    Notified(String),
 }
 
 /// How far an order has come.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum State {
+pub(crate) enum OrderState {
     /// It was not sent.
     #[default]
     Queued,
     /// It was sent, and the broker has not said that it has it.
     Unknown,
     /// The broker may have it, under one of several names: only a person can tell.
-    AskPerson,
+    #[serde(rename = "ask_person")]
+    NeedsReview,
     /// The broker has it.
     Working,
     Filled,
@@ -265,29 +288,29 @@ pub(crate) enum State {
     NotPlaced,
 }
 
-impl State {
+impl OrderState {
     /// Whether nothing more is expected.
     pub(crate) fn is_final(self) -> bool {
         !matches!(
             self,
-            Self::Queued | Self::Unknown | Self::AskPerson | Self::Working
+            Self::Queued | Self::Unknown | Self::NeedsReview | Self::Working
         )
     }
 }
 
 /// Something that the user is to be told.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct News {
+pub(crate) struct OrderNotification {
     /// The same whenever it is told.
     pub(crate) id: String,
     pub(crate) order: String,
     pub(crate) at: u64,
-    pub(crate) what: NewsKind,
+    pub(crate) kind: NotificationKind,
 }
 
 /// So much was traded for so much money, and `filled` in all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Traded {
+pub(crate) struct Execution {
     pub(crate) quantity: Decimal,
     pub(crate) cost: Decimal,
     pub(crate) filled: Decimal,
@@ -296,10 +319,10 @@ pub(crate) struct Traded {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum NewsKind {
-    Filled(Traded),
+pub(crate) enum NotificationKind {
+    Filled(Execution),
     /// The same after all; less than before, if the quantity is below 0.
-    Corrected(Traded),
+    Corrected(Execution),
     Failed(String),
     /// So many shares are held without a stop.
     Unprotected(Decimal),
@@ -307,20 +330,20 @@ pub(crate) enum NewsKind {
 
 /// What is to be done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum OrderAction {
     Refuse(&'static str),
     /// So many shares are held without a stop.
-    Warn(Decimal),
+    CheckUnprotected(Decimal),
     /// Nothing is left that it could close, and the broker has not ended it.
-    Drop,
+    CancelOrphan,
     /// Does the account hold what the order is to close?
-    Compare,
+    CheckCover,
     Send,
-    Look,
+    Poll,
     /// A look at one of the orders that it was before.
-    Recall(usize),
+    PollPredecessor(usize),
     /// Other prices are wanted of it.
-    Change,
+    Modify,
     Cancel,
 }
 
@@ -333,22 +356,22 @@ mod golden {
     #[test]
     fn journal_samples_have_every_event_and_field() {
         Samples::load("trader", "journal")
-            .assert_covers::<Event>()
-            .assert_covers::<Wish>()
-            .assert_covers::<Terms>()
-            .assert_covers::<View>()
-            .assert_covers::<Standing>()
-            .assert_covers::<Fills>()
-            .assert_covers::<Now>()
-            .assert_covers::<Replaced>()
-            .assert_covers::<Exits>()
-            .assert_covers::<Kind>()
+            .assert_covers::<OrderEvent>()
+            .assert_covers::<OrderRequest>()
+            .assert_covers::<ReplaceRequest>()
+            .assert_covers::<OrderReport>()
+            .assert_covers::<BrokerStatus>()
+            .assert_covers::<FillTotals>()
+            .assert_covers::<CurrentTerms>()
+            .assert_covers::<ReplaceChain>()
+            .assert_covers::<BracketExits>()
+            .assert_covers::<OrderType>()
             .assert_covers::<Side>()
             .assert_covers::<TimeInForce>();
     }
 
     #[test]
     fn state_names_are_unchanged() {
-        Samples::load("trader", "order-state").assert_round_trip::<State>();
+        Samples::load("trader", "order-state").assert_round_trip::<OrderState>();
     }
 }

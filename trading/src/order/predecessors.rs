@@ -7,158 +7,190 @@ use std::ops::Add;
 
 use rust_decimal::Decimal;
 
-use super::{Fills, LATE, News, NewsKind, Order, State, Terms, Traded, View, cost_of_part};
+use super::{
+    Execution, FillTotals, MAX_IN_FLIGHT_MS, NotificationKind, Order, OrderNotification,
+    OrderReport, OrderState, ReplaceRequest, incremental_cost,
+};
 
 /// So long after its end an order is looked at again, in ms.
-const AGAIN: [u64; 5] = [1_000, 4_000, 15_000, 45_000, 120_000];
+const LATE_FILL_POLL_DELAYS_MS: [u64; 5] = [1_000, 4_000, 15_000, 45_000, 120_000];
 
 #[derive(Clone, Debug)]
-pub(super) struct Former {
+pub(super) struct Predecessor {
     /// The last that the broker said of it.
-    pub(super) view: View,
+    pub(super) report: OrderReport,
     /// For how much it was.
     pub(super) quantity: Decimal,
-    pub(super) ended: u64,
+    pub(super) ended_at: u64,
     /// What is not kept: how often it was looked at since then, and whether something has happened to it.
-    pub(super) looks: u32,
-    must_look: bool,
+    pub(super) poll_count: u32,
+    needs_poll: bool,
 }
 
 /// When an order is looked at next that ended then and was looked at so often since.
-pub(super) fn again(ended: u64, looks: u32, now: u64) -> Option<u64> {
-    let at = ended + AGAIN.get(looks as usize)?;
+pub(super) fn next_late_fill_poll(ended_at: u64, poll_count: u32, now: u64) -> Option<u64> {
+    let at = ended_at + LATE_FILL_POLL_DELAYS_MS.get(poll_count as usize)?;
     // After a restart, nobody knows how often it was looked at.
-    (now < at + LATE).then_some(at)
+    (now < at + MAX_IN_FLIGHT_MS).then_some(at)
 }
 
-impl Former {
-    pub(super) fn new(view: View, quantity: Decimal, ended: u64) -> Self {
+impl Predecessor {
+    pub(super) fn new(report: OrderReport, quantity: Decimal, ended_at: u64) -> Self {
         Self {
-            view,
+            report,
             quantity,
-            ended,
-            looks: 0,
-            must_look: false,
+            ended_at,
+            poll_count: 0,
+            needs_poll: false,
         }
     }
 }
 
 impl Order {
     /// What it has filled as another order.
-    pub(super) fn earlier(&self) -> Fills {
-        let all = self.former.iter().map(|former| former.view.fills());
-        all.fold(Fills::default(), Add::add)
+    pub(super) fn predecessor_fills(&self) -> FillTotals {
+        let all = self
+            .predecessors
+            .iter()
+            .map(|predecessor| predecessor.report.fills());
+        all.fold(FillTotals::default(), Add::add)
     }
 
     /// Which former one is to be looked at, and when.
-    pub(super) fn recalls(&self, now: u64) -> Option<(u64, usize)> {
-        let last = self.former.len().checked_sub(1)?;
-        let all = self.former.iter().enumerate();
-        let next = all.filter_map(|(which, former)| {
+    pub(super) fn next_predecessor_poll(&self, now: u64) -> Option<(u64, usize)> {
+        let last = self.predecessors.len().checked_sub(1)?;
+        let all = self.predecessors.iter().enumerate();
+        let next = all.filter_map(|(index, predecessor)| {
             // Before anything takes its place.
-            let is_needed = which == last && self.state == State::Queued && former.looks == 0;
-            match former.must_look {
-                true => Some((0, which)),
-                false if is_needed => Some((former.ended + AGAIN[0], which)),
-                false => Some((again(former.ended, former.looks, now)?, which)),
+            let is_needed =
+                index == last && self.state == OrderState::Queued && predecessor.poll_count == 0;
+            match predecessor.needs_poll {
+                true => Some((0, index)),
+                false if is_needed => {
+                    Some((predecessor.ended_at + LATE_FILL_POLL_DELAYS_MS[0], index))
+                }
+                false => Some((
+                    next_late_fill_poll(predecessor.ended_at, predecessor.poll_count, now)?,
+                    index,
+                )),
             }
         });
         next.min()
     }
 
     /// Whether a view is that of another order, which the broker has put in its place.
-    pub(super) fn is_passed_on(&self, view: &View) -> bool {
-        let seen = self.seen.as_ref().zip(view.after.as_ref());
-        seen.is_some_and(|(seen, old)| seen.id == old.id)
+    pub(super) fn is_broker_replacement(&self, report: &OrderReport) -> bool {
+        let report = self.last_report.as_ref().zip(report.predecessor.as_ref());
+        report.is_some_and(|(report, old)| report.id == old.id)
     }
 
     /// Takes in that it is another order there, if that is so.
-    pub(super) fn pass_on(&mut self, view: &View, at: u64) {
-        if self.is_passed_on(view)
-            && let Some(old) = view.after.as_deref()
+    pub(super) fn apply_broker_replacement(&mut self, report: &OrderReport, at: u64) {
+        if self.is_broker_replacement(report)
+            && let Some(old) = report.predecessor.as_deref()
         {
-            let former = Former::new(old.clone(), self.quantity(), at);
-            self.former.push(former);
-            self.share = None;
+            let predecessor = Predecessor::new(old.clone(), self.quantity(), at);
+            self.predecessors.push(predecessor);
+            self.sent_quantity = None;
         }
     }
 
     /// As which order the broker knows a former one.
-    pub(crate) fn recalled(&self, which: usize) -> Option<Self> {
-        let former = self.former.get(which)?;
+    pub(crate) fn as_predecessor(&self, index: usize) -> Option<Self> {
+        let predecessor = self.predecessors.get(index)?;
         let mut order = self.clone();
-        order.former.truncate(which);
-        order.share = Some(former.quantity);
-        order.seen = Some(former.view.clone());
+        order.predecessors.truncate(index);
+        order.sent_quantity = Some(predecessor.quantity);
+        order.last_report = Some(predecessor.report.clone());
         Some(order)
     }
 
     /// Takes in that a former one was looked at; says whether there is something new.
-    pub(crate) fn is_recalled(&mut self, which: usize, view: Option<&View>) -> bool {
-        let Some(former) = self.former.get_mut(which) else {
+    pub(crate) fn record_predecessor_poll(
+        &mut self,
+        index: usize,
+        report: Option<&OrderReport>,
+    ) -> bool {
+        let Some(predecessor) = self.predecessors.get_mut(index) else {
             return false;
         };
-        former.looks += 1;
-        former.must_look = false;
-        view.is_some_and(|view| view.id == former.view.id && view.filled > former.view.filled)
+        predecessor.poll_count += 1;
+        predecessor.needs_poll = false;
+        report.is_some_and(|report| {
+            report.id == predecessor.report.id && report.filled > predecessor.report.filled
+        })
     }
 
     /// Those former ones of which a list says that more is filled than is known.
-    pub(crate) fn filled_late<'a>(
+    pub(crate) fn late_filled_predecessors<'a>(
         &self,
-        listed: impl Fn(&str) -> Option<&'a View>,
-    ) -> impl Iterator<Item = View> {
-        self.former.iter().filter_map(move |former| {
+        listed: impl Fn(&str) -> Option<&'a OrderReport>,
+    ) -> impl Iterator<Item = OrderReport> {
+        self.predecessors.iter().filter_map(move |predecessor| {
             // The list has the order alone, and not what it had replaced.
-            let is_alone = former.view.replaced.is_none();
-            let listed = listed(&former.view.id).filter(|_| is_alone)?;
-            (listed.filled > former.view.filled).then(|| listed.clone())
+            let is_unchained = predecessor.report.replace_chain.is_none();
+            let listed = listed(&predecessor.report.id).filter(|_| is_unchained)?;
+            (listed.filled > predecessor.report.filled).then(|| listed.clone())
         })
     }
 
     /// Has a former one looked at at once, if it has this name at the broker.
-    pub(crate) fn recall_soon(&mut self, id: &str) -> bool {
-        let former = self.former.iter_mut().find(|former| former.view.id == id);
-        former.map(|former| former.must_look = true).is_some()
+    pub(crate) fn poll_predecessor_now(&mut self, id: &str) -> bool {
+        let predecessor = self
+            .predecessors
+            .iter_mut()
+            .find(|predecessor| predecessor.report.id == id);
+        predecessor
+            .map(|predecessor| predecessor.needs_poll = true)
+            .is_some()
     }
 
     /// Takes in what a former one has filled after its end.
-    pub(super) fn was_filled(&mut self, which: usize, view: &View, at: u64) -> Vec<News> {
-        let former = &mut self.former[which];
-        let (before, after) = (former.view.fills(), view.fills());
+    pub(super) fn apply_late_fill(
+        &mut self,
+        index: usize,
+        report: &OrderReport,
+        at: u64,
+    ) -> Vec<OrderNotification> {
+        let predecessor = &mut self.predecessors[index];
+        let (before, after) = (predecessor.report.fills(), report.fills());
         if after.quantity <= before.quantity {
             return vec![];
         }
-        former.view = view.clone();
+        predecessor.report = report.clone();
         let quantity = after.quantity - before.quantity;
         self.filled += quantity;
         self.cost += after.cost - before.cost;
-        let filled = NewsKind::Filled(Traded {
+        let filled = NotificationKind::Filled(Execution {
             quantity,
-            cost: cost_of_part(before, after, view.is_average),
+            cost: incremental_cost(before, after, report.is_cost_from_average),
             filled: self.filled,
-            filled_at: view.filled_at,
+            filled_at: report.filled_at,
         });
-        let mut news = vec![self.news(&self.so_far(), at, filled)];
-        if self.wish.exits.is_some() {
+        let mut notifications = vec![self.notification(&self.fill_key(), at, filled)];
+        if self.request.exits.is_some() {
             // Those of that part have ended with it.
-            let name = format!("unprotected:{}", self.so_far());
-            news.push(self.news(&name, at, NewsKind::Unprotected(quantity)));
+            let name = format!("unprotected:{}", self.fill_key());
+            notifications.push(self.notification(
+                &name,
+                at,
+                NotificationKind::Unprotected(quantity),
+            ));
         }
-        self.wants_less();
-        news
+        self.reduce_after_late_fill();
+        notifications
     }
 
     /// Less is wanted of what is in its place, if that would be too much.
-    fn wants_less(&mut self) {
-        let is_enough = self.filled >= self.wish.quantity;
+    fn reduce_after_late_fill(&mut self) {
+        let is_enough = self.filled >= self.request.quantity;
         match self.state {
-            State::Queued if is_enough => self.state = State::Filled,
-            State::Unknown | State::Working if self.wants.is_none() => {
-                let all = self.earlier().quantity + self.quantity();
-                self.wants = (all > self.wish.quantity).then_some(Terms {
-                    kind: self.wish.kind,
-                    quantity: self.wish.quantity,
+            OrderState::Queued if is_enough => self.state = OrderState::Filled,
+            OrderState::Unknown | OrderState::Working if self.pending_replace.is_none() => {
+                let all = self.predecessor_fills().quantity + self.quantity();
+                self.pending_replace = (all > self.request.quantity).then_some(ReplaceRequest {
+                    kind: self.request.kind,
+                    quantity: self.request.quantity,
                     valid_until: u64::MAX,
                 });
             }

@@ -5,152 +5,156 @@ use std::{fmt::Display, io};
 use hyper::StatusCode;
 use serde_json::{Value, json};
 
-use super::House;
+use super::Supervisor;
 use crate::{
-    account_store::{AccountStore, Fields, StoredAccount},
-    api::{AccountChange, ApiFailure, Outcome, list, missing, wrong},
+    account_store::{AccountFields, AccountStore, StoredAccount},
+    api::{AccountChange, ApiError, ApiResult, bad_request, list_orders, not_found},
     files, log, logins,
     settings::{Account, SettingsError},
 };
 
 /// The unfinished orders of an account that was disconnected or removed.
 #[derive(Default)]
-pub(super) struct LeftOrders {
+pub(super) struct RemainingOrders {
     /// Orders that stay open at the broker.
     open: Vec<Value>,
     /// The ids of unsent orders, which were canceled.
     canceled: Vec<String>,
 }
 
-impl LeftOrders {
-    fn added_to(self, mut response: Value) -> Value {
+impl RemainingOrders {
+    fn add_to_response(self, mut response: Value) -> Value {
         response["openOrders"] = self.open.into();
         response["canceledOrders"] = self.canceled.into();
         response
     }
 }
 
-impl House {
-    pub(super) async fn change_account(&mut self, name: &str, change: AccountChange) -> Outcome {
-        let (outcome, done) = match change {
+impl Supervisor {
+    pub(super) async fn change_account(&mut self, name: &str, change: AccountChange) -> ApiResult {
+        let (outcome, verb) = match change {
             AccountChange::Add(fields) => (self.add(name, fields).await, "added"),
             AccountChange::Update(fields) => (self.update(name, fields).await, "changed"),
             AccountChange::Disconnect => (self.disconnect(name).await, "disconnected"),
             AccountChange::Remove => (self.remove(name).await, "removed"),
         };
-        outcome.inspect(|_| log::say(format_args!("account {name}: {done}")))
+        outcome.inspect(|_| log::write(format_args!("account {name}: {verb}")))
     }
 
-    async fn add(&mut self, name: &str, fields: Fields) -> Outcome {
+    async fn add(&mut self, name: &str, fields: AccountFields) -> ApiResult {
         let stored = StoredAccount {
             fields,
             is_disconnected: false,
         };
-        let account = stored.resolve(name).map_err(invalid)?;
+        let account = stored.resolve(name).map_err(invalid_settings)?;
         if self.settings.token_key.is_none() {
             let message = "set token_key first: accounts are stored encrypted with it";
             return Err(conflict("no_token_key", message));
         }
         if let Some(running) = self.running.get(name) {
             // A retry is no conflict.
-            return match running.desk.account == account && !self.is_in_settings(name) {
+            return match running.worker.account == account && !self.is_in_settings(name) {
                 true => self.respond(StatusCode::OK, name),
                 false => Err(conflict("exists", format!("account {name:?} exists"))),
             };
         }
-        let former_user = files::read(&self.user_file(name)).map_err(storage)?;
+        let former_user = files::read_if_exists(&self.user_file(name)).map_err(storage_error)?;
         if former_user.is_some_and(|user| user != account.user.as_bytes()) {
             let message = format!("the orders of another user are kept under the name {name:?}");
             return Err(conflict("name_taken", message));
         }
-        logins::delete(&self.settings.data_dir, name).map_err(storage)?;
-        self.store().save(name, &stored).map_err(storage)?;
+        logins::delete(&self.settings.data_dir, name).map_err(storage_error)?;
+        self.store().save(name, &stored).map_err(storage_error)?;
         if let Err(error) = self.restart_account(name, account).await {
             // It would fail the next start of the program too.
-            self.store().remove(name).map_err(storage)?;
+            self.store().remove(name).map_err(storage_error)?;
             return Err(error);
         }
         self.respond(StatusCode::CREATED, name)
     }
 
-    async fn update(&mut self, name: &str, fields: Fields) -> Outcome {
-        let mut stored = self.stored(name)?;
+    async fn update(&mut self, name: &str, fields: AccountFields) -> ApiResult {
+        let mut stored = self.load_stored(name)?;
         if fields.contains_key("key") != fields.contains_key("secret") && stored.is_disconnected {
-            return Err(wrong("a disconnected account needs key and secret".into()));
+            return Err(bad_request(
+                "a disconnected account needs key and secret".into(),
+            ));
         }
         stored.is_disconnected &= !fields.contains_key("key");
         stored.fields.extend(fields);
-        let account = stored.resolve(name).map_err(invalid)?;
+        let account = stored.resolve(name).map_err(invalid_settings)?;
         if account != *self.account(name)? {
-            self.store().save(name, &stored).map_err(storage)?;
+            self.store().save(name, &stored).map_err(storage_error)?;
             self.restart_account(name, account).await?;
         }
         self.respond(StatusCode::OK, name)
     }
 
     /// Deletes the user's login or key. The account stays, with its orders and trades.
-    async fn disconnect(&mut self, name: &str) -> Outcome {
+    async fn disconnect(&mut self, name: &str) -> ApiResult {
         let mut account = self.account(name)?.clone();
         self.ensure_not_flattening(name)?;
-        if !account.has_login() {
-            let mut stored = self.stored(name)?;
+        if !account.uses_oauth() {
+            let mut stored = self.load_stored(name)?;
             stored.fields.remove("secret");
             if stored.fields.remove("key").is_none() && !stored.is_disconnected {
                 let message = "the account has no key and no login to delete: remove it instead";
                 return Err(conflict("no_login", message));
             }
             stored.is_disconnected = true;
-            account = stored.resolve(name).map_err(invalid)?;
-            self.store().save(name, &stored).map_err(storage)?;
+            account = stored.resolve(name).map_err(invalid_settings)?;
+            self.store().save(name, &stored).map_err(storage_error)?;
         }
-        let left = self.retire(name).await.map_err(storage)?;
+        let remaining = self.retire(name).await.map_err(storage_error)?;
         // Only now can no renewal write it again.
-        let deleted = match account.has_login() {
+        let deleted = match account.uses_oauth() {
             true => logins::disconnect(&self.settings.data_dir, name),
             false => Ok(()),
         };
         self.restart_account(name, account).await?;
-        deleted.map_err(storage)?;
-        let (status, shown) = self.respond(StatusCode::OK, name)?;
-        Ok((status, left.added_to(shown)))
+        deleted.map_err(storage_error)?;
+        let (status, body) = self.respond(StatusCode::OK, name)?;
+        Ok((status, remaining.add_to_response(body)))
     }
 
-    async fn remove(&mut self, name: &str) -> Outcome {
+    async fn remove(&mut self, name: &str) -> ApiResult {
         self.ensure_stored(name)?;
         self.ensure_not_flattening(name)?;
-        let left = self.retire(name).await;
+        let remaining = self.retire(name).await;
         self.publish();
-        self.store().remove(name).map_err(storage)?;
-        logins::delete(&self.settings.data_dir, name).map_err(storage)?;
-        let shown = left.map_err(storage)?.added_to(json!({"name": name}));
-        Ok((StatusCode::OK, shown))
+        self.store().remove(name).map_err(storage_error)?;
+        logins::delete(&self.settings.data_dir, name).map_err(storage_error)?;
+        let body = remaining
+            .map_err(storage_error)?
+            .add_to_response(json!({"name": name}));
+        Ok((StatusCode::OK, body))
     }
 
     /// Stops an account so that nothing it had planned happens if it returns.
-    pub(super) async fn retire(&mut self, name: &str) -> io::Result<LeftOrders> {
+    pub(super) async fn retire(&mut self, name: &str) -> io::Result<RemainingOrders> {
         self.pending_logins.cancel(name);
-        let Some(desk) = self.running.get(name).map(|it| it.desk.clone()) else {
-            return Ok(LeftOrders::default());
+        let Some(worker) = self.running.get(name).map(|it| it.worker.clone()) else {
+            return Ok(RemainingOrders::default());
         };
-        let canceled = desk.retire();
+        let canceled = worker.retire();
         self.stop_account(name).await;
         self.journal.flushed().await.map_err(io::Error::other)?;
-        let open: Vec<Value> = list(&desk, true, usize::MAX).collect();
+        let open: Vec<Value> = list_orders(&worker, true, usize::MAX).collect();
         if !open.is_empty() {
             let count = open.len();
-            log::say(format_args!(
+            log::write(format_args!(
                 "account {name}: open orders that stay at the broker, unwatched: {count}"
             ));
         }
-        canceled.map(|canceled| LeftOrders { open, canceled })
+        canceled.map(|canceled| RemainingOrders { open, canceled })
     }
 
     /// A flatten that is cut off may leave positions without their stops.
-    pub(super) fn ensure_not_flattening(&self, name: &str) -> Result<(), ApiFailure> {
+    pub(super) fn ensure_not_flattening(&self, name: &str) -> Result<(), ApiError> {
         match self
             .running
             .get(name)
-            .is_some_and(|it| it.desk.is_flattening())
+            .is_some_and(|it| it.worker.is_flattening())
         {
             true => Err(conflict(
                 "flattening",
@@ -160,24 +164,24 @@ impl House {
         }
     }
 
-    async fn restart_account(&mut self, name: &str, account: Account) -> Result<(), ApiFailure> {
+    async fn restart_account(&mut self, name: &str, account: Account) -> Result<(), ApiError> {
         let started = self.replace_account(name, account).await;
         self.publish();
-        started.map_err(storage)
+        started.map_err(storage_error)
     }
 
-    fn account(&self, name: &str) -> Result<&Account, ApiFailure> {
+    fn account(&self, name: &str) -> Result<&Account, ApiError> {
         let running = self.running.get(name);
-        let running = running.ok_or_else(|| missing(&format!("account {name:?}")))?;
-        Ok(&running.desk.account)
+        let running = running.ok_or_else(|| not_found(&format!("account {name:?}")))?;
+        Ok(&running.worker.account)
     }
 
-    fn stored(&self, name: &str) -> Result<StoredAccount, ApiFailure> {
+    fn load_stored(&self, name: &str) -> Result<StoredAccount, ApiError> {
         self.ensure_stored(name)?;
-        self.store().load(name).map_err(storage)
+        self.store().load(name).map_err(storage_error)
     }
 
-    fn ensure_stored(&self, name: &str) -> Result<(), ApiFailure> {
+    fn ensure_stored(&self, name: &str) -> Result<(), ApiError> {
         self.account(name)?;
         match self.is_in_settings(name) {
             true => Err(conflict(
@@ -192,9 +196,9 @@ impl House {
         self.settings.accounts.contains_key(name)
     }
 
-    fn respond(&self, status: StatusCode, name: &str) -> Outcome {
-        let api = self.api.now();
-        Ok((status, api.account(api.desk(name)?)))
+    fn respond(&self, status: StatusCode, name: &str) -> ApiResult {
+        let api = self.api.load();
+        Ok((status, api.account_status(api.worker(name)?)))
     }
 
     fn store(&self) -> AccountStore {
@@ -202,19 +206,19 @@ impl House {
     }
 }
 
-fn conflict(code: &'static str, message: impl Into<String>) -> ApiFailure {
+fn conflict(code: &'static str, message: impl Into<String>) -> ApiError {
     (StatusCode::CONFLICT, code, message.into())
 }
 
-fn invalid(error: SettingsError) -> ApiFailure {
-    wrong(match error {
+fn invalid_settings(error: SettingsError) -> ApiError {
+    bad_request(match error {
         // The API has no field for a file.
         SettingsError::Missing { name } => format!("{name} is missing"),
         other => other.to_string(),
     })
 }
 
-fn storage(error: impl Display) -> ApiFailure {
+fn storage_error(error: impl Display) -> ApiError {
     let message = format!("failed to change the account: {error}");
     (StatusCode::INTERNAL_SERVER_ERROR, "storage", message)
 }

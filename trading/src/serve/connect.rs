@@ -6,47 +6,47 @@ use crate::{
     broker::{
         Broker, Credentials,
         alpaca::{Alpaca, Auth},
-        ibkr::{Ibkr, Program},
+        ibkr::{Ibkr, IbkrCredentials},
         schwab::Schwab,
     },
-    client::Client,
-    logins::{self, Login},
+    client::HttpClient,
+    logins::{self, BrokerLogin},
     oauth::{OAuthAccount, Provider},
-    settings::{Account, Environment, Name, Secret},
+    settings::{Account, BrokerName, Environment, Secret},
 };
 
 /// The way to an account, with the login of its user if there has to be one.
-pub(crate) fn broker(
-    client: &Client,
+pub(crate) fn build_broker(
+    client: &HttpClient,
     name: &str,
     account: &Account,
-    folder: &Path,
+    dir: &Path,
     key: Option<&Secret>,
 ) -> (Box<dyn Broker>, Option<OAuthAccount>) {
-    let program = Credentials {
+    let credentials = Credentials {
         key: account.key.expose().to_owned(),
         secret: account.secret.expose().to_owned(),
     };
     let url = account.url.as_deref();
     // What was confirmed before there was a choice counts as chosen.
     let number = account.number.clone();
-    let number = number.or_else(|| logins::confirmed(folder, name));
-    let (client, rate) = (client.clone(), account.rate);
+    let number = number.or_else(|| logins::confirmed_account_number(dir, name));
+    let (client, rate) = (client.clone(), account.requests_per_minute);
     let oauth_account = |provider, url: &str, login| OAuthAccount {
         provider,
         login,
-        program: program.clone(),
+        credentials: credentials.clone(),
         url: url.to_owned(),
         redirect: account.redirect.clone(),
         number: account.number.clone(),
     };
     match account.broker {
-        Name::Alpaca => {
+        BrokerName::Alpaca => {
             let url = url.unwrap_or(match account.environment {
                 Environment::Paper => "https://paper-api.alpaca.markets",
                 Environment::Live => "https://api.alpaca.markets",
             });
-            let mut login = Login::open(folder, name, key);
+            let mut login = BrokerLogin::open(dir, name, key);
             login.lifetime_ms = None;
             let provider = Provider::Alpaca(account.environment);
             let oauth = account
@@ -54,32 +54,32 @@ pub(crate) fn broker(
                 .then(|| oauth_account(provider, url, Arc::new(login)));
             let auth = match &oauth {
                 Some(oauth) => Auth::OAuth(oauth.login.clone()),
-                None => Auth::Key(program),
+                None => Auth::Key(credentials),
             };
             (Box::new(Alpaca::new(client, url, auth, rate)), oauth)
         }
-        Name::Ibkr => {
-            let (key_id, user, ip) = account.proof.clone();
-            let program = (!program.key.is_empty()).then_some(Program {
-                id: program.key,
-                key: program.secret,
+        BrokerName::Ibkr => {
+            let (key_id, user, ip) = account.ibkr_identity.clone();
+            let credentials = (!credentials.key.is_empty()).then_some(IbkrCredentials {
+                client_id: credentials.key,
+                private_key: credentials.secret,
                 key_id,
                 user,
                 ip,
             });
-            let url = url.unwrap_or(match program {
+            let url = url.unwrap_or(match credentials {
                 Some(_) => "https://api.ibkr.com/v1/api",
                 None => "http://localhost:5000/v1/api",
             });
-            let mut ibkr = Ibkr::new(client, url, program, rate);
-            (ibkr.chosen, ibkr.limits) = (number, account.limits.clone());
+            let mut ibkr = Ibkr::new(client, url, credentials, rate);
+            (ibkr.selected_account, ibkr.limits) = (number, account.limits.clone());
             (Box::new(ibkr), None)
         }
-        Name::Schwab => {
+        BrokerName::Schwab => {
             let url = url.unwrap_or("https://api.schwabapi.com");
-            let login = Arc::new(Login::open(folder, name, key));
-            let mut schwab = Schwab::new(client, url, program.clone(), login.clone(), rate);
-            schwab.chosen.clone_from(&account.number);
+            let login = Arc::new(BrokerLogin::open(dir, name, key));
+            let mut schwab = Schwab::new(client, url, credentials.clone(), login.clone(), rate);
+            schwab.selected_account.clone_from(&account.number);
             (
                 Box::new(schwab),
                 Some(oauth_account(Provider::Schwab, url, login)),

@@ -8,48 +8,50 @@ use sd_notify::NotifyState;
 use serde_json::json;
 use tokio::sync::oneshot;
 
-use super::House;
+use super::Supervisor;
 use crate::{
-    api::{Api, ApiFailure, Outcome},
+    api::{Api, ApiError, ApiResult},
     log, logins,
     settings::{Account, Settings, SettingsError},
 };
 
 /// What became of a reload that was carried out.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Reloaded {
+pub(crate) struct ReloadOutcome {
     /// Changed settings that the executor goes by now.
     applied: Vec<String>,
     /// Changed settings that need a restart.
-    restart: Vec<String>,
+    needs_restart: Vec<String>,
 }
 
 /// Who asks for a reload, and is told what became of it.
-pub(crate) type ReloadRequest = oneshot::Sender<Result<Reloaded, String>>;
+pub(crate) type ReloadRequest = oneshot::Sender<Result<ReloadOutcome, String>>;
 
 impl Api {
     /// Has the settings read anew.
-    pub(crate) async fn reload(&self) -> Outcome {
-        let failed = |status, why: String| -> ApiFailure { (status, "not_reloaded", why) };
-        let (reply, answer) = oneshot::channel();
+    pub(crate) async fn reload(&self) -> ApiResult {
+        let failed = |status, reason: String| -> ApiError { (status, "not_reloaded", reason) };
+        let (reply, reply_rx) = oneshot::channel();
         self.reload.try_send(reply).map_err(|_| {
-            let why = "too many reloads are under way".to_owned();
-            failed(StatusCode::SERVICE_UNAVAILABLE, why)
+            let reason = "too many reloads are under way".to_owned();
+            failed(StatusCode::SERVICE_UNAVAILABLE, reason)
         })?;
         let stopping = |_| Err("this program is stopping".to_owned());
-        let reloaded = answer.await.unwrap_or_else(stopping);
-        let Reloaded { applied, restart } =
-            reloaded.map_err(|why| failed(StatusCode::UNPROCESSABLE_ENTITY, why))?;
+        let reloaded = reply_rx.await.unwrap_or_else(stopping);
+        let ReloadOutcome {
+            applied,
+            needs_restart,
+        } = reloaded.map_err(|reason| failed(StatusCode::UNPROCESSABLE_ENTITY, reason))?;
         Ok((
             StatusCode::OK,
-            json!({"applied": applied, "restart": restart}),
+            json!({"applied": applied, "restart": needs_restart}),
         ))
     }
 }
 
-impl House {
+impl Supervisor {
     /// Reloads, and tells systemd and the log.
-    pub(super) async fn reload_and_tell(&mut self) -> Result<Reloaded, String> {
+    pub(super) async fn reload_and_report(&mut self) -> Result<ReloadOutcome, String> {
         // With Type=notify-reload systemd pairs signal and answer by this time.
         let began = NotifyState::monotonic_usec_now().ok();
         let states = [Some(NotifyState::Reloading), began];
@@ -58,35 +60,39 @@ impl House {
         let _ = sd_notify::notify(&states);
         let outcome = self.apply_settings().await;
         match &outcome {
-            Ok(Reloaded { applied, restart }) => {
-                log::say(match &applied[..] {
+            Ok(ReloadOutcome {
+                applied,
+                needs_restart,
+            }) => {
+                log::write(match &applied[..] {
                     [] => "reloaded: nothing has changed that could be taken over".to_owned(),
                     applied => format!("reloaded: {}", applied.join(", ")),
                 });
-                if !restart.is_empty() {
-                    let keys = restart.join(", ");
-                    log::say(format_args!("changed, and in need of a restart: {keys}"));
+                if !needs_restart.is_empty() {
+                    let keys = needs_restart.join(", ");
+                    log::write(format_args!("changed, and in need of a restart: {keys}"));
                 }
             }
-            Err(error) => log::say(format_args!("not reloaded: {error}")),
+            Err(error) => log::write(format_args!("not reloaded: {error}")),
         }
         let _ = sd_notify::notify(&[NotifyState::Ready]);
         outcome
     }
 
     /// Applies other settings as far as that is possible without a restart.
-    async fn apply_settings(&mut self) -> Result<Reloaded, String> {
+    async fn apply_settings(&mut self) -> Result<ReloadOutcome, String> {
         let new = Settings::load(&self.path).map_err(|error| error.to_string())?;
-        let (reloaded, accounts) = between(&self.settings, &new);
+        let (reloaded, accounts) = diff_settings(&self.settings, &new);
         for name in &accounts {
             if !self.is_in_settings(name) && self.running.contains_key(name) {
-                return Err(SettingsError::AlsoStored(name.clone()).to_string());
+                return Err(SettingsError::DuplicateAccount(name.clone()).to_string());
             }
             if !new.accounts.contains_key(name) {
-                self.ensure_not_flattening(name).map_err(|(.., why)| why)?;
+                self.ensure_not_flattening(name)
+                    .map_err(|(.., reason)| reason)?;
             }
         }
-        self.api.now().discord.turn_to(new.discord_url.clone());
+        self.api.load().discord.set_url(new.discord_url.clone());
         let old = &mut self.settings;
         old.keys = new.keys;
         old.hook_secret = new.hook_secret;
@@ -125,8 +131,8 @@ impl House {
 }
 
 /// Returns the changed settings, and the names of the changed accounts.
-fn between(old: &Settings, new: &Settings) -> (Reloaded, Vec<String>) {
-    let mut change = Reloaded::default();
+fn diff_settings(old: &Settings, new: &Settings) -> (ReloadOutcome, Vec<String>) {
+    let mut change = ReloadOutcome::default();
     let is_first_key = old.token_key.is_none();
     for (name, has_changed, can_change) in [
         ("api_key or api_keys", old.keys != new.keys, true),
@@ -140,7 +146,7 @@ fn between(old: &Settings, new: &Settings) -> (Reloaded, Vec<String>) {
         if has_changed {
             match can_change {
                 true => change.applied.push(name.into()),
-                false => change.restart.push(name.into()),
+                false => change.needs_restart.push(name.into()),
             }
         }
     }
@@ -159,10 +165,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_accounts_that_have_changed_are_applied() {
-        let folder = tempfile::tempdir().unwrap();
+    fn only_changed_accounts_are_applied() {
+        let dir = tempfile::tempdir().unwrap();
         let load = |top: &str, accounts: &[(&str, &str)]| {
-            let path = folder.path().join("trader.toml");
+            let path = dir.path().join("trader.toml");
             let accounts = accounts.iter().map(|(name, secret)| {
                 format!("[accounts.{name}]\nbroker = 'alpaca'\nkey = 'key'\nsecret = '{secret}'\n")
             });
@@ -177,7 +183,7 @@ mod tests {
             "listen = '127.0.0.1:1'\ndiscord_url = 'http://127.0.0.1:1'",
             &[("ann", "a"), ("bob", "other"), ("joe", "j")],
         );
-        let (change, accounts) = between(&old, &new);
+        let (change, accounts) = diff_settings(&old, &new);
         assert_eq!(
             change.applied,
             [
@@ -187,8 +193,8 @@ mod tests {
                 "accounts.joe"
             ]
         );
-        assert_eq!(change.restart, ["listen"]);
+        assert_eq!(change.needs_restart, ["listen"]);
         assert_eq!(accounts, ["bob", "eve", "joe"]);
-        assert_eq!(between(&old, &old).0, Reloaded::default());
+        assert_eq!(diff_settings(&old, &old).0, ReloadOutcome::default());
     }
 }

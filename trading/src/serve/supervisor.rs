@@ -7,76 +7,76 @@ use std::{
     sync::Arc,
 };
 
-use tidings_base::reloadable::Live;
+use tidings_base::reloadable::Reloadable;
 use tokio::{
     sync::{mpsc, oneshot},
     task::{AbortHandle, JoinSet},
 };
 
-use super::{ReloadRequest, ServeError, broker};
+use super::{ReloadRequest, ServeError, build_broker};
 use crate::{
     account_store::AccountStore,
-    account_worker::Desk,
+    account_worker::AccountWorker,
     api::{AccountCommand, Api},
-    book::Record,
-    client::Client,
-    discord::Discord,
+    book::JournalRecord,
+    client::HttpClient,
+    discord::DiscordWebhook,
     files,
-    journal::{Journal, Lost},
+    journal::{Journal, JournalWriteError},
     notifier::Notifier,
     oauth::{OAuth, OAuthAccount, PendingLogins},
     settings::{Account, Settings, SettingsError},
 };
 
-pub(super) struct House {
+pub(super) struct Supervisor {
     /// The settings file.
     pub(super) path: PathBuf,
     /// The settings in force. Their accounts are only those of the file.
     pub(super) settings: Settings,
-    client: Client,
+    client: HttpClient,
     pub(super) journal: Journal,
     /// The accounts that may have records in the journal.
     journaled: HashSet<String>,
     pub(super) notifier: Arc<Notifier>,
     pub(super) pending_logins: PendingLogins,
-    pub(super) running: BTreeMap<String, Running>,
+    pub(super) running: BTreeMap<String, RunningAccount>,
     /// The API state that new requests use.
-    pub(super) api: Live<Api>,
+    pub(super) api: Reloadable<Api>,
     /// A task for each account. It ends with an error if the disk has failed.
-    pub(super) tasks: JoinSet<Result<(), Lost>>,
+    pub(super) tasks: JoinSet<Result<(), JournalWriteError>>,
 }
 
-pub(super) struct Running {
-    pub(super) desk: Arc<Desk>,
+pub(super) struct RunningAccount {
+    pub(super) worker: Arc<AccountWorker>,
     oauth: Option<OAuthAccount>,
     task: AbortHandle,
     /// Closed once the task is gone.
     stopped: oneshot::Receiver<()>,
 }
 
-impl House {
+impl Supervisor {
     /// Starts the accounts of the settings and of the store.
     pub(super) fn open(
         path: &Path,
         settings: Settings,
-        (journal, records): (Journal, Vec<Record>),
+        (journal, records): (Journal, Vec<JournalRecord>),
         reload: mpsc::Sender<ReloadRequest>,
         account_commands: mpsc::Sender<AccountCommand>,
     ) -> Result<Self, ServeError> {
         let mut accounts = AccountStore::new(&settings).load_all()?;
         for (name, account) in &settings.accounts {
             if accounts.insert(name.clone(), account.clone()).is_some() {
-                return Err(SettingsError::AlsoStored(name.clone()).into());
+                return Err(SettingsError::DuplicateAccount(name.clone()).into());
             }
         }
-        let mut by_account: HashMap<String, Vec<Record>> = HashMap::new();
+        let mut by_account: HashMap<String, Vec<JournalRecord>> = HashMap::new();
         for record in records {
             let records = by_account.entry(record.account.clone()).or_default();
             records.push(record);
         }
-        let client = Client::new();
+        let client = HttpClient::new();
         let url = settings.discord_url.clone();
-        let discord = Arc::new(Discord::new(client.clone(), url, &settings.data_dir));
+        let discord = Arc::new(DiscordWebhook::new(client.clone(), url, &settings.data_dir));
         let notifier = Notifier::new(client.clone(), settings.gateway.clone(), discord.clone());
         let pending_logins = PendingLogins::default();
         let oauth = OAuth::new(client.clone(), BTreeMap::new(), pending_logins.clone());
@@ -84,9 +84,9 @@ impl House {
             keys: settings.keys.clone(),
             hook_secret: settings.hook_secret.clone(),
             oauth: Arc::new(oauth),
-            figures: Arc::default(),
+            metrics: Arc::default(),
             discord,
-            desks: vec![],
+            workers: vec![],
             data_dir: settings.data_dir.clone(),
             journal: journal.clone(),
             reload,
@@ -101,7 +101,7 @@ impl House {
             notifier: Arc::new(notifier),
             pending_logins,
             running: BTreeMap::new(),
-            api: Live::new(api),
+            api: Reloadable::new(api),
             tasks: JoinSet::new(),
         };
         for (name, account) in accounts {
@@ -120,7 +120,7 @@ impl House {
         if self.journaled.contains(name) {
             self.journal.flushed().await.map_err(io::Error::other)?;
             let (journal, name) = (self.journal.clone(), name.to_owned());
-            records = tokio::task::spawn_blocking(move || journal.records_of(&name)).await??;
+            records = tokio::task::spawn_blocking(move || journal.account_records(&name)).await??;
         }
         self.start_account(name, account, &records)
     }
@@ -129,30 +129,30 @@ impl House {
         &mut self,
         name: &str,
         account: Account,
-        records: &[Record],
+        records: &[JournalRecord],
     ) -> io::Result<()> {
-        let (folder, key) = (&*self.settings.data_dir, self.settings.token_key.as_ref());
+        let (dir, key) = (&*self.settings.data_dir, self.settings.token_key.as_ref());
         let (user_file, user) = (self.user_file(name), account.user.as_bytes());
-        if files::read(&user_file)?.as_deref() != Some(user) {
-            files::write(&user_file, user)?;
+        if files::read_if_exists(&user_file)?.as_deref() != Some(user) {
+            files::write_atomic(&user_file, user)?;
         }
-        let (broker, oauth) = broker(&self.client, name, &account, folder, key);
-        let (journal, figures) = (self.journal.clone(), self.api.now().figures.clone());
-        let desk = Desk::new(name, account, broker, journal, records, folder, figures)?;
-        let (desk, notifier) = (Arc::new(desk), self.notifier.clone());
+        let (broker, oauth) = build_broker(&self.client, name, &account, dir, key);
+        let (journal, metrics) = (self.journal.clone(), self.api.load().metrics.clone());
+        let worker = AccountWorker::new(name, account, broker, journal, records, dir, metrics)?;
+        let (worker, notifier) = (Arc::new(worker), self.notifier.clone());
         let (alive, stopped) = oneshot::channel();
-        let own = desk.clone();
+        let task_worker = worker.clone();
         let task = self.tasks.spawn(async move {
             let _alive = alive;
-            let lost = tokio::select! {
-                lost = own.run() => lost,
-                lost = notifier.run(&own) => lost,
+            let error = tokio::select! {
+                error = task_worker.run() => error,
+                error = notifier.run(&task_worker) => error,
             };
             // A closed desk refuses to write, which is no fault of the disk.
-            own.is_closed().then_some(()).ok_or(lost)
+            task_worker.is_closed().then_some(()).ok_or(error)
         });
-        let running = Running {
-            desk,
+        let running = RunningAccount {
+            worker,
             oauth,
             task,
             stopped,
@@ -171,13 +171,13 @@ impl House {
         let Some(running) = self.running.remove(name) else {
             return;
         };
-        running.desk.close();
+        running.worker.close();
         if let Some(oauth) = &running.oauth {
             oauth.login.close();
         }
         running.task.abort();
         let _ = running.stopped.await;
-        if running.desk.book().orders().next().is_some() {
+        if running.worker.book().orders().next().is_some() {
             self.journaled.insert(name.to_owned());
         }
     }
@@ -192,8 +192,8 @@ impl House {
             keys: self.settings.keys.clone(),
             hook_secret: self.settings.hook_secret.clone(),
             oauth: Arc::new(oauth),
-            desks: self.running.values().map(|it| it.desk.clone()).collect(),
-            ..Api::clone(&self.api.now())
+            workers: self.running.values().map(|it| it.worker.clone()).collect(),
+            ..Api::clone(&self.api.load())
         });
     }
 }

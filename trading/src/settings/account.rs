@@ -6,13 +6,14 @@ use serde::Deserialize;
 use tidings_base::shell_syntax;
 
 use super::{
-    SettingsError, has_scheme,
-    secret::{Secret, SecretSource, perhaps},
+    SettingsError,
+    secret::{Secret, SecretSource, optional_secret},
+    validate_url,
 };
-use crate::limits::Limits;
+use crate::limits::RiskLimits;
 
 /// Where brokers send people back to whose program has no address of its own.
-const REDIRECT: &str = "https://127.0.0.1:8182";
+const DEFAULT_REDIRECT_URL: &str = "https://127.0.0.1:8182";
 const DEFAULT_PORTFOLIO_SECONDS: u32 = 60;
 
 /// An account as the settings file has it.
@@ -20,7 +21,7 @@ const DEFAULT_PORTFOLIO_SECONDS: u32 = 60;
 #[serde(deny_unknown_fields)]
 pub(super) struct AccountFile {
     user: Option<String>,
-    broker: Name,
+    broker: BrokerName,
     #[serde(default)]
     environment: Environment,
     url: Option<String>,
@@ -34,11 +35,11 @@ pub(super) struct AccountFile {
     key_id: Option<String>,
     login: Option<String>,
     ip: Option<String>,
-    number: Option<Number>,
+    number: Option<AccountNumber>,
     requests_per_minute: Option<NonZeroU32>,
     portfolio_seconds: Option<NonZeroU32>,
     #[serde(default)]
-    limits: Limits,
+    limits: RiskLimits,
 }
 
 /// An account as the API takes it. A caller must not make this program read its files or its
@@ -47,7 +48,7 @@ pub(super) struct AccountFile {
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct AccountRequest {
     user: Option<String>,
-    broker: Name,
+    broker: BrokerName,
     #[serde(default)]
     environment: Environment,
     url: Option<String>,
@@ -59,23 +60,23 @@ pub(crate) struct AccountRequest {
     key_id: Option<String>,
     login: Option<String>,
     ip: Option<String>,
-    number: Option<Number>,
+    number: Option<AccountNumber>,
     requests_per_minute: Option<NonZeroU32>,
     portfolio_seconds: Option<NonZeroU32>,
     #[serde(default)]
-    limits: Limits,
+    limits: RiskLimits,
 }
 
 /// The number of an account, with or without quotes.
 #[derive(Debug, Deserialize)]
 #[serde(untagged, expecting = "the broker's number for an account is a text")]
-enum Number {
+enum AccountNumber {
     Text(String),
     Digits(u64),
 }
 
-impl Number {
-    fn text(self) -> String {
+impl AccountNumber {
+    fn into_string(self) -> String {
         match self {
             Self::Text(text) => text.trim().to_owned(),
             Self::Digits(number) => number.to_string(),
@@ -86,13 +87,13 @@ impl Number {
 /// Which broker.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Name {
+pub(crate) enum BrokerName {
     Alpaca,
     Schwab,
     Ibkr,
 }
 
-impl Name {
+impl BrokerName {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Alpaca => "alpaca",
@@ -102,14 +103,14 @@ impl Name {
     }
 
     /// How many requests it takes in a minute.
-    fn rate(self) -> NonZeroU32 {
-        let rate = match self {
+    fn default_requests_per_minute(self) -> NonZeroU32 {
+        let default_rate = match self {
             Self::Alpaca => 200,
             Self::Schwab => 120,
             // What its gateway takes: ten a second.
             Self::Ibkr => 600,
         };
-        NonZeroU32::new(rate).expect("it is above 0")
+        NonZeroU32::new(default_rate).expect("it is above 0")
     }
 }
 
@@ -137,7 +138,7 @@ impl Environment {
 pub(crate) struct Account {
     /// Whom the gateway tells.
     pub(crate) user: String,
-    pub(crate) broker: Name,
+    pub(crate) broker: BrokerName,
     pub(crate) environment: Environment,
     pub(crate) url: Option<String>,
     pub(crate) key: Secret,
@@ -148,23 +149,23 @@ pub(crate) struct Account {
     pub(crate) is_disconnected: bool,
     /// For a login of the program's own at Interactive Brokers: the name of the key, the user's name there, and
     /// the address that requests come from.
-    pub(crate) proof: (String, String, String),
+    pub(crate) ibkr_identity: (String, String, String),
     /// Where the broker sends a user back to who has logged in.
     pub(crate) redirect: String,
     /// The broker's number for the account, where a login has several.
     pub(crate) number: Option<String>,
     /// What the broker allows the account.
-    pub(crate) rate: NonZeroU32,
+    pub(crate) requests_per_minute: NonZeroU32,
     /// How often its user is shown what it holds, though nothing was traded.
-    pub(crate) shown_every: Duration,
+    pub(crate) portfolio_interval: Duration,
     /// What it forbids its own orders.
-    pub(crate) limits: Limits,
+    pub(crate) limits: RiskLimits,
 }
 
 impl Account {
     /// Whether its user logs in at the broker. Then the key and the secret are the application's.
-    pub(crate) fn has_login(&self) -> bool {
-        self.oauth || self.broker == Name::Schwab
+    pub(crate) fn uses_oauth(&self) -> bool {
+        self.oauth || self.broker == BrokerName::Schwab
     }
 }
 
@@ -209,7 +210,7 @@ impl AccountFile {
     ) -> Result<Account, SettingsError> {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
         if !name.chars().all(is_allowed) {
-            return Err(SettingsError::Name(name.to_owned()));
+            return Err(SettingsError::InvalidAccountName(name.to_owned()));
         }
         let field = |field| format!("accounts.{name}.{field}");
         if self.user.as_ref().is_some_and(String::is_empty) {
@@ -224,19 +225,19 @@ impl AccountFile {
         ] {
             let unexpanded = text
                 .as_deref()
-                .and_then(|it| shell_syntax::in_text(it, "write the value itself"));
+                .and_then(|it| shell_syntax::check_text(it, "write the value itself"));
             super::check_shell_syntax(&field(key), unexpanded)?;
         }
-        if self.oauth && self.broker == Name::Ibkr {
-            return Err(SettingsError::NoOAuth(field("oauth")));
+        if self.oauth && self.broker == BrokerName::Ibkr {
+            return Err(SettingsError::OAuthUnsupported(field("oauth")));
         }
-        if let Some(why) = self.limits.wrong() {
+        if let Some(reason) = self.limits.validation_error() {
             let name = name.to_owned();
-            return Err(SettingsError::Limit { name, why });
+            return Err(SettingsError::InvalidLimit { name, why: reason });
         }
         // At the gateway of Interactive Brokers, a person has logged in.
-        let needs_key = self.broker != Name::Ibkr && !is_disconnected;
-        let secret = |name, text, path| match perhaps(&field(name), text, path)? {
+        let needs_key = self.broker != BrokerName::Ibkr && !is_disconnected;
+        let secret = |name, text, path| match optional_secret(&field(name), text, path)? {
             None if needs_key => Err(SettingsError::Missing { name: field(name) }),
             secret => Ok(secret.unwrap_or_default()),
         };
@@ -246,30 +247,44 @@ impl AccountFile {
             user: self.user.unwrap_or_else(|| name.to_owned()),
             broker: self.broker,
             environment: self.environment,
-            url: (self.url.map(|url| address(&url, self.broker, name))).transpose()?,
+            url: (self
+                .url
+                .map(|url| normalize_api_url(&url, self.broker, name)))
+            .transpose()?,
             key: secret("key", self.key, self.key_file)?,
             secret: secret("secret", self.secret, self.secret_file)?,
             oauth: self.oauth,
             is_disconnected,
-            proof: (
+            ibkr_identity: (
                 self.key_id.unwrap_or_default(),
                 self.login.unwrap_or_default(),
                 self.ip.unwrap_or_default(),
             ),
-            redirect: self.redirect.unwrap_or_else(|| REDIRECT.to_owned()),
-            number: self.number.map(Number::text),
-            rate: (self.requests_per_minute).unwrap_or_else(|| self.broker.rate()),
-            shown_every: Duration::from_secs(portfolio_seconds.into()),
+            redirect: self
+                .redirect
+                .unwrap_or_else(|| DEFAULT_REDIRECT_URL.to_owned()),
+            number: self.number.map(AccountNumber::into_string),
+            requests_per_minute: (self.requests_per_minute)
+                .unwrap_or_else(|| self.broker.default_requests_per_minute()),
+            portfolio_interval: Duration::from_secs(portfolio_seconds.into()),
             limits: self.limits,
         })
     }
 }
 
 /// Where the API of a broker begins.
-fn address(url: &str, broker: Name, account: &str) -> Result<String, SettingsError> {
-    has_scheme(url, || format!("accounts.{account}"))?;
+fn normalize_api_url(
+    url: &str,
+    broker: BrokerName,
+    account: &str,
+) -> Result<String, SettingsError> {
+    validate_url(url, || format!("accounts.{account}"))?;
     let url = url.trim_end_matches('/');
     // Its own documentation has the version in it.
-    let version = if broker == Name::Alpaca { "/v2" } else { "" };
+    let version = if broker == BrokerName::Alpaca {
+        "/v2"
+    } else {
+        ""
+    };
     Ok(url.strip_suffix(version).unwrap_or(url).to_owned())
 }

@@ -8,11 +8,11 @@ use subtle::ConstantTimeEq;
 
 use super::{
     SettingsError,
-    secret::{Secret, SecretSource, one},
+    secret::{Secret, SecretSource, required_secret},
 };
 
 /// Fewer characters could be guessed.
-pub(super) const SHORTEST: usize = 32;
+pub(super) const MIN_KEY_LEN: usize = 32;
 
 /// Something that a key may allow.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub(crate) enum Scope {
 
 impl Scope {
     /// What a request needs below `/api/v1`; none, if it is for the `api_key` alone.
-    pub(crate) fn needed(method: &Method, path: &[&str]) -> Option<Self> {
+    pub(crate) fn required_for(method: &Method, path: &[&str]) -> Option<Self> {
         match path {
             _ if *method == Method::GET => Some(Self::Read),
             ["halt" | "resume"] => Some(Self::Halt),
@@ -65,52 +65,52 @@ pub(super) struct KeyFile {
 
 /// Who may ask.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Keys {
+pub(crate) struct ApiKeys {
     /// It opens everything.
     main: Secret,
-    more: Vec<(Secret, Vec<Scope>)>,
+    scoped: Vec<(Secret, Vec<Scope>)>,
 }
 
 /// Whether a request is let in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Admission {
+pub(crate) enum Authorization {
     Granted,
     /// The key is another one's, or none.
-    Unknown,
+    UnknownKey,
     /// The key is known, and not for this.
-    Lacking,
+    MissingScope,
 }
 
-impl Keys {
+impl ApiKeys {
     pub(super) fn new(
         main: Secret,
-        more: BTreeMap<String, KeyFile>,
+        scoped: BTreeMap<String, KeyFile>,
     ) -> Result<Self, SettingsError> {
-        let more = more.into_iter().map(|(name, file)| {
+        let scoped = scoped.into_iter().map(|(name, file)| {
             let name = format!("api_keys.{name}.key");
-            let key = one(&name, file.key, file.key_file)?;
-            match key.expose().len() < SHORTEST {
-                true => Err(SettingsError::Short(name)),
+            let key = required_secret(&name, file.key, file.key_file)?;
+            match key.expose().len() < MIN_KEY_LEN {
+                true => Err(SettingsError::KeyTooShort(name)),
                 false => Ok((key, file.scopes)),
             }
         });
-        let more = more.collect::<Result<_, _>>()?;
-        Ok(Self { main, more })
+        let scoped = scoped.collect::<Result<_, _>>()?;
+        Ok(Self { main, scoped })
     }
 
     /// Whether a key opens what needs this scope, or else the `api_key`.
-    pub(crate) fn admit(&self, key: &str, needed: Option<Scope>) -> Admission {
+    pub(crate) fn authorize(&self, key: &str, required: Option<Scope>) -> Authorization {
         // Each is compared to its end, so that the time tells nothing.
-        let is_it = |known: &Secret| bool::from(known.expose().as_bytes().ct_eq(key.as_bytes()));
-        let mut found = match is_it(&self.main) {
-            true => Admission::Granted,
-            false => Admission::Unknown,
+        let is_match = |known: &Secret| bool::from(known.expose().as_bytes().ct_eq(key.as_bytes()));
+        let mut found = match is_match(&self.main) {
+            true => Authorization::Granted,
+            false => Authorization::UnknownKey,
         };
-        for (known, scopes) in &self.more {
-            let is_enough = needed.is_some_and(|needed| scopes.contains(&needed));
-            found = match (is_it(known), found) {
-                (true, _) if is_enough => Admission::Granted,
-                (true, Admission::Unknown) => Admission::Lacking,
+        for (known, scopes) in &self.scoped {
+            let is_enough = required.is_some_and(|required| scopes.contains(&required));
+            found = match (is_match(known), found) {
+                (true, _) if is_enough => Authorization::Granted,
+                (true, Authorization::UnknownKey) => Authorization::MissingScope,
                 _ => found,
             };
         }
@@ -123,30 +123,54 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_opens_what_its_scopes_say_and_the_first_one_everything() {
-        let keys = Keys {
+    fn scoped_keys_are_restricted_and_main_key_is_not() {
+        let keys = ApiKeys {
             main: Secret::new("main"),
-            more: vec![
+            scoped: vec![
                 (Secret::new("screen"), vec![Scope::Read]),
                 (Secret::new("button"), vec![Scope::Halt]),
             ],
         };
-        let asks = |key: &str, method: Method, path: &[&str]| {
-            keys.admit(key, Scope::needed(&method, path))
+        let authorize = |key: &str, method: Method, path: &[&str]| {
+            keys.authorize(key, Scope::required_for(&method, path))
         };
         let (orders, cancel) = (["accounts", "ann", "orders"], ["orders", "1"]);
-        assert_eq!(asks("screen", Method::GET, &orders), Admission::Granted);
-        assert_eq!(asks("screen", Method::POST, &orders), Admission::Lacking);
-        assert_eq!(asks("screen", Method::DELETE, &cancel), Admission::Lacking);
-        assert_eq!(asks("button", Method::POST, &["halt"]), Admission::Granted);
-        assert_eq!(asks("button", Method::GET, &orders), Admission::Lacking);
+        assert_eq!(
+            authorize("screen", Method::GET, &orders),
+            Authorization::Granted
+        );
+        assert_eq!(
+            authorize("screen", Method::POST, &orders),
+            Authorization::MissingScope
+        );
+        assert_eq!(
+            authorize("screen", Method::DELETE, &cancel),
+            Authorization::MissingScope
+        );
+        assert_eq!(
+            authorize("button", Method::POST, &["halt"]),
+            Authorization::Granted
+        );
+        assert_eq!(
+            authorize("button", Method::GET, &orders),
+            Authorization::MissingScope
+        );
         // What nobody has thought of is for the first key alone.
         for key in ["screen", "button"] {
-            assert_eq!(asks(key, Method::POST, &["reload"]), Admission::Lacking);
+            assert_eq!(
+                authorize(key, Method::POST, &["reload"]),
+                Authorization::MissingScope
+            );
         }
-        assert_eq!(asks("main", Method::POST, &["reload"]), Admission::Granted);
+        assert_eq!(
+            authorize("main", Method::POST, &["reload"]),
+            Authorization::Granted
+        );
         for other in ["", "mai", "main2"] {
-            assert_eq!(asks(other, Method::GET, &orders), Admission::Unknown);
+            assert_eq!(
+                authorize(other, Method::GET, &orders),
+                Authorization::UnknownKey
+            );
         }
     }
 }

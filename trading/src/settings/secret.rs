@@ -51,19 +51,19 @@ impl fmt::Debug for SecretSource {
 }
 
 /// The secret that is set, if any is.
-pub(super) fn perhaps(
+pub(super) fn optional_secret(
     name: &str,
     text: Option<SecretSource>,
     file: Option<PathBuf>,
 ) -> Result<Option<Secret>, SettingsError> {
     match (&text, &file) {
         (None, None) => Ok(None),
-        _ => one(name, text, file).map(Some),
+        _ => required_secret(name, text, file).map(Some),
     }
 }
 
 /// The secret that is set, in the one way or the other.
-pub(super) fn one(
+pub(super) fn required_secret(
     name: &str,
     text: Option<SecretSource>,
     file: Option<PathBuf>,
@@ -81,33 +81,33 @@ fn read(
     file: Option<PathBuf>,
 ) -> Result<Secret, SettingsError> {
     let secret = match (text, file) {
-        (Some(_), Some(_)) => return Err(SettingsError::Both { name }),
+        (Some(_), Some(_)) => return Err(SettingsError::ConflictingSources { name }),
         (None, None) => return Err(SettingsError::Missing { name }),
         (Some(SecretSource::Text(text)), None) => text,
         (Some(SecretSource::Variable { env: variable }), None) => match env::var(&variable) {
             Ok(text) if !text.is_empty() => text,
             _ => {
                 let variable = redact_variable(variable);
-                return Err(SettingsError::Variable { name, variable });
+                return Err(SettingsError::UnsetVariable { name, variable });
             }
         },
         (None, Some(path)) => {
             let key = format!("{name}_file");
-            check_shell_syntax(&key, shell_syntax::in_path(&path.to_string_lossy()))?;
-            let file = SecretFile::read(&credential(&path)).map_err(|error| {
+            check_shell_syntax(&key, shell_syntax::check_path(&path.to_string_lossy()))?;
+            let file = SecretFile::read(&credential_path(&path)).map_err(|error| {
                 let path = redact_path(&path);
                 SettingsError::Invalid {
                     name: key,
                     why: format!("{path} cannot be read: {error}"),
                 }
             })?;
-            file.bom_warning().inspect(|what| warn(&name, what));
+            file.bom_warning().inspect(|message| warn(&name, message));
             file.text
         }
     };
     let advice = format!("write the value itself, {{ env = \"VARIABLE\" }}, or set {name}_file");
-    check_shell_syntax(&name, shell_syntax::in_secret(&secret, &advice))?;
-    secret::warning(&secret).inspect(|what| warn(&name, what));
+    check_shell_syntax(&name, shell_syntax::check_secret(&secret, &advice))?;
+    secret::warning(&secret).inspect(|message| warn(&name, message));
     Ok(Secret(secret))
 }
 
@@ -117,20 +117,20 @@ pub(super) fn check_shell_syntax(
     finding: Option<Finding>,
 ) -> Result<(), SettingsError> {
     match finding {
-        Some(Finding::Refuse(why)) => {
+        Some(Finding::Reject(reason)) => {
             return Err(SettingsError::Invalid {
                 name: name.to_owned(),
-                why,
+                why: reason,
             });
         }
-        Some(Finding::Warn(what)) => warn(name, &what),
+        Some(Finding::Warn(message)) => warn(name, &message),
         None => {}
     }
     Ok(())
 }
 
-fn warn(name: &str, what: &str) {
-    log::say(format_args!("warning: {name}: {what}"));
+fn warn(name: &str, message: &str) {
+    log::write(format_args!("warning: {name}: {message}"));
 }
 
 /// The name of a variable, unless it may be the secret itself.
@@ -142,11 +142,11 @@ fn redact_variable(variable: String) -> String {
 
 /// The file of a secret: systemd puts what LoadCredential= names into a folder of its own. For commands that
 /// somebody types there is none, so they take it from where systemd has it.
-fn credential(path: &Path) -> PathBuf {
-    if let Some(folder) = env::var_os("CREDENTIALS_DIRECTORY") {
-        return Path::new(&folder).join(path);
+fn credential_path(path: &Path) -> PathBuf {
+    if let Some(dir) = env::var_os("CREDENTIALS_DIRECTORY") {
+        return Path::new(&dir).join(path);
     }
-    let kept = format!("/etc/credstore/tidings-trader.{}", path.display());
-    let kept = Some(PathBuf::from(kept)).filter(|kept| !path.exists() && kept.exists());
-    kept.unwrap_or_else(|| path.to_owned())
+    let stored = format!("/etc/credstore/tidings-trader.{}", path.display());
+    let stored = Some(PathBuf::from(stored)).filter(|stored| !path.exists() && stored.exists());
+    stored.unwrap_or_else(|| path.to_owned())
 }

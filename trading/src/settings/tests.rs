@@ -4,7 +4,7 @@ use std::fs;
 
 use super::*;
 
-const WHOLE: &str = "
+const VALID_SETTINGS: &str = "
     api_key = '0123456789abcdef0123456789abcdef'
     gateway.api_key = 'of the gateway'
     [accounts.ann]
@@ -18,44 +18,47 @@ fn parse(text: &str) -> Result<Settings, SettingsError> {
 }
 
 #[test]
-fn live_needs_a_word_and_secrets_are_shown_nowhere() {
-    let settings = parse(WHOLE).unwrap();
+fn defaults_to_paper_and_redacts_secrets() {
+    let settings = parse(VALID_SETTINGS).unwrap();
     let ann = &settings.accounts["ann"];
     assert_eq!(ann.environment, Environment::Paper);
     assert_eq!(ann.user.as_str(), "ann");
     assert!(!format!("{settings:?}").contains("nowhere"));
-    let wrong = parse(&WHOLE.replace("secret =", "secrte ="))
+    let error = parse(&VALID_SETTINGS.replace("secret =", "secrte ="))
         .unwrap_err()
         .to_string();
     assert!(
-        wrong.starts_with("trader.toml, line 7: unknown field `secrte`"),
-        "{wrong}"
+        error.starts_with("trader.toml, line 7: unknown field `secrte`"),
+        "{error}"
     );
-    assert!(!wrong.contains("nowhere"));
+    assert!(!error.contains("nowhere"));
 }
 
 #[test]
-fn a_secret_may_be_a_variable_of_the_environment() {
+fn secret_can_come_from_environment() {
     // Cargo sets it for tests.
-    let settings = parse(&WHOLE.replace("'key'", "{ env = 'CARGO_PKG_NAME' }")).unwrap();
+    let settings = parse(&VALID_SETTINGS.replace("'key'", "{ env = 'CARGO_PKG_NAME' }")).unwrap();
     assert_eq!(settings.accounts["ann"].key.expose(), "tidings-trader");
-    let missing = parse(&WHOLE.replace("'key'", "{ env = 'NOBODY_HAS_SET_IT' }")).unwrap_err();
-    let said = "accounts.ann.key: the environment has no NOBODY_HAS_SET_IT";
-    assert_eq!(missing.to_string(), said);
-    let wrong = parse(&WHOLE.replace("'key'", "5")).unwrap_err().to_string();
-    assert!(wrong.contains("a secret is a text, or"), "{wrong}");
+    let missing =
+        parse(&VALID_SETTINGS.replace("'key'", "{ env = 'NOBODY_HAS_SET_IT' }")).unwrap_err();
+    let expected = "accounts.ann.key: the environment has no NOBODY_HAS_SET_IT";
+    assert_eq!(missing.to_string(), expected);
+    let error = parse(&VALID_SETTINGS.replace("'key'", "5"))
+        .unwrap_err()
+        .to_string();
+    assert!(error.contains("a secret is a text, or"), "{error}");
 }
 
 #[test]
-fn an_address_may_have_the_version_in_it() {
+fn api_version_is_stripped_from_url() {
     let with = "key = 'key'\nurl = 'http://localhost/v2/'";
-    let settings = parse(&WHOLE.replace("key = 'key'", with)).unwrap();
+    let settings = parse(&VALID_SETTINGS.replace("key = 'key'", with)).unwrap();
     let url = settings.accounts["ann"].url.as_deref();
     assert_eq!(url, Some("http://localhost"));
 }
 
 #[test]
-fn the_manuals_example_can_be_used() {
+fn manual_example_parses() {
     let page = include_str!("../../../docs/trading.md");
     let (_, example) = page.split_once("```toml run=settings\n").unwrap();
     let (example, _) = example.split_once("```").unwrap();
@@ -63,7 +66,7 @@ fn the_manuals_example_can_be_used() {
 }
 
 #[test]
-fn the_packages_example_can_be_used() {
+fn packaged_example_parses() {
     let text = include_str!("../../../packaging/tidings-trader.toml");
     let is_example = |line: &&str| !line.starts_with("# ");
     let lines = text.lines().filter(is_example);
@@ -73,20 +76,20 @@ fn the_packages_example_can_be_used() {
 }
 
 #[test]
-fn what_is_wrong_is_named() {
-    let is_refused = |text: &str, said: &str| {
-        let wrong = parse(text).unwrap_err().to_string();
-        assert!(wrong.contains(said), "{wrong}");
+fn errors_name_the_invalid_setting() {
+    let assert_rejected = |text: &str, expected: &str| {
+        let error = parse(text).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
     };
-    for (from, to, said) in [
+    for (from, to, expected) in [
         ("0123456789abcdef0123456789abcdef", "short", "fewer than 32"),
         ("'alpaca'", "'other'", "unknown variant"),
         ("'alpaca'", "'schwab'", "token_key is missing"),
         ("accounts.ann", "accounts.'../ann'", "letters, digits"),
     ] {
-        is_refused(&WHOLE.replacen(from, to, 1), said);
+        assert_rejected(&VALID_SETTINGS.replacen(from, to, 1), expected);
     }
-    for (before, more, said) in [
+    for (before, more, expected) in [
         ("secret =", "# ", "accounts.ann.secret is missing"),
         ("secret =", "secret_file = ''\n", "both accounts.ann.secret"),
         ("secret =", "limits.day_loss = -5\n", "limits.day_loss must"),
@@ -103,49 +106,49 @@ fn what_is_wrong_is_named() {
             "api_keys.a.key has fewer than 32",
         ),
     ] {
-        is_refused(
-            &WHOLE.replacen(before, &(more.to_owned() + before), 1),
-            said,
+        assert_rejected(
+            &VALID_SETTINGS.replacen(before, &(more.to_owned() + before), 1),
+            expected,
         );
     }
 }
 
 #[test]
 fn no_secret_may_be_empty() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("secret");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("secret");
     fs::write(&file, "\n").unwrap();
     for (text, error) in [
         (
-            format!("hook_secret_file = {file:?}\n{WHOLE}"),
+            format!("hook_secret_file = {file:?}\n{VALID_SETTINGS}"),
             "hook_secret is empty",
         ),
         (
-            format!("hook_secret = 'short'\n{WHOLE}"),
+            format!("hook_secret = 'short'\n{VALID_SETTINGS}"),
             "hook_secret has fewer than 16",
         ),
         (
-            WHOLE.replace("'of the gateway'", "' '"),
+            VALID_SETTINGS.replace("'of the gateway'", "' '"),
             "gateway.api_key is empty",
         ),
         (
-            WHOLE.replace("'shown nowhere'", "''"),
+            VALID_SETTINGS.replace("'shown nowhere'", "''"),
             "accounts.ann.secret is empty",
         ),
     ] {
-        let refusal = parse(&text).unwrap_err().to_string();
-        assert!(refusal.starts_with(error), "{refusal}");
+        let message = parse(&text).unwrap_err().to_string();
+        assert!(message.starts_with(error), "{message}");
     }
 }
 
 #[test]
-fn secrets_are_read_as_the_node_reads_them() {
+fn secret_files_follow_the_gateway_rules() {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), "\u{feff}from a file\r\n").unwrap();
-    let with = |line: &str| parse(&WHOLE.replace("secret = 'shown nowhere'", line));
+    let with = |line: &str| parse(&VALID_SETTINGS.replace("secret = 'shown nowhere'", line));
     let settings = with(&format!("secret_file = {:?}", file.path())).unwrap();
     assert_eq!(settings.accounts["ann"].secret.expose(), "from a file");
-    for (line, said) in [
+    for (line, expected) in [
         ("secret = '${ALPACA_SECRET}'", "{ env = "),
         ("secret_file = '~/secret'", "absolute path"),
         (
@@ -158,14 +161,16 @@ fn secrets_are_read_as_the_node_reads_them() {
         ),
     ] {
         let error = with(line).unwrap_err().to_string();
-        assert!(error.contains(said), "{error}");
+        assert!(error.contains(expected), "{error}");
     }
     for line in [
         "data_dir = '~/Zq7Zq7'",
         "api_keys.short = 'Zq7Zq7Zq7Zq7Zq7'",
         "discord_url = 'htp://d/Zq7Zq7'",
     ] {
-        let error = parse(&format!("{line}\n{WHOLE}")).unwrap_err().to_string();
+        let error = parse(&format!("{line}\n{VALID_SETTINGS}"))
+            .unwrap_err()
+            .to_string();
         assert!(!error.contains("Zq7"), "{error}");
     }
 }

@@ -60,8 +60,8 @@ async fn on_connect(socket: SocketRef) -> Result<(), Infallible> {
         "subscribe:bench",
         async |socket: SocketRef, ack: AckSender| {
             socket.join(ROOM);
-            let answer = json!({ "ok": true, "joined": [ROOM], "rejected": [] });
-            ack.send(&answer).ok();
+            let reply = json!({ "ok": true, "joined": [ROOM], "rejected": [] });
+            ack.send(&reply).ok();
         },
     );
     Ok(())

@@ -1,124 +1,124 @@
 //! A simulated disk: a process or a machine that dies can lose the newest part of it.
 
-use crate::slots::rows::{Changes, Damaged, Table, memory::Rows};
-use crate::slots::{Eid, Membership, Reign, SlotNo, StoredSlot, Write};
-use tidings_bounds::sim::Random;
+use crate::slots::rows::{CorruptRowError, PromiseTable, RowChanges, memory::MemoryRows};
+use crate::slots::{EpochAssignment, EpochId, LogWrite, Membership, SlotNo, StoredSlot};
+use tidings_bounds::sim::SimRng;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Disk {
+pub(super) struct SimDisk {
     /// What a power cut leaves of the logs.
-    rows: Rows,
+    durable_rows: MemoryRows,
     /// Writes since, in order.
-    batches: Vec<(SlotNo, Vec<Write>)>,
+    batches: Vec<(SlotNo, Vec<LogWrite>)>,
     /// The number of the first of those.
-    first: u64,
+    first_batch_no: u64,
     /// Up to which number they were flushed: a killed process cannot lose them.
-    flushed: u64,
+    flushed_up_to: u64,
     /// Written through.
-    pub(super) promises: Vec<(Eid, Option<Reign>)>,
+    pub(super) promises: Vec<(EpochId, Option<EpochAssignment>)>,
     /// On their way there, in order.
-    pub(super) syncing: Vec<(u64, SlotNo, Eid, Option<Reign>)>,
+    pub(super) pending_syncs: Vec<(u64, SlotNo, EpochId, Option<EpochAssignment>)>,
     pub(super) membership: Membership,
     /// Memberships on their way, numbered along with `syncing`.
-    pub(super) syncing_memberships: Vec<(u64, Membership)>,
+    pub(super) pending_memberships: Vec<(u64, Membership)>,
 }
 
-impl Disk {
+impl SimDisk {
     pub(super) fn new(slots: u16) -> Self {
         Self {
-            promises: vec![(Eid::default(), None); slots.into()],
+            promises: vec![(EpochId::default(), None); slots.into()],
             ..Self::default()
         }
     }
 
     /// Takes writes; returns up to which number a flush must reach to include them.
-    pub(super) fn write(&mut self, slot: SlotNo, writes: Vec<Write>) -> u64 {
+    pub(super) fn write(&mut self, slot: SlotNo, writes: Vec<LogWrite>) -> u64 {
         self.batches.push((slot, writes));
-        self.first + self.batches.len() as u64
+        self.first_batch_no + self.batches.len() as u64
     }
 
-    pub(super) fn flush(&mut self, upto: u64) {
-        self.flushed = self.flushed.max(upto);
+    pub(super) fn flush(&mut self, up_to: u64) {
+        self.flushed_up_to = self.flushed_up_to.max(up_to);
     }
 
     pub(super) fn flush_all(&mut self) {
-        self.flushed = self.first + self.batches.len() as u64;
+        self.flushed_up_to = self.first_batch_no + self.batches.len() as u64;
     }
 
     /// What was on its way up to a number is written through.
-    pub(super) fn sync(&mut self, upto: u64) {
-        let synced = self.syncing_memberships.extract_if(.., |it| it.0 <= upto);
+    pub(super) fn sync(&mut self, up_to: u64) {
+        let synced = self.pending_memberships.extract_if(.., |it| it.0 <= up_to);
         if let Some((_, membership)) = synced.last() {
             self.membership = membership;
         }
-        for (number, slot, promise, record) in std::mem::take(&mut self.syncing) {
-            if number <= upto {
-                self.promises[usize::from(slot)] = (promise, record);
+        for (number, slot, promise, assignment) in std::mem::take(&mut self.pending_syncs) {
+            if number <= up_to {
+                self.promises[usize::from(slot)] = (promise, assignment);
             } else {
-                self.syncing.push((number, slot, promise, record));
+                self.pending_syncs.push((number, slot, promise, assignment));
             }
         }
     }
 
     /// The operating system wrote out what was flushed.
-    pub(super) fn settle(&mut self) {
-        let flushed = (self.flushed - self.first) as usize;
-        let mut changes = Changes::default();
+    pub(super) fn write_back(&mut self) {
+        let flushed = (self.flushed_up_to - self.first_batch_no) as usize;
+        let mut changes = RowChanges::default();
         for (slot, writes) in self.batches.drain(..flushed) {
             changes.add(slot, &writes);
         }
-        self.rows.store(&changes);
-        self.first = self.flushed;
+        self.durable_rows.store(&changes);
+        self.first_batch_no = self.flushed_up_to;
     }
 
-    pub(super) fn stop(&mut self) {
+    pub(super) fn shut_down_cleanly(&mut self) {
         self.flush_all();
-        self.settle();
+        self.write_back();
         self.sync(u64::MAX);
     }
 
-    fn lose(&mut self, keep: u64, random: &mut Random) {
+    fn crash_keeping(&mut self, keep: u64, rng: &mut SimRng) {
         self.batches.truncate(keep as usize);
-        self.flushed = self.first + keep;
-        self.settle();
+        self.flushed_up_to = self.first_batch_no + keep;
+        self.write_back();
         // Writes through that were under way may have come to pass.
-        let keep = random.below(self.syncing.len() as u64 + 1) as usize;
-        if let Some((first_lost, ..)) = self.syncing.get(keep) {
-            self.syncing_memberships.retain(|it| it.0 < *first_lost);
-        } else if !self.syncing_memberships.is_empty() && random.percent(50) {
-            let last_kept = self.syncing.last().map_or(0, |it| it.0);
-            self.syncing_memberships.retain(|it| it.0 < last_kept);
+        let keep = rng.below(self.pending_syncs.len() as u64 + 1) as usize;
+        if let Some((first_lost, ..)) = self.pending_syncs.get(keep) {
+            self.pending_memberships.retain(|it| it.0 < *first_lost);
+        } else if !self.pending_memberships.is_empty() && rng.percent(50) {
+            let last_surviving = self.pending_syncs.last().map_or(0, |it| it.0);
+            self.pending_memberships.retain(|it| it.0 < last_surviving);
         }
-        self.syncing.truncate(keep);
+        self.pending_syncs.truncate(keep);
         self.sync(u64::MAX);
     }
 
-    pub(super) fn kill(&mut self, random: &mut Random) {
-        let flushed = self.flushed - self.first;
-        let keep = flushed + random.below(self.batches.len() as u64 - flushed + 1);
-        self.lose(keep, random);
+    pub(super) fn kill(&mut self, rng: &mut SimRng) {
+        let flushed = self.flushed_up_to - self.first_batch_no;
+        let keep = flushed + rng.below(self.batches.len() as u64 - flushed + 1);
+        self.crash_keeping(keep, rng);
     }
 
-    pub(super) fn cut_power(&mut self, random: &mut Random) {
-        let keep = random.below(self.batches.len() as u64 + 1);
-        self.lose(keep, random);
+    pub(super) fn cut_power(&mut self, rng: &mut SimRng) {
+        let keep = rng.below(self.batches.len() as u64 + 1);
+        self.crash_keeping(keep, rng);
     }
 
     /// Power is cut, and all is lost that can be.
-    pub(super) fn lose_all(&mut self) {
+    pub(super) fn lose_unsynced(&mut self) {
         self.batches.clear();
-        self.flushed = self.first;
-        self.syncing.clear();
-        self.syncing_memberships.clear();
+        self.flushed_up_to = self.first_batch_no;
+        self.pending_syncs.clear();
+        self.pending_memberships.clear();
     }
 
     /// What a start finds.
-    pub(super) fn stored(&self) -> Result<Vec<StoredSlot>, Damaged> {
+    pub(super) fn load(&self) -> Result<Vec<StoredSlot>, CorruptRowError> {
         assert!(self.batches.is_empty(), "a start finds a machine at rest");
-        let mut table = Table::default();
-        for (slot, (promise, record)) in (0..).zip(&self.promises) {
-            table.set(slot, *promise, record.clone());
+        let mut table = PromiseTable::default();
+        for (slot, (promise, assignment)) in (0..).zip(&self.promises) {
+            table.set(slot, *promise, assignment.clone());
         }
-        self.rows.load(Some(&table.encode()))
+        self.durable_rows.load(Some(&table.encode()))
     }
 }

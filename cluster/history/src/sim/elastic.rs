@@ -3,398 +3,403 @@
 //! Besides all other failures, nodes join with empty disks, drain, are destroyed and replaced,
 //! return after their removal, are cloned, and are forgotten. Links also fail in one direction.
 
-use super::scenarios::takes;
-use super::world::{Kind, Odds, SeenElastic, World};
-use crate::slots::{Message, Rule, Rules};
-use tidings_bounds::sim::{Random, run_all, seeds};
+use super::scenarios::assert_rule_required;
+use super::world::{FaultProfile, FaultRates, SeenElastic, World};
+use crate::slots::{Rule, Rules, SlotMessage};
+use tidings_bounds::sim::{SimRng, run_seeds, seeds};
 
 fn run(seed: u64) -> Result<SeenElastic, String> {
-    let mut random = Random::new(seed);
-    let kind = Kind::ALL[(seed % Kind::ALL.len() as u64) as usize];
-    let odds = Odds::draw_elastic(&mut random, kind);
-    let text = format!("{kind:?}, {odds:?}");
-    let mut world = World::new(random, kind, odds, Rules::default());
-    world.run().map_err(|why| format!("{text}: {why}"))?;
-    Ok(world.seen_elastic)
+    let mut rng = SimRng::new(seed);
+    let kind = FaultProfile::ALL[(seed % FaultProfile::ALL.len() as u64) as usize];
+    let rates = FaultRates::random_elastic(&mut rng, kind);
+    let label = format!("{kind:?}, {rates:?}");
+    let mut world = World::new(rng, kind, rates, Rules::default());
+    world.run().map_err(|error| format!("{label}: {error}"))?;
+    Ok(world.elastic_stats)
 }
 
 #[test]
-fn no_client_is_misled_while_nodes_come_and_go() {
+fn invariants_hold_under_membership_changes() {
     let seeds = seeds(200);
-    let is_many = seeds.clone().count() >= 200;
-    let seen = run_all(seeds, run, SeenElastic::add);
-    println!("{seen:?}");
-    if is_many {
-        seen.assert_all_happened();
+    let is_full_run = seeds.clone().count() >= 200;
+    let stats = run_seeds(seeds, run, SeenElastic::add);
+    println!("{stats:?}");
+    if is_full_run {
+        stats.assert_all_happened();
     }
 }
 
 /// A backend emits at a node that is cut off, while the room's only client is on the other side.
-fn loss_in_a_partition(seed: u64, rules: Rules) -> Result<(), String> {
-    let mut world = World::elastic_course(seed, 3, 3, rules)?;
-    world.client_at(1)?;
-    world.part(&[2]);
-    world.go_on(4000)?;
-    world.say(2, "answered, and lost")?;
-    world.go_on(500)?;
+fn emit_in_minority_partition(seed: u64, rules: Rules) -> Result<(), String> {
+    let mut world = World::elastic_scenario(seed, 3, 3, rules)?;
+    world.connect_and_join(1)?;
+    world.partition(&[2]);
+    world.run_for(4000)?;
+    world.emit_named(2, "answered, and lost")?;
+    world.run_for(500)?;
     if seed.is_multiple_of(2) {
         // The duty to report it survives a restart.
-        world.kill_one(2);
-        world.start_one(2)?;
+        world.kill_node(2);
+        world.start_node(2)?;
     } else {
-        world.breaks(0)?;
+        world.disconnect_client(0)?;
     }
     world.heal();
-    world.go_on(3000)?;
-    world.ends_with(&[])
+    world.run_for(3000)?;
+    world.converge_and_expect(&[])
 }
 
 #[test]
-fn a_loss_in_a_partition_is_reported() {
+fn loss_in_partition_is_reported() {
     for rule in [
         Rule::TrackUnconfirmed,
-        Rule::GapCutsRoom,
+        Rule::GapInterruptsFeed,
         Rule::GapFailsRecovery,
     ] {
-        takes(rule, loss_in_a_partition);
+        assert_rule_required(rule, emit_in_minority_partition);
     }
 }
 
 /// The larger side's owner dies as the partition heals, so the node that was cut off sees a quorum
 /// while its own claim is the only one.
 #[test]
-fn an_owner_without_a_kept_epoch_confirms_nothing() {
-    takes(Rule::ConfirmWhenKept, |seed, rules| {
-        let mut world = World::elastic_course(seed, 3, 3, rules)?;
+fn owner_without_quorum_confirms_nothing() {
+    assert_rule_required(Rule::ConfirmOnlyWithQuorum, |seed, rules| {
+        let mut world = World::elastic_scenario(seed, 3, 3, rules)?;
         let (survivor, victim) = if seed.is_multiple_of(2) {
             (1, 3)
         } else {
             (3, 1)
         };
-        world.client_at(survivor)?;
-        world.part(&[2]);
-        world.go_on(4000)?;
-        world.say(2, "answered, and lost")?;
-        world.go_on(500)?;
-        world.kill_one(victim);
+        world.connect_and_join(survivor)?;
+        world.partition(&[2]);
+        world.run_for(4000)?;
+        world.emit_named(2, "answered, and lost")?;
+        world.run_for(500)?;
+        world.kill_node(victim);
         world.heal();
-        world.go_on(3000)?;
-        world.start_one(victim)?;
-        world.ends_with(&[])
+        world.run_for(3000)?;
+        world.start_node(victim)?;
+        world.converge_and_expect(&[])
     });
 }
 
 /// The owner appends an event just after it is cut off, while it still takes its epoch for kept. It
 /// accepts the retry in its next epoch, and the room gets no other event.
 #[test]
-fn a_loss_at_the_start_of_a_partition_is_reported() {
-    takes(Rule::TrackRetried, |seed, rules| {
-        let mut world = World::elastic_course(seed, 3, 3, rules)?;
-        world.client_at(2)?;
-        world.part(&[1]);
+fn loss_at_start_of_partition_is_reported() {
+    assert_rule_required(Rule::TrackRetried, |seed, rules| {
+        let mut world = World::elastic_scenario(seed, 3, 3, rules)?;
+        world.connect_and_join(2)?;
+        world.partition(&[1]);
         for _ in 0..2 {
-            world.say(1, "answered, and lost")?;
-            world.go_on(5000)?;
+            world.emit_named(1, "answered, and lost")?;
+            world.run_for(5000)?;
         }
         world.heal();
-        world.go_on(3000)?;
-        world.ends_with(&[])
+        world.run_for(3000)?;
+        world.converge_and_expect(&[])
     });
 }
 
 #[test]
-fn the_roster_changes_by_one_voter() {
-    takes(Rule::OneChange, |seed, rules| {
-        let mut world = World::elastic_course(seed, 3, 3, rules)?;
-        (0..3).try_for_each(|_| world.join())?;
-        world.ends_with(&[])
+fn roster_changes_by_one_voter_at_a_time() {
+    assert_rule_required(Rule::SingleVoterChange, |seed, rules| {
+        let mut world = World::elastic_scenario(seed, 3, 3, rules)?;
+        (0..3).try_for_each(|_| world.join_new_host())?;
+        world.converge_and_expect(&[])
     });
 }
 
 /// Two nodes join that are never asked to hold the slot, and the third voter has missed its reign.
 #[test]
-fn reigns_move_with_the_roster() {
-    takes(Rule::TransferReigns, |seed, rules| {
-        let mut world = World::elastic_course(seed, 3, 3, rules)?;
-        world.hold(&[2], |it| matches!(it, Message::Install { .. }));
+fn assignments_are_transferred_on_roster_change() {
+    assert_rule_required(Rule::TransferAssignments, |seed, rules| {
+        let mut world = World::elastic_scenario(seed, 3, 3, rules)?;
+        world.hold_messages(&[2], |it| matches!(it, SlotMessage::Install { .. }));
         world.open_now(1)?;
-        world.go_on(200)?;
-        world.lose_held();
-        (0..2).try_for_each(|_| world.join())?;
-        world.ends_with(&[])
+        world.run_for(200)?;
+        world.drop_held();
+        (0..2).try_for_each(|_| world.join_new_host())?;
+        world.converge_and_expect(&[])
     });
 }
 
 /// Each side of a partition would like to remove the other.
 #[test]
-fn a_majority_agrees_on_the_roster() {
-    takes(Rule::RosterMajority, |seed, rules| {
-        let mut world = World::elastic_course(seed, 5, 2, rules)?;
-        world.remove_after(3000)?;
-        world.part(&[4, 5]);
-        world.go_on(8000)?;
-        world.ends_with(&[])
+fn roster_change_requires_majority() {
+    assert_rule_required(Rule::RosterMajority, |seed, rules| {
+        let mut world = World::elastic_scenario(seed, 5, 2, rules)?;
+        world.set_remove_after(3000)?;
+        world.partition(&[4, 5]);
+        world.run_for(8000)?;
+        world.converge_and_expect(&[])
     });
 }
 
 /// A proposer learns that the next roster is agreed, and dies before anyone else does.
 #[test]
-fn an_accepted_roster_is_proposed_again() {
-    takes(Rule::RosterValue, |seed, rules| {
-        let mut world = World::elastic_course(seed, 5, 3, rules)?;
-        world.hold(&[2, 3, 4, 5], |it| matches!(it, Message::Roster { .. }));
-        world.join()?;
-        world.go_on_until_held_by(1)?;
-        world.kill_one(1);
-        world.kill_one(6);
-        world.lose_held();
-        world.go_on(10_000)?;
-        world.ends_with(&[])
+fn accepted_roster_is_proposed_again() {
+    assert_rule_required(Rule::ReproposeAcceptedRoster, |seed, rules| {
+        let mut world = World::elastic_scenario(seed, 5, 3, rules)?;
+        world.hold_messages(&[2, 3, 4, 5], |it| matches!(it, SlotMessage::Roster { .. }));
+        world.join_new_host()?;
+        world.run_until_held_from(1)?;
+        world.kill_node(1);
+        world.kill_node(6);
+        world.drop_held();
+        world.run_for(10_000)?;
+        world.converge_and_expect(&[])
     });
 }
 
 /// A proposal arrives late, after a second proposer has collected its promises.
 #[test]
-fn a_lower_ballot_is_rejected() {
-    takes(Rule::RosterPromise, |seed, rules| {
-        let mut world = World::elastic_course(seed, 5, 3, rules)?;
-        world.hold(&[2, 3, 4, 5], |it| matches!(it, Message::Accept { .. }));
-        world.join()?;
-        world.go_on_until_held_by(1)?;
-        (2..=6).for_each(|id| world.cut_one_way(1, id));
-        world.kill_one(6);
-        world.go_on_until_held_by(2)?;
+fn lower_ballot_is_rejected() {
+    assert_rule_required(Rule::RejectLowerBallot, |seed, rules| {
+        let mut world = World::elastic_scenario(seed, 5, 3, rules)?;
+        world.hold_messages(&[2, 3, 4, 5], |it| matches!(it, SlotMessage::Accept { .. }));
+        world.join_new_host()?;
+        world.run_until_held_from(1)?;
+        (2..=6).for_each(|id| world.block_link(1, id));
+        world.kill_node(6);
+        world.run_until_held_from(2)?;
         world.heal();
-        world.go_on(600)?;
+        world.run_for(600)?;
         for proposer in [1, 2] {
-            world.let_go(proposer, 3);
-            world.let_go(proposer, 4);
+            world.release_held(proposer, 3);
+            world.release_held(proposer, 4);
         }
-        world.go_on(30)?;
-        world.lose_held();
-        world.ends_with(&[])
+        world.run_for(30)?;
+        world.drop_held();
+        world.converge_and_expect(&[])
     });
 }
 
-fn tells_of_roster(message: &Message) -> bool {
+fn is_roster_message(message: &SlotMessage) -> bool {
     matches!(
         message,
-        Message::Roster { .. } | Message::Prepare { .. } | Message::Accept { .. }
+        SlotMessage::Roster { .. } | SlotMessage::Prepare { .. } | SlotMessage::Accept { .. }
     )
 }
 
 /// A node misses two promotions, and takes itself and one other for a majority.
 #[test]
 fn promises_under_another_roster_do_not_count() {
-    takes(Rule::FenceSeal, |seed, rules| {
-        let mut world = World::elastic_course(seed, 3, 3, rules)?;
-        world.hold(&[3], tells_of_roster);
-        (0..2).try_for_each(|_| world.join())?;
-        world.go_on(4000)?;
-        world.part(&[2, 3]);
-        world.go_on(4000)?;
-        world.lose_held();
-        world.ends_with(&[])
+    assert_rule_required(Rule::FenceSeal, |seed, rules| {
+        let mut world = World::elastic_scenario(seed, 3, 3, rules)?;
+        world.hold_messages(&[3], is_roster_message);
+        (0..2).try_for_each(|_| world.join_new_host())?;
+        world.run_for(4000)?;
+        world.partition(&[2, 3]);
+        world.run_for(4000)?;
+        world.drop_held();
+        world.converge_and_expect(&[])
     });
 }
 
 /// Two promotions happen between an opener's promises and its reign.
 #[test]
-fn no_reign_is_stored_across_a_change() {
-    takes(Rule::FenceInstall, |seed, rules| {
-        let mut world = World::elastic_course(seed, 3, 3, rules)?;
-        world.hold(&[1], |it| matches!(it, Message::Promised { .. }));
-        (0..2).try_for_each(|_| world.join())?;
-        world.go_on(2500)?;
-        world.hold(&[1, 2, 4, 5], |it| {
-            matches!(it, Message::Install { .. } | Message::Promised { .. })
+fn assignment_is_not_stored_across_roster_change() {
+    assert_rule_required(Rule::FenceInstall, |seed, rules| {
+        let mut world = World::elastic_scenario(seed, 3, 3, rules)?;
+        world.hold_messages(&[1], |it| matches!(it, SlotMessage::Promised { .. }));
+        (0..2).try_for_each(|_| world.join_new_host())?;
+        world.run_for(2500)?;
+        world.hold_messages(&[1, 2, 4, 5], |it| {
+            matches!(
+                it,
+                SlotMessage::Install { .. } | SlotMessage::Promised { .. }
+            )
         });
         world.open_now(3)?;
-        world.go_on(80)?;
-        world.hold(&[3], tells_of_roster);
-        world.deafen(2, true);
+        world.run_for(80)?;
+        world.hold_messages(&[3], is_roster_message);
+        world.set_gossip_blocked(2, true);
         for id in [1, 2, 4, 5] {
-            world.cut_one_way(3, id);
+            world.block_link(3, id);
         }
-        world.go_on(700)?;
-        world.let_go(3, 2);
-        world.hold(&[3], tells_of_roster);
-        world.go_on(50)?;
-        world.lose_held();
-        world.ends_with(&[])
+        world.run_for(700)?;
+        world.release_held(3, 2);
+        world.hold_messages(&[3], is_roster_message);
+        world.run_for(50)?;
+        world.drop_held();
+        world.converge_and_expect(&[])
     });
 }
 
 /// Only its opener stores a reign with a high epoch. The one other node that promised that epoch
 /// agrees to two promotions, and is never asked about the slot again.
 #[test]
-fn epochs_start_above_the_floor() {
-    takes(Rule::EpochFloor, |seed, rules| {
-        let mut world = World::elastic_course(seed, 3, 3, rules)?;
-        world.part(&[1]);
-        world.go_on(600)?;
-        world.hold(&[2], |it| matches!(it, Message::Install { .. }));
+fn epochs_start_above_roster_epoch_floor() {
+    assert_rule_required(Rule::EpochFloor, |seed, rules| {
+        let mut world = World::elastic_scenario(seed, 3, 3, rules)?;
+        world.partition(&[1]);
+        world.run_for(600)?;
+        world.hold_messages(&[2], |it| matches!(it, SlotMessage::Install { .. }));
         (0..30).try_for_each(|_| world.open_now(3))?;
-        world.go_on(200)?;
+        world.run_for(200)?;
         world.heal();
-        world.part(&[3]);
+        world.partition(&[3]);
         for id in [4, 5] {
-            world.cut_one_way(3, id);
-            world.cut_one_way(id, 3);
+            world.block_link(3, id);
+            world.block_link(id, 3);
         }
-        world.hold(&[2], |it| matches!(it, Message::Seal { .. }));
-        (0..2).try_for_each(|_| world.join())?;
-        world.go_on(5000)?;
-        world.part(&[2, 3]);
-        world.go_on(10_000)?;
-        world.say(1, "known")?;
-        world.go_on(500)?;
-        world.lose_held();
-        world.ends_with(&["known"])
+        world.hold_messages(&[2], |it| matches!(it, SlotMessage::Seal { .. }));
+        (0..2).try_for_each(|_| world.join_new_host())?;
+        world.run_for(5000)?;
+        world.partition(&[2, 3]);
+        world.run_for(10_000)?;
+        world.emit_named(1, "known")?;
+        world.run_for(500)?;
+        world.drop_held();
+        world.converge_and_expect(&["known"])
     });
 }
 
 /// The two nodes that are first for the slot return after their removal, and restart before they
 /// are promoted.
 #[test]
-fn only_voters_hold_kept_epochs() {
-    takes(Rule::VotersHold, |seed, rules| {
-        let mut world = World::elastic_course(seed, 5, 3, rules)?;
+fn only_voters_hold_quorum_committed_epochs() {
+    assert_rule_required(Rule::OnlyVotersHoldSlots, |seed, rules| {
+        let mut world = World::elastic_scenario(seed, 5, 3, rules)?;
         for id in [1, 3] {
-            world.kill_one(id);
-            world.go_on(6000)?;
+            world.kill_node(id);
+            world.run_for(6000)?;
         }
-        world.hold(&[2], |it| matches!(it, Message::Promised { .. }));
-        [1, 3].into_iter().try_for_each(|id| world.start_one(id))?;
-        world.go_on(4000)?;
-        world.say(2, "known")?;
-        world.go_on(200)?;
-        world.kill_one(1);
-        world.kill_one(3);
-        world.go_on(5000)?;
-        world.lose_held();
-        world.ends_with(&["known"])
+        world.hold_messages(&[2], |it| matches!(it, SlotMessage::Promised { .. }));
+        [1, 3].into_iter().try_for_each(|id| world.start_node(id))?;
+        world.run_for(4000)?;
+        world.emit_named(2, "known")?;
+        world.run_for(200)?;
+        world.kill_node(1);
+        world.kill_node(3);
+        world.run_for(5000)?;
+        world.drop_held();
+        world.converge_and_expect(&["known"])
     });
 }
 
 /// Both copies of the slot are cut off for so long that the majority removes them.
 #[test]
-fn an_owner_without_a_quorum_keeps_nothing() {
-    takes(Rule::Demote, |seed, rules| {
-        let mut world = World::elastic_course(seed, 5, 3, rules)?;
-        world.remove_after(6000)?;
-        world.part(&[1, 3]);
-        world.go_on(12_000)?;
-        world.client_at(2)?;
-        world.say(1, "answered, and lost")?;
-        world.go_on(500)?;
+fn owner_is_demoted_when_quorum_is_lost() {
+    assert_rule_required(Rule::DemoteWithoutQuorum, |seed, rules| {
+        let mut world = World::elastic_scenario(seed, 5, 3, rules)?;
+        world.set_remove_after(6000)?;
+        world.partition(&[1, 3]);
+        world.run_for(12_000)?;
+        world.connect_and_join(2)?;
+        world.emit_named(1, "answered, and lost")?;
+        world.run_for(500)?;
         world.heal();
-        world.ends_with(&[])
+        world.converge_and_expect(&[])
     });
 }
 
 /// Both copies of the slot restart slowly, while the cluster has its size without them.
 #[test]
-fn the_last_copy_is_awaited() {
-    takes(Rule::AwaitLastCopy, |seed, rules| {
-        let mut world = World::elastic_course(seed, 5, 3, rules)?;
-        world.say(1, "known")?;
-        world.go_on(100)?;
-        world.kill_one(1);
-        world.kill_one(3);
-        world.go_on(30_000)?;
-        world.ends_with(&["known"])
+fn voter_with_last_replica_is_not_removed_early() {
+    assert_rule_required(Rule::AwaitLastReplica, |seed, rules| {
+        let mut world = World::elastic_scenario(seed, 5, 3, rules)?;
+        world.emit_named(1, "known")?;
+        world.run_for(100)?;
+        world.kill_node(1);
+        world.kill_node(3);
+        world.run_for(30_000)?;
+        world.converge_and_expect(&["known"])
     });
 }
 
 /// Both nodes that hold the slot are destroyed, and a new node joins.
 #[test]
-fn replaced_nodes_are_removed_even_with_the_last_copy() -> Result<(), String> {
-    let mut world = World::elastic_course(1, 5, 3, Rules::default())?;
-    world.destroy_one(1);
-    world.destroy_one(3);
-    world.go_on(2000)?;
-    world.join()?;
-    world.go_on(20_000)?;
+fn replaced_voter_is_removed_even_with_last_replica() -> Result<(), String> {
+    let mut world = World::elastic_scenario(1, 5, 3, Rules::default())?;
+    world.destroy_node(1);
+    world.destroy_node(3);
+    world.run_for(2000)?;
+    world.join_new_host()?;
+    world.run_for(20_000)?;
     assert_eq!(world.voters(), [2, 4, 5, 6]);
-    world.ends_with(&[])
+    world.converge_and_expect(&[])
 }
 
 #[test]
-fn a_minority_removes_nobody() -> Result<(), String> {
-    let mut world = World::elastic_course(1, 5, 2, Rules::default())?;
-    world.remove_after(3000)?;
+fn minority_removes_no_voters() -> Result<(), String> {
+    let mut world = World::elastic_scenario(1, 5, 2, Rules::default())?;
+    world.set_remove_after(3000)?;
     for id in [3, 4, 5] {
-        world.kill_one(id);
+        world.kill_node(id);
     }
-    world.go_on(30_000)?;
+    world.run_for(30_000)?;
     assert_eq!(world.voters(), [1, 2, 3, 4, 5]);
-    world.ends_with(&[])
+    world.converge_and_expect(&[])
 }
 
 #[test]
-fn no_removal_goes_below_the_size() {
-    takes(Rule::KeepSize, |seed, rules| {
-        let mut world = World::elastic_course(seed, 3, 3, rules)?;
-        world.remove_after(3000)?;
-        world.kill_one(2);
-        world.go_on(10_000)?;
-        world.ends_with(&[])
+fn roster_never_shrinks_below_cluster_size() {
+    assert_rule_required(Rule::KeepMinimumSize, |seed, rules| {
+        let mut world = World::elastic_scenario(seed, 3, 3, rules)?;
+        world.set_remove_after(3000)?;
+        world.kill_node(2);
+        world.run_for(10_000)?;
+        world.converge_and_expect(&[])
     });
 }
 
 /// Both copies of the slot drain at once, and the older events reach their successors late.
 #[test]
-fn a_draining_node_waits_for_its_successors() {
-    takes(Rule::AwaitSuccessors, |seed, rules| {
-        let mut world = World::elastic_course(seed, 5, 3, rules)?;
+fn draining_node_waits_for_successors() {
+    assert_rule_required(Rule::AwaitSuccessors, |seed, rules| {
+        let mut world = World::elastic_scenario(seed, 5, 3, rules)?;
         for _ in 0..60 {
             world.emit_numbered(1)?;
         }
-        world.go_on(200)?;
-        world.hold(&[2, 4, 5], |it| matches!(it, Message::Filled { .. }));
+        world.run_for(200)?;
+        world.hold_messages(&[2, 4, 5], |it| {
+            matches!(it, SlotMessage::BackfillResponse { .. })
+        });
         world.terminate(1);
         world.terminate(3);
-        world.go_on(5000)?;
-        world.lose_held();
-        world.ends_with(&[])?;
-        world.has_lost_nothing()
+        world.run_for(5000)?;
+        world.drop_held();
+        world.converge_and_expect(&[])?;
+        world.check_nothing_lost()
     });
 }
 
 /// Four of seven drain at once, and the agreement on their removal is slow.
 #[test]
-fn a_draining_node_waits_for_its_removal() {
-    takes(Rule::AwaitRemoval, |seed, rules| {
-        let mut world = World::elastic_course(seed, 7, 3, rules)?;
-        world.hold(&[1, 2, 3], |it| matches!(it, Message::Promised { .. }));
+fn draining_node_waits_for_roster_removal() {
+    assert_rule_required(Rule::AwaitRemoval, |seed, rules| {
+        let mut world = World::elastic_scenario(seed, 7, 3, rules)?;
+        world.hold_messages(&[1, 2, 3], |it| matches!(it, SlotMessage::Promised { .. }));
         (4..=7).for_each(|id| world.terminate(id));
-        world.go_on(4000)?;
-        world.lose_held();
-        world.ends_with(&[])
+        world.run_for(4000)?;
+        world.drop_held();
+        world.converge_and_expect(&[])
     });
 }
 
 /// Messages wait as they do at nodes that are short of CPU.
 #[test]
-fn slow_nodes_open_kept_epochs() {
-    takes(Rule::AdaptTimeout, |seed, rules| {
-        let mut world = World::elastic_course(seed, 3, 3, rules)?;
+fn slow_nodes_still_reach_quorum() {
+    assert_rule_required(Rule::AdaptTimeout, |seed, rules| {
+        let mut world = World::elastic_scenario(seed, 3, 3, rules)?;
         world.slow_links(550);
         world.open_now(1)?;
-        world.go_on_until_well()
+        world.run_until_healthy()
     });
 }
 
 #[test]
-fn a_clone_takes_a_new_identity() {
-    takes(Rule::DetectClones, |seed, rules| {
-        let mut world = World::elastic_course(seed, 3, 3, rules)?;
-        world.client_at(2)?;
-        world.clone_one(1)?;
-        world.go_on(8000)?;
-        world.say(4, "at the clone")?;
-        world.go_on(500)?;
-        world.ends_with(&["at the clone"])
+fn cloned_node_takes_new_identity() {
+    assert_rule_required(Rule::DetectClones, |seed, rules| {
+        let mut world = World::elastic_scenario(seed, 3, 3, rules)?;
+        world.connect_and_join(2)?;
+        world.clone_node(1)?;
+        world.run_for(8000)?;
+        world.emit_named(4, "at the clone")?;
+        world.run_for(500)?;
+        world.converge_and_expect(&["at the clone"])
     });
 }

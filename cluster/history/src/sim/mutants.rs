@@ -9,22 +9,22 @@
 //! what `NotAheadOfFeed` looks at goes with it.
 
 use super::world::Seen;
-use super::{run, run_at_odds};
+use super::{run, run_swarm};
 use crate::slots::{Rule, Rules};
 
 /// So many worlds may go well without a rule, if the one that once did not does now.
-const SEEDS: u64 = 1500;
+const MAX_SEARCH_SEEDS: u64 = 1500;
 
 /// How many worlds it takes to miss a rule, and how it is missed. `known` is one that was missed.
-fn missed(rule: Rule, known: u64, run: Run) -> Option<(u64, String)> {
+fn missed(rule: Rule, known_seed: u64, run: RunFn) -> Option<(u64, String)> {
     let failed = |seed| Some((seed, run(seed, Rules::without(rule)).err()?));
-    let seeds = tidings_bounds::sim::setting("TIDINGS_SIM_MUTANT_SEEDS", SEEDS);
-    failed(known).or_else(|| (1..=seeds).find_map(failed))
+    let seeds = tidings_bounds::sim::env_u64("TIDINGS_SIM_MUTANT_SEEDS", MAX_SEARCH_SEEDS);
+    failed(known_seed).or_else(|| (1..=seeds).find_map(failed))
 }
 
-type Run = fn(u64, Rules) -> Result<Seen, String>;
+type RunFn = fn(u64, Rules) -> Result<Seen, String>;
 
-macro_rules! each_is_missed {
+macro_rules! mutation_tests {
     ($run:ident: $($name:ident: $rule:ident $known:literal,)*) => {
         $(
             #[test]
@@ -37,48 +37,48 @@ macro_rules! each_is_missed {
     };
 }
 
-each_is_missed! {
+mutation_tests! {
     run:
-    a_promise_is_synced: SyncPromise 1,
-    a_lower_epoch_is_refused: RefuseLower 3,
-    a_seal_closes: SealCloses 3,
-    a_base_has_the_record: BaseHasRecord 13,
-    a_suspect_log_is_no_base: SuspectIsNoBase 18,
-    a_base_is_fetched_while_promised: FetchWhilePromised 570,
-    a_quorum_is_sealed: QuorumSealed 367,
-    a_copy_is_sealed: CopySealed 40,
-    a_reign_is_installed_while_promised: InstallWhilePromised 1366,
-    a_quorum_has_the_reign: QuorumInstalled 1366,
-    a_follower_copies_in_its_epoch: CopyWhilePromised 46,
-    a_follower_copies_without_gaps: CopyContiguous 17,
-    a_restart_voids: RestartVoids 34,
-    the_follower_is_awaited: AwaitFollower 4,
-    a_copy_is_flushed: FlushCopy 56,
-    what_does_not_fit_is_dropped: DropUnfit 77,
-    an_unclean_start_is_suspect: MarkSuspect 18,
-    ids_are_known: KnownIds 1,
+    promise_is_synced_before_reply: SyncPromise 1,
+    lower_epoch_is_rejected: RejectLowerEpoch 3,
+    seal_closes_current_epoch: SealClosesEpoch 3,
+    base_contains_latest_assignment: BaseHasAssignment 13,
+    suspect_log_is_not_chosen_as_base: ExcludeSuspectBase 18,
+    base_is_served_only_while_promised: FetchWhilePromised 570,
+    install_requires_sealed_quorum: QuorumSealed 367,
+    install_requires_sealed_replica: ReplicaSealed 40,
+    assignment_is_installed_only_while_promised: InstallWhilePromised 1366,
+    quorum_stores_assignment_before_commit: QuorumInstalled 1366,
+    follower_replicates_only_its_epoch: ReplicateWhilePromised 46,
+    follower_replicates_without_gaps: ReplicateContiguously 17,
+    restart_ends_follower_role: RestartEndsFollowing 34,
+    commit_waits_for_follower: AwaitFollower 4,
+    follower_flushes_before_ack: FlushBeforeAck 56,
+    divergent_entries_are_truncated: TruncateDivergent 77,
+    unclean_shutdown_marks_logs_suspect: MarkSuspect 18,
+    emit_ids_survive_failover: DedupAcrossEpochs 1,
     records_are_transferred: TransferRecords 12,
-    a_position_is_on_the_branch: PositionOnBranch 12,
-    a_position_is_not_trimmed: PositionNotTrimmed 15,
-    a_position_is_complete: PositionComplete 35,
-    only_committed_entries_are_fed: FeedCommitted 1,
-    a_feed_resumes: FeedResumes 1,
-    a_feed_is_in_order: FeedInOrder 5,
-    old_homes_cannot_write: RefuseOldHome 140,
-    records_are_put_again: PutAgain 4,
-    a_cursor_goes_on: KeepCursor 29,
-    a_stale_offset_is_ignored: IgnoreStale 8,
-    a_room_is_left_when_that_is_written: LeaveWhenWritten 9,
-    a_record_has_what_an_offset_knows: KnowWritten 192,
+    read_position_must_be_on_branch: PositionOnBranch 12,
+    read_position_must_not_be_trimmed: PositionNotTrimmed 15,
+    read_waits_for_backfill: PositionBackfilled 35,
+    feed_carries_only_committed_entries: FeedOnlyCommitted 1,
+    feed_resumes_from_its_position: FeedResumes 1,
+    feed_detects_missing_messages: FeedInOrder 5,
+    former_record_owner_cannot_write: RejectFormerRecordOwner 140,
+    records_are_rewritten_in_new_epoch: RewriteRecords 4,
+    cursor_continues_from_presented_offset: ContinueCursor 29,
+    stale_offset_is_ignored: IgnoreStaleOffset 8,
+    leave_takes_effect_after_record_commit: LeaveAfterCommit 9,
+    record_must_contain_write_named_by_offset: RecordCoversOffset 192,
 }
 
-each_is_missed! {
-    run_at_odds:
-    an_owner_that_closes_stores: StoreAtClose 1244,
-    a_copy_of_the_reign_has_it: CopyHasReign 150,
-    a_position_is_the_later: LaterOfBoth 5,
-    a_lower_epoch_is_not_followed: FollowWhilePromised 70,
-    both_positions_are_on_the_branch: BothOnBranch 825,
-    a_client_is_not_ahead: NotAheadOfFeed 825,
-    a_restart_is_no_base: RestartVoidsPromise 1064,
+mutation_tests! {
+    run_swarm:
+    owner_stores_pending_entries_on_close: StoreAtClose 1244,
+    sealed_replica_must_contain_assignment: ReplicaHasAssignment 150,
+    read_starts_at_later_of_record_and_cursor: ReadFromLaterPosition 5,
+    lower_epoch_is_not_followed: FollowWhilePromised 70,
+    record_and_cursor_must_share_branch: BothPositionsOnBranch 825,
+    client_must_not_be_ahead_of_feed: NotAheadOfFeed 825,
+    restarted_node_does_not_serve_base: RestartInvalidatesPromise 1064,
 }

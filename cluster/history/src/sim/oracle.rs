@@ -5,11 +5,11 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use crate::slots::{Body, Chain, Eid, Entry, NodeId, Position, Room};
+use crate::slots::{Entry, EntryBody, EpochChain, EpochId, NodeId, Position, Room};
 
 /// An event that an owner wrote.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Fact {
+pub(super) struct WrittenEntry {
     pub(super) room: Option<Room>,
     pub(super) id: Bytes,
     /// When it was written, world time.
@@ -18,111 +18,122 @@ pub(super) struct Fact {
 
 /// What is known of one epoch.
 #[derive(Clone, Debug)]
-struct Epoch {
+struct EpochInfo {
     /// The epochs before, to the last cut, and this one.
-    chain: Chain,
-    kept: bool,
+    chain: EpochChain,
+    quorum_committed: bool,
     /// Up to where it committed.
-    commit: u64,
+    commit_seq: u64,
 }
 
 /// The truth about one slot.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Truth {
+pub(super) struct Oracle {
     /// Each value that was written.
-    values: BTreeMap<(Eid, u64), Fact>,
-    by_id: BTreeMap<(Room, Bytes), Vec<(Eid, u64)>>,
-    openers: BTreeMap<Eid, NodeId>,
-    epochs: BTreeMap<Eid, Epoch>,
+    entries: BTreeMap<(EpochId, u64), WrittenEntry>,
+    by_id: BTreeMap<(Room, Bytes), Vec<(EpochId, u64)>>,
+    openers: BTreeMap<EpochId, NodeId>,
+    epochs: BTreeMap<EpochId, EpochInfo>,
     /// Up to where each epoch's own entries were committed, by it or a later one.
-    committed: BTreeMap<Eid, u64>,
+    committed: BTreeMap<EpochId, u64>,
     /// Epochs that some node noted to hold the slot.
-    noted: BTreeSet<Eid>,
+    stored_assignments: BTreeSet<EpochId>,
     /// The latest kept epoch, and who holds it.
-    reign: Option<(Eid, Vec<NodeId>)>,
+    latest_assignment: Option<(EpochId, Vec<NodeId>)>,
     /// Cuts of kept epochs.
-    pub(super) cuts: u64,
+    pub(super) history_resets: u64,
     /// Kept epochs before the last kept cut.
-    lost: BTreeSet<Eid>,
+    lost_epochs: BTreeSet<EpochId>,
 }
 
-type Checked = Result<(), String>;
+type CheckResult = Result<(), String>;
 
-impl Truth {
-    pub(super) fn opening(&mut self, eid: Eid, node: NodeId) -> Checked {
-        match self.openers.insert(eid, node) {
-            Some(other) => Err(format!("1: {eid:?} is opened by {other:?} and {node:?}")),
+impl Oracle {
+    pub(super) fn record_opening(&mut self, epoch: EpochId, node: NodeId) -> CheckResult {
+        match self.openers.insert(epoch, node) {
+            Some(other) => Err(format!("1: {epoch:?} is opened by {other:?} and {node:?}")),
             None => Ok(()),
         }
     }
 
-    pub(super) fn opener(&self, eid: Eid) -> Option<NodeId> {
-        self.openers.get(&eid).copied()
+    pub(super) fn opener(&self, epoch: EpochId) -> Option<NodeId> {
+        self.openers.get(&epoch).copied()
     }
 
     /// Whether an event with this id is on the branch that leads to `head`.
     pub(super) fn is_on_branch(&self, room: &Room, id: &Bytes, head: Position) -> bool {
         let written = self.by_id.get(&(room.clone(), id.clone()));
         let mut written = written.into_iter().flatten();
-        self.chain(head.eid).is_some_and(|chain| {
-            written.any(|&(eid, seq)| chain.holds(Position { eid, seq }, head.seq))
+        self.chain(head.epoch).is_some_and(|chain| {
+            written.any(|&(epoch, seq)| chain.contains_position(Position { epoch, seq }, head.seq))
         })
     }
 
-    pub(super) fn reign(&self) -> Option<(Eid, Vec<NodeId>)> {
-        self.reign.clone()
+    pub(super) fn latest_assignment(&self) -> Option<(EpochId, Vec<NodeId>)> {
+        self.latest_assignment.clone()
     }
 
     /// A node stores who holds the slot.
-    pub(super) fn noted(&mut self, eid: Eid) {
-        self.noted.insert(eid);
+    pub(super) fn record_assignment_stored(&mut self, epoch: EpochId) {
+        self.stored_assignments.insert(epoch);
     }
 
-    pub(super) fn is_noted_between(&self, low: Eid, high: Eid) -> bool {
+    pub(super) fn has_assignment_between(&self, low: EpochId, high: EpochId) -> bool {
         let above = (Bound::Excluded(low), Bound::Excluded(high));
-        self.noted.range(above).next().is_some()
+        self.stored_assignments.range(above).next().is_some()
     }
 
     /// A kept epoch begins.
-    pub(super) fn reigns(&mut self, eid: Eid, copies: Vec<NodeId>) {
-        if self.reign.as_ref().is_none_or(|(last, _)| *last < eid) {
-            self.reign = Some((eid, copies));
+    pub(super) fn record_assignment(&mut self, epoch: EpochId, replica_set: Vec<NodeId>) {
+        if self
+            .latest_assignment
+            .as_ref()
+            .is_none_or(|(last, _)| *last < epoch)
+        {
+            self.latest_assignment = Some((epoch, replica_set));
         }
     }
 
     /// An entry is stored somewhere.
-    pub(super) fn stored(&mut self, entry: &Entry, now_ms: u64, known_ms: Option<u64>) -> Checked {
-        let Position { eid, seq } = entry.position;
+    pub(super) fn record_stored(
+        &mut self,
+        entry: &Entry,
+        now_ms: u64,
+        id_ttl_ms: Option<u64>,
+    ) -> CheckResult {
+        let Position { epoch, seq } = entry.position;
         let (room, id) = match &entry.body {
-            Body::Event { room, id, .. } => (Some(room.clone()), id.clone()),
-            Body::Record { pid, record } => (None, Bytes::from(format!("{pid:?} {record:?}"))),
+            EntryBody::Event { room, id, .. } => (Some(room.clone()), id.clone()),
+            EntryBody::Record { pid, record } => (None, Bytes::from(format!("{pid:?} {record:?}"))),
         };
-        let fact = Fact {
+        let written_entry = WrittenEntry {
             room: room.clone(),
             id: id.clone(),
             at_ms: now_ms,
         };
-        if let Some(known) = self.values.get(&(eid, seq)) {
-            if (&known.room, &known.id) != (&fact.room, &fact.id) {
-                return Err(format!("1: {eid:?} {seq} is {known:?} and {fact:?}"));
+        if let Some(known) = self.entries.get(&(epoch, seq)) {
+            if (&known.room, &known.id) != (&written_entry.room, &written_entry.id) {
+                return Err(format!(
+                    "1: {epoch:?} {seq} is {known:?} and {written_entry:?}"
+                ));
             }
             return Ok(());
         }
-        self.values.insert((eid, seq), fact);
+        self.entries.insert((epoch, seq), written_entry);
         let Some(room) = room else {
             return Ok(());
         };
         let same = self.by_id.entry((room, id)).or_default();
-        same.push((eid, seq));
-        if let (Some(known_ms), Some(epoch)) = (known_ms, self.epochs.get(&eid)) {
-            let others = same.iter().filter(|it| **it != (eid, seq));
+        same.push((epoch, seq));
+        if let (Some(id_ttl_ms), Some(info)) = (id_ttl_ms, self.epochs.get(&epoch)) {
+            let others = same.iter().filter(|it| **it != (epoch, seq));
             for (other, at) in others {
-                let on_branch = epoch
+                let on_branch = info
                     .chain
-                    .extent(*other, seq)
+                    .epoch_range(*other, seq)
                     .is_some_and(|it| *at <= it.1);
-                let age_ms = now_ms - self.values[&(*other, *at)].at_ms;
-                if on_branch && age_ms <= known_ms {
+                let age_ms = now_ms - self.entries[&(*other, *at)].at_ms;
+                if on_branch && age_ms <= id_ttl_ms {
                     return Err(format!("8: {entry:?} is at {other:?} {at} already"));
                 }
             }
@@ -131,12 +142,17 @@ impl Truth {
     }
 
     /// An epoch begins.
-    pub(super) fn opened(&mut self, eid: Eid, chain: &Chain, kept: bool) -> Checked {
+    pub(super) fn record_opened(
+        &mut self,
+        epoch: EpochId,
+        chain: &EpochChain,
+        quorum_committed: bool,
+    ) -> CheckResult {
         let start = chain.0.last().map_or(0, |it| it.1);
         let before = chain.0.iter().rev().nth(1);
         let mut full = match before {
             Some((before, _)) => match self.epochs.get(before) {
-                Some(epoch) => epoch.chain.clone(),
+                Some(info) => info.chain.clone(),
                 // It was never open, and is only a name.
                 None => {
                     let mut full = chain.clone();
@@ -152,84 +168,102 @@ impl Truth {
                     }
                 }
             },
-            None => Chain::default(),
+            None => EpochChain::default(),
         };
-        full.0.push((eid, start));
+        full.0.push((epoch, start));
         for (own, _) in &full.0 {
-            let last = full.extent(*own, start - 1).map_or(0, |it| it.1);
+            let last = full.epoch_range(*own, start - 1).map_or(0, |it| it.1);
             let committed = self.committed.entry(*own).or_default();
             *committed = last.max(*committed);
         }
-        if kept {
-            self.keep(eid, &full, start - 1)?;
+        if quorum_committed {
+            self.check_no_partial_loss(epoch, &full, start - 1)?;
         }
-        let epoch = Epoch {
+        let info = EpochInfo {
             chain: full,
-            kept,
-            commit: start - 1,
+            quorum_committed,
+            commit_seq: start - 1,
         };
-        self.epochs.insert(eid, epoch);
+        self.epochs.insert(epoch, info);
         Ok(())
     }
 
     /// A kept epoch must have all kept entries, or none.
-    fn keep(&mut self, eid: Eid, chain: &Chain, end: u64) -> Checked {
+    fn check_no_partial_loss(
+        &mut self,
+        epoch: EpochId,
+        chain: &EpochChain,
+        end: u64,
+    ) -> CheckResult {
         let earlier = self
             .epochs
             .iter()
-            .filter(|(other, epoch)| epoch.kept && **other < eid);
-        let earlier: Vec<(Eid, u64)> = earlier.map(|(other, it)| (*other, it.commit)).collect();
+            .filter(|(other, info)| info.quorum_committed && **other < epoch);
+        let earlier: Vec<(EpochId, u64)> =
+            earlier.map(|(other, it)| (*other, it.commit_seq)).collect();
         let (lost, known): (Vec<_>, Vec<_>) = earlier
             .into_iter()
-            .partition(|(other, _)| self.lost.contains(other));
-        if let Some((other, _)) = lost.iter().find(|(other, _)| chain.has(*other)) {
-            return Err(format!("3: {eid:?} goes on from {other:?}, before a cut"));
+            .partition(|(other, _)| self.lost_epochs.contains(other));
+        if let Some((other, _)) = lost.iter().find(|(other, _)| chain.contains_epoch(*other)) {
+            return Err(format!("3: {epoch:?} goes on from {other:?}, before a cut"));
         }
         // What an epoch committed includes what was before it.
-        let has = |other: Eid, commit| chain.extent(other, end).is_some_and(|it| commit <= it.1);
+        let has = |other: EpochId, commit| {
+            chain
+                .epoch_range(other, end)
+                .is_some_and(|it| commit <= it.1)
+        };
         if known.iter().all(|(other, commit)| has(*other, *commit)) {
             return Ok(());
         }
-        if known.iter().any(|(other, _)| chain.has(*other)) {
+        if known.iter().any(|(other, _)| chain.contains_epoch(*other)) {
             return Err(format!(
-                "3: {eid:?} on {chain:?} up to {end} lacks some of {known:?}"
+                "3: {epoch:?} on {chain:?} up to {end} lacks some of {known:?}"
             ));
         }
-        self.cuts += 1;
-        self.lost.extend(known.iter().map(|(other, _)| *other));
+        self.history_resets += 1;
+        self.lost_epochs
+            .extend(known.iter().map(|(other, _)| *other));
         Ok(())
     }
 
-    pub(super) fn commit(&mut self, position: Position, kept: bool) -> Checked {
-        let Position { eid, seq } = position;
-        let Some(epoch) = self.epochs.get_mut(&eid) else {
-            return Err(format!("4: {eid:?} commits and is not open"));
+    pub(super) fn record_commit(
+        &mut self,
+        position: Position,
+        quorum_committed: bool,
+    ) -> CheckResult {
+        let Position { epoch, seq } = position;
+        let Some(info) = self.epochs.get_mut(&epoch) else {
+            return Err(format!("4: {epoch:?} commits and is not open"));
         };
         // An owner may stop calling its epoch kept.
-        if kept && !epoch.kept {
-            return Err(format!("{eid:?} was not opened so"));
+        if quorum_committed && !info.quorum_committed {
+            return Err(format!("{epoch:?} was not opened so"));
         }
         // The follower may have known it first.
-        epoch.commit = seq.max(epoch.commit);
-        let committed = self.committed.entry(eid).or_default();
+        info.commit_seq = seq.max(info.commit_seq);
+        let committed = self.committed.entry(epoch).or_default();
         *committed = seq.max(*committed);
-        if !kept {
+        if !quorum_committed {
             return Ok(());
         }
-        if self.lost.contains(&eid) {
-            return Err(format!("3: {eid:?} keeps {seq} after a cut"));
+        if self.lost_epochs.contains(&epoch) {
+            return Err(format!("3: {epoch:?} keeps {seq} after a cut"));
         }
         // Later kept epochs, which have been opened already, must have it.
-        let later = self.epochs.range(eid..).skip(1);
-        for (other, later) in later.filter(|(_, it)| it.kept) {
-            let start = later.chain.extent(*other, u64::MAX).map_or(0, |it| it.0);
+        let later = self.epochs.range(epoch..).skip(1);
+        for (other, later) in later.filter(|(_, it)| it.quorum_committed) {
+            let start = later
+                .chain
+                .epoch_range(*other, u64::MAX)
+                .map_or(0, |it| it.0);
             if later
                 .chain
-                .extent(eid, start - 1)
+                .epoch_range(epoch, start - 1)
                 .is_none_or(|it| it.1 < seq)
             {
                 return Err(format!(
-                    "3: {eid:?} keeps {seq} after {other:?} began without"
+                    "3: {epoch:?} keeps {seq} after {other:?} began without"
                 ));
             }
         }
@@ -237,49 +271,53 @@ impl Truth {
     }
 
     pub(super) fn is_committed(&self, position: Position) -> bool {
-        let upto = self.committed.get(&position.eid);
-        upto.is_some_and(|upto| position.seq <= *upto)
+        let up_to = self.committed.get(&position.epoch);
+        up_to.is_some_and(|up_to| position.seq <= *up_to)
     }
 
-    pub(super) fn fact(&self, position: Position) -> Option<&Fact> {
-        self.values.get(&(position.eid, position.seq))
+    pub(super) fn entry_at(&self, position: Position) -> Option<&WrittenEntry> {
+        self.entries.get(&(position.epoch, position.seq))
     }
 
     /// Where an id is, for messages.
-    pub(super) fn find(&self, id: &Bytes) -> Vec<(Eid, u64, String)> {
-        let found = self.values.iter().filter(|(_, fact)| fact.id == *id);
-        let chain = |eid| format!("{:?}", self.epochs.get(&eid));
+    pub(super) fn locate_id(&self, id: &Bytes) -> Vec<(EpochId, u64, String)> {
+        let found = self
+            .entries
+            .iter()
+            .filter(|(_, written_entry)| written_entry.id == *id);
+        let chain = |epoch| format!("{:?}", self.epochs.get(&epoch));
         found
-            .map(|((eid, seq), _)| (*eid, *seq, chain(*eid)))
+            .map(|((epoch, seq), _)| (*epoch, *seq, chain(*epoch)))
             .collect()
     }
 
     /// The chain of an epoch to the last cut.
-    pub(super) fn chain(&self, eid: Eid) -> Option<&Chain> {
-        self.epochs.get(&eid).map(|epoch| &epoch.chain)
+    pub(super) fn chain(&self, epoch: EpochId) -> Option<&EpochChain> {
+        self.epochs.get(&epoch).map(|info| &info.chain)
     }
 
     /// The events of a room after one position and up to another, on the branch of the latter; none
     /// if the first is not on it.
-    pub(super) fn between(
+    pub(super) fn events_between(
         &self,
         room: &Room,
         after: Position,
-        upto: Position,
+        up_to: Position,
     ) -> Option<Vec<Position>> {
-        let chain = self.chain(upto.eid)?;
-        if !chain.holds(after, upto.seq) {
+        let chain = self.chain(up_to.epoch)?;
+        if !chain.contains_position(after, up_to.seq) {
             return None;
         }
         let mut found = Vec::new();
-        for (eid, start) in &chain.0 {
-            let last = chain.extent(*eid, upto.seq)?.1.min(upto.seq);
+        for (epoch, start) in &chain.0 {
+            let last = chain.epoch_range(*epoch, up_to.seq)?.1.min(up_to.seq);
             let first = (*start).max(after.seq + 1);
             if first <= last {
-                let values = self.values.range((*eid, first)..=(*eid, last));
-                let of_room = values.filter(|(_, fact)| fact.room.as_ref() == Some(room));
-                found.extend(of_room.map(|((eid, seq), _)| Position {
-                    eid: *eid,
+                let values = self.entries.range((*epoch, first)..=(*epoch, last));
+                let of_room =
+                    values.filter(|(_, written_entry)| written_entry.room.as_ref() == Some(room));
+                found.extend(of_room.map(|((epoch, seq), _)| Position {
+                    epoch: *epoch,
                     seq: *seq,
                 }));
             }
@@ -288,17 +326,17 @@ impl Truth {
     }
 
     /// All that is on the branch of an epoch, up to a number.
-    pub(super) fn all(&self, eid: Eid, upto: u64) -> Vec<Position> {
+    pub(super) fn branch_positions(&self, epoch: EpochId, up_to: u64) -> Vec<Position> {
         let mut found = Vec::new();
-        let Some(chain) = self.chain(eid) else {
+        let Some(chain) = self.chain(epoch) else {
             return found;
         };
-        for (eid, start) in &chain.0 {
-            let last = chain.extent(*eid, upto).map_or(0, |it| it.1);
+        for (epoch, start) in &chain.0 {
+            let last = chain.epoch_range(*epoch, up_to).map_or(0, |it| it.1);
             if *start <= last {
-                let values = self.values.range((*eid, *start)..=(*eid, last));
-                found.extend(values.map(|((eid, seq), _)| Position {
-                    eid: *eid,
+                let values = self.entries.range((*epoch, *start)..=(*epoch, last));
+                found.extend(values.map(|((epoch, seq), _)| Position {
+                    epoch: *epoch,
                     seq: *seq,
                 }));
             }

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use super::{
-    Eid, Entry, Home, Membership, Message, NodeId, Pid, Position, Reign, ResetCause, Room,
-    SlotAnswer, SlotNo, Write,
+    Entry, EpochAssignment, EpochId, LogWrite, Membership, NodeId, Pid, Position, RecordOwner,
+    ResetCause, Room, SlotMessage, SlotNo, SlotResponse,
 };
 
 /// Names something that the disk was asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Token(pub u64);
+pub(crate) struct WriteToken(pub u64);
 
 /// Done in the order in which they come.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,75 +18,78 @@ pub(crate) enum Action {
     Send {
         to: NodeId,
         slot: SlotNo,
-        message: Message,
+        message: SlotMessage,
     },
     /// Store these changes of a slot's log as one piece, after all before. With a token they must
     /// be flushed, with all that came before of any slot, and then told to
     /// [`super::Slots::persisted`].
-    Store {
+    StoreLog {
         slot: SlotNo,
-        writes: Vec<Write>,
-        token: Option<Token>,
+        writes: Vec<LogWrite>,
+        token: Option<WriteToken>,
     },
     /// Write a slot's promise and record through to the disk, so that a power cut cannot undo it,
     /// and then tell [`super::Slots::persisted`].
-    Sync {
+    SyncPromise {
         slot: SlotNo,
-        promise: Eid,
+        promise: EpochId,
         /// Who held it.
-        record: Option<Reign>,
-        token: Token,
+        assignment: Option<EpochAssignment>,
+        token: WriteToken,
     },
     /// Force the membership to disk. The token is reported once that and every earlier `Sync` are
     /// there, and no later `Sync` may be reported before.
-    Membership {
+    SyncMembership {
         membership: Box<Membership>,
-        token: Option<Token>,
+        token: Option<WriteToken>,
     },
     /// Call [`super::Slots::reset`] with a new id.
-    Reset { cause: ResetCause },
+    ResetIdentity { cause: ResetCause },
     /// A gap was appended for an event that was lost with a branch: for metrics.
-    Gap { slot: SlotNo },
+    GapAppended { slot: SlotNo },
     /// This node is opening a slot: for metrics.
-    Opening { slot: SlotNo, eid: Eid },
+    OpenStarted { slot: SlotNo, epoch: EpochId },
     /// It came to nothing, and will be tried again: for metrics.
-    Aborted { slot: SlotNo },
+    OpenAborted { slot: SlotNo },
     /// This node owns a slot: gossip it.
     Opened {
         slot: SlotNo,
-        eid: Eid,
+        epoch: EpochId,
         /// Who holds it.
-        copies: Vec<NodeId>,
+        replica_set: Vec<NodeId>,
         /// Whether a quorum knows.
-        kept: bool,
+        quorum_committed: bool,
         /// Whether nothing from before is known.
-        cut: bool,
+        history_reset: bool,
     },
     /// This node's epoch of a slot has lost its quorum, and is no longer kept: for metrics.
     Demoted { slot: SlotNo },
     /// This node owns a slot no more: gossip that.
     Closed { slot: SlotNo },
     /// Another epoch is known to be open: homes put their records of this slot again.
-    Epoch { slot: SlotNo, eid: Eid },
+    EpochChanged { slot: SlotNo, epoch: EpochId },
     /// A slot has had so many epochs that places in it will soon be too old to be proved: homes put
     /// the records again that have rooms of this slot, wherever the records are. In time; no client
     /// waits for it.
-    Renew { slot: SlotNo },
+    RenewRecords { slot: SlotNo },
     /// All copies of a slot's log have it up to here, as its owner or its follower knows: for the
     /// simulation.
     Committed {
         slot: SlotNo,
         position: Position,
-        kept: bool,
+        quorum_committed: bool,
     },
     /// The answer to what was asked here.
-    Answer { rid: u64, answer: SlotAnswer },
+    Respond {
+        request_id: u64,
+        response: SlotResponse,
+    },
     /// A room is fed to this node from here on.
     Joined {
         slot: SlotNo,
-        rid: u64,
+        request_id: u64,
         /// Nothing up to here will come any more, all after will.
-        at: Position,
+        start: Position,
     },
     /// Entries for local sockets in the rooms.
     Deliver {
@@ -95,11 +98,11 @@ pub(crate) enum Action {
         entries: Vec<Arc<Entry>>,
     },
     /// What follows in a room cannot be proved to be all: close the transports of its sockets.
-    Cut { slot: SlotNo, room: Room },
+    InterruptFeed { slot: SlotNo, room: Room },
     /// A connection's record has another home: close the socket.
-    Evicted {
+    RecordEvicted {
         pid: Pid,
         /// The home that lost it.
-        home: Home,
+        record_owner: RecordOwner,
     },
 }

@@ -3,23 +3,23 @@
 
 use std::collections::VecDeque;
 
-use super::chunk::Piece;
+use super::chunk::ChunkBudget;
 use super::context::Context;
-use super::replica::Machine;
-use super::{Chain, Message, NodeId};
+use super::replica::SlotReplica;
+use super::{EpochChain, NodeId, SlotMessage};
 
 /// How long one node is waited for.
-const WAIT_MS: u64 = 300;
+const REQUEST_TIMEOUT_MS: u64 = 300;
 /// How often one that does not answer is asked.
-const TRIES: u32 = 3;
+const MAX_ATTEMPTS: u32 = 3;
 
 /// What is missing, perhaps.
 #[derive(Clone, Debug)]
 pub(super) struct Backfill {
     /// Who may have it; the first is being asked.
     sources: VecDeque<NodeId>,
-    asked_ms: Option<u64>,
-    tries: u32,
+    requested_at_ms: Option<u64>,
+    attempts: u32,
 }
 
 impl Backfill {
@@ -27,117 +27,137 @@ impl Backfill {
         let sources: VecDeque<NodeId> = sources.into_iter().collect();
         (!sources.is_empty()).then_some(Self {
             sources,
-            asked_ms: None,
-            tries: 0,
+            requested_at_ms: None,
+            attempts: 0,
         })
     }
 }
 
-impl Machine {
-    pub(super) fn ask_fill(&mut self, context: &mut Context) {
-        let now_ms = context.now.ms;
-        let Some(fill) = &mut self.fill else {
+impl SlotReplica {
+    pub(super) fn request_backfill(&mut self, context: &mut Context) {
+        let now_ms = context.now.monotonic_ms;
+        let Some(backfill) = &mut self.backfill else {
             return;
         };
-        if fill.asked_ms.is_some_and(|asked| now_ms < asked + WAIT_MS) {
+        if backfill
+            .requested_at_ms
+            .is_some_and(|requested_at| now_ms < requested_at + REQUEST_TIMEOUT_MS)
+        {
             return;
         }
-        if fill.asked_ms.is_some() {
-            fill.tries += 1;
+        if backfill.requested_at_ms.is_some() {
+            backfill.attempts += 1;
         }
-        if fill.tries >= TRIES {
+        if backfill.attempts >= MAX_ATTEMPTS {
             // It may answer later, as long as it is there.
-            let late = fill.sources.pop_front();
-            fill.sources
+            let late = backfill.sources.pop_front();
+            backfill
+                .sources
                 .extend(late.filter(|node| context.is_alive(*node)));
-            (fill.asked_ms, fill.tries) = (None, 0);
+            (backfill.requested_at_ms, backfill.attempts) = (None, 0);
         }
-        let Some(source) = fill.sources.front().filter(|_| self.log.from > 0) else {
-            self.fill = None;
+        let Some(source) = backfill
+            .sources
+            .front()
+            .filter(|_| self.log.complete_above > 0)
+        else {
+            self.backfill = None;
             return;
         };
-        fill.asked_ms = Some(now_ms);
-        let message = Message::Fill {
+        backfill.requested_at_ms = Some(now_ms);
+        let message = SlotMessage::BackfillRequest {
             chain: self.log.chain.clone(),
-            end: self.log.end,
-            below: self.log.from,
+            end_seq: self.log.end_seq,
+            below: self.log.complete_above,
         };
         context.send(*source, self.slot, message);
     }
 
     fn next_source(&mut self, context: &mut Context) {
-        if let Some(fill) = &mut self.fill {
-            fill.sources.pop_front();
-            (fill.asked_ms, fill.tries) = (None, 0);
-            self.ask_fill(context);
+        if let Some(backfill) = &mut self.backfill {
+            backfill.sources.pop_front();
+            (backfill.requested_at_ms, backfill.attempts) = (None, 0);
+            self.request_backfill(context);
         }
     }
 
-    pub(super) fn on_fill(
+    pub(super) fn on_backfill_request(
         &mut self,
         from: NodeId,
-        chain: &Chain,
+        chain: &EpochChain,
         end: u64,
         below: u64,
         context: &mut Context,
     ) {
-        let Some(eid) = chain.last() else {
+        let Some(epoch) = chain.last_epoch() else {
             return;
         };
-        let common = self.log.chain.common(self.log.end, chain, end);
+        let common = self
+            .log
+            .chain
+            .common_prefix_end(self.log.end_seq, chain, end);
         let known = self
             .log
-            .stretch(below)
+            .complete_range(below)
             .filter(|_| common.is_some_and(|it| it >= below));
         let message = if let Some(from) = known {
-            let mut piece = Piece::new(&context.settings);
+            let mut budget = ChunkBudget::new(&context.settings);
             // There are only so many, and all of them matter above what is sent.
-            let (mut marks, size) = self.log.marks(from);
-            piece.reserve(size);
-            let (low, entries) = self.log.newest(from, below, piece);
-            marks.retain(|(_, mark)| *mark > low);
-            Message::Filled {
-                eid,
+            let (mut watermarks, size) = self.log.watermarks(from);
+            budget.reserve(size);
+            let (low, entries) = self.log.newest_entries(from, below, budget);
+            watermarks.retain(|(_, watermark)| *watermark > low);
+            SlotMessage::BackfillResponse {
+                epoch,
                 low,
                 below,
                 entries,
-                marks,
+                watermarks,
             }
         } else {
-            let (entries, marks) = (Vec::new(), Vec::new());
-            Message::Filled {
-                eid,
+            let (entries, watermarks) = (Vec::new(), Vec::new());
+            SlotMessage::BackfillResponse {
+                epoch,
                 low: below,
                 below,
                 entries,
-                marks,
+                watermarks,
             }
         };
         context.send(from, self.slot, message);
     }
 
-    pub(super) fn on_filled(&mut self, from: NodeId, filled: Message, context: &mut Context) {
-        let Message::Filled {
-            eid,
+    pub(super) fn on_backfill_response(
+        &mut self,
+        from: NodeId,
+        response: SlotMessage,
+        context: &mut Context,
+    ) {
+        let SlotMessage::BackfillResponse {
+            epoch,
             low,
             below,
             entries,
-            marks,
-        } = filled
+            watermarks,
+        } = response
         else {
             return;
         };
-        let Some(fill) = &mut self.fill else {
+        let Some(backfill) = &mut self.backfill else {
             return;
         };
-        let is_late = self.log.chain.last() != Some(eid) || below != self.log.from;
-        if is_late || fill.sources.front() != Some(&from) {
+        let is_late =
+            self.log.chain.last_epoch() != Some(epoch) || below != self.log.complete_above;
+        if is_late || backfill.sources.front() != Some(&from) {
             return;
         }
         let mut writes = Vec::new();
-        if self.log.fill(low, below, entries, marks, &mut writes) {
-            (fill.asked_ms, fill.tries) = (None, 0);
-            self.ask_fill(context);
+        if self
+            .log
+            .apply_backfill(low, below, entries, watermarks, &mut writes)
+        {
+            (backfill.requested_at_ms, backfill.attempts) = (None, 0);
+            self.request_backfill(context);
         } else {
             self.next_source(context);
         }

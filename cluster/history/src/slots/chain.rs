@@ -1,6 +1,6 @@
 //! The chain of a log: the epochs that made it up.
 
-use super::{Eid, Position};
+use super::{EpochId, Position};
 
 /// How many epochs of a slot are remembered. A position of an older one can no longer be proved.
 pub(crate) const MAX_EPOCHS: usize = 256;
@@ -10,58 +10,58 @@ pub(crate) const MAX_EPOCHS: usize = 256;
 /// An epoch has one opener, who fixed once what went before it: two chains that share an epoch are
 /// the same up to its start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Chain(pub Vec<(Eid, u64)>);
+pub struct EpochChain(pub Vec<(EpochId, u64)>);
 
-impl Chain {
+impl EpochChain {
     /// The latest epoch.
-    pub(crate) fn last(&self) -> Option<Eid> {
-        self.0.last().map(|(eid, _)| *eid)
+    pub(crate) fn last_epoch(&self) -> Option<EpochId> {
+        self.0.last().map(|(epoch, _)| *epoch)
     }
 
     /// Whether the branch has this epoch.
-    pub(crate) fn has(&self, eid: Eid) -> bool {
-        self.0.iter().any(|(own, _)| *own == eid)
+    pub(crate) fn contains_epoch(&self, epoch: EpochId) -> bool {
+        self.0.iter().any(|(own, _)| *own == epoch)
     }
 
     /// Begins an epoch; the oldest is forgotten if there are too many.
-    pub(crate) fn open(&mut self, eid: Eid, start: u64) {
-        self.0.push((eid, start));
+    pub(crate) fn push_epoch(&mut self, epoch: EpochId, start: u64) {
+        self.0.push((epoch, start));
         let excess = self.0.len().saturating_sub(MAX_EPOCHS);
         self.0.drain(..excess);
     }
 
     /// The first number of the oldest epoch that is remembered: none below can be asked for.
-    pub(crate) fn lowest(&self) -> u64 {
+    pub(crate) fn lowest_seq(&self) -> u64 {
         self.0.first().map_or(0, |(_, start)| *start)
     }
 
     /// The first number of an epoch and its last, if the log ends at `end`.
-    pub(crate) fn extent(&self, eid: Eid, end: u64) -> Option<(u64, u64)> {
-        let at = self.0.iter().rposition(|(own, _)| *own == eid)?;
+    pub(crate) fn epoch_range(&self, epoch: EpochId, end: u64) -> Option<(u64, u64)> {
+        let at = self.0.iter().rposition(|(own, _)| *own == epoch)?;
         let last = self.0.get(at + 1).map_or(end, |(_, next)| next - 1);
         Some((self.0[at].1, last))
     }
 
     /// Which epoch a number belongs to, or the latest if that will be forgotten soon.
-    pub(crate) fn name(&self, seq: u64) -> Option<Eid> {
+    pub(crate) fn epoch_for_seq(&self, seq: u64) -> Option<EpochId> {
         let recent = &self.0[self.0.len().saturating_sub(MAX_EPOCHS / 2)..];
         let at = recent.iter().rfind(|(_, start)| *start <= seq);
-        at.or(recent.last()).map(|(eid, _)| *eid)
+        at.or(recent.last()).map(|(epoch, _)| *epoch)
     }
 
     /// Whether a position lies on this branch, which can be read up to `end`.
     ///
     /// It may be before its epoch, as all that went before an epoch is fixed.
-    pub(crate) fn holds(&self, position: Position, end: u64) -> bool {
-        let extent = self.extent(position.eid, end);
+    pub(crate) fn contains_position(&self, position: Position, end: u64) -> bool {
+        let extent = self.epoch_range(position.epoch, end);
         extent.is_some_and(|(_, last)| position.seq <= last)
     }
 
     /// Up to where two logs are the same; none if they share nothing that is remembered.
-    pub(crate) fn common(&self, end: u64, other: &Self, other_end: u64) -> Option<u64> {
-        self.0.iter().rev().find_map(|(eid, _)| {
-            let (_, own) = self.extent(*eid, end)?;
-            let (_, its) = other.extent(*eid, other_end)?;
+    pub(crate) fn common_prefix_end(&self, end: u64, other: &Self, other_end: u64) -> Option<u64> {
+        self.0.iter().rev().find_map(|(epoch, _)| {
+            let (_, own) = self.epoch_range(*epoch, end)?;
+            let (_, its) = other.epoch_range(*epoch, other_end)?;
             Some(own.min(its))
         })
     }
@@ -71,69 +71,83 @@ impl Chain {
 mod tests {
     use super::*;
 
-    fn eid(counter: u64) -> Eid {
-        Eid { counter, random: 7 }
+    fn epoch_id(counter: u64) -> EpochId {
+        EpochId { counter, random: 7 }
     }
 
     fn at(counter: u64, seq: u64) -> Position {
         Position {
-            eid: eid(counter),
+            epoch: epoch_id(counter),
             seq,
         }
     }
 
-    fn chain(epochs: &[(u64, u64)]) -> Chain {
-        Chain(
+    fn chain(epochs: &[(u64, u64)]) -> EpochChain {
+        EpochChain(
             epochs
                 .iter()
-                .map(|(it, start)| (eid(*it), *start))
+                .map(|(it, start)| (epoch_id(*it), *start))
                 .collect(),
         )
     }
 
     #[test]
-    fn a_position_is_held_up_to_the_end_of_its_epoch() {
+    fn position_is_on_branch_up_to_end_of_its_epoch() {
         let chain = chain(&[(1, 1), (2, 4), (3, 4)]);
-        let held = [at(1, 0), at(1, 3), at(2, 2), at(2, 3), at(3, 1), at(3, 5)];
-        let not = [at(1, 4), at(2, 4), at(3, 6), at(4, 5)];
-        assert!(held.iter().all(|position| chain.holds(*position, 5)));
-        assert!(!not.iter().any(|position| chain.holds(*position, 5)));
+        let on_branch = [at(1, 0), at(1, 3), at(2, 2), at(2, 3), at(3, 1), at(3, 5)];
+        let off_branch = [at(1, 4), at(2, 4), at(3, 6), at(4, 5)];
+        assert!(
+            on_branch
+                .iter()
+                .all(|position| chain.contains_position(*position, 5))
+        );
+        assert!(
+            !off_branch
+                .iter()
+                .any(|position| chain.contains_position(*position, 5))
+        );
     }
 
     #[test]
-    fn logs_are_the_same_up_to_where_their_last_shared_epoch_ends_in_one() {
+    fn common_prefix_ends_with_last_shared_epoch() {
         let one = chain(&[(1, 1), (2, 4)]);
         assert_eq!(
-            one.common(9, &chain(&[(1, 1), (2, 4), (3, 8)]), 20),
+            one.common_prefix_end(9, &chain(&[(1, 1), (2, 4), (3, 8)]), 20),
             Some(7)
         );
         assert_eq!(
-            one.common(5, &chain(&[(1, 1), (2, 4), (3, 8)]), 20),
+            one.common_prefix_end(5, &chain(&[(1, 1), (2, 4), (3, 8)]), 20),
             Some(5)
         );
-        assert_eq!(one.common(9, &chain(&[(1, 1), (3, 3)]), 20), Some(2));
-        assert_eq!(one.common(9, &chain(&[(3, 3)]), 20), None);
-        assert_eq!(Chain::default().common(0, &one, 9), None);
+        assert_eq!(
+            one.common_prefix_end(9, &chain(&[(1, 1), (3, 3)]), 20),
+            Some(2)
+        );
+        assert_eq!(one.common_prefix_end(9, &chain(&[(3, 3)]), 20), None);
+        assert_eq!(EpochChain::default().common_prefix_end(0, &one, 9), None);
     }
 
     #[test]
-    fn a_number_is_named_by_its_epoch_unless_that_is_old() {
+    fn seq_maps_to_its_epoch_unless_epoch_is_old() {
         let mut chain = chain(&[(1, 1), (2, 4)]);
-        assert_eq!((chain.name(3), chain.name(4)), (Some(eid(1)), Some(eid(2))));
+        assert_eq!(
+            (chain.epoch_for_seq(3), chain.epoch_for_seq(4)),
+            (Some(epoch_id(1)), Some(epoch_id(2)))
+        );
         for counter in 3..MAX_EPOCHS as u64 {
-            chain.open(eid(counter), 10);
+            chain.push_epoch(epoch_id(counter), 10);
         }
-        assert_eq!(chain.name(3), chain.last());
-        assert_eq!(Chain::default().name(3), None);
+        assert_eq!(chain.epoch_for_seq(3), chain.last_epoch());
+        assert_eq!(EpochChain::default().epoch_for_seq(3), None);
     }
 
     #[test]
-    fn old_epochs_are_forgotten() {
-        let mut chain = Chain::default();
+    fn oldest_epoch_is_dropped_beyond_limit() {
+        let mut chain = EpochChain::default();
         for counter in 1..=MAX_EPOCHS as u64 + 1 {
-            chain.open(eid(counter), counter);
+            chain.push_epoch(epoch_id(counter), counter);
         }
-        assert!(!chain.holds(at(1, 0), 100) && chain.holds(at(2, 1), 100));
-        assert_eq!((chain.0.len(), chain.lowest()), (MAX_EPOCHS, 2));
+        assert!(!chain.contains_position(at(1, 0), 100) && chain.contains_position(at(2, 1), 100));
+        assert_eq!((chain.0.len(), chain.lowest_seq()), (MAX_EPOCHS, 2));
     }
 }

@@ -1,47 +1,47 @@
 //! The size limit of one message.
 
-use super::Settings;
+use super::SlotSettings;
 
 /// What is left of a message: some entries or the like, and their bytes. The first always fits.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Piece {
-    count: usize,
-    bytes: usize,
+pub(super) struct ChunkBudget {
+    items_left: usize,
+    bytes_left: usize,
     is_empty: bool,
 }
 
-impl Piece {
+impl ChunkBudget {
     /// An empty message.
-    pub(super) fn new(settings: &Settings) -> Self {
+    pub(super) fn new(settings: &SlotSettings) -> Self {
         Self {
-            count: settings.fetch_entries,
-            bytes: settings.fetch_bytes,
+            items_left: settings.max_chunk_entries,
+            bytes_left: settings.max_chunk_bytes,
             is_empty: true,
         }
     }
 
     /// One that at most so many may go into.
-    pub(super) fn at_most(settings: &Settings, count: usize) -> Self {
+    pub(super) fn with_max_items(settings: &SlotSettings, count: usize) -> Self {
         Self {
-            count: settings.fetch_entries.min(count),
+            items_left: settings.max_chunk_entries.min(count),
             ..Self::new(settings)
         }
     }
 
     /// Takes one that is so large, unless it must wait for the next message.
-    pub(super) fn fits(&mut self, size: usize) -> bool {
-        let fits = self.is_empty || (self.count > 0 && self.bytes >= size);
+    pub(super) fn try_add(&mut self, size: usize) -> bool {
+        let fits = self.is_empty || (self.items_left > 0 && self.bytes_left >= size);
         if fits {
             self.is_empty = false;
-            self.count = self.count.saturating_sub(1);
-            self.bytes = self.bytes.saturating_sub(size);
+            self.items_left = self.items_left.saturating_sub(1);
+            self.bytes_left = self.bytes_left.saturating_sub(size);
         }
         fits
     }
 
     /// Leaves less for others.
     pub(super) fn reserve(&mut self, size: usize) {
-        self.bytes = self.bytes.saturating_sub(size);
+        self.bytes_left = self.bytes_left.saturating_sub(size);
     }
 }
 
@@ -49,25 +49,25 @@ impl Piece {
 mod tests {
     use super::*;
 
-    fn piece(count: usize, bytes: usize) -> Piece {
-        Piece {
-            count,
-            bytes,
+    fn budget(items_left: usize, bytes_left: usize) -> ChunkBudget {
+        ChunkBudget {
+            items_left,
+            bytes_left,
             is_empty: true,
         }
     }
 
     #[test]
-    fn the_first_fits_whatever_its_size() {
-        let mut piece = piece(2, 10);
-        assert!(piece.fits(50) && !piece.fits(1));
+    fn first_item_always_fits() {
+        let mut chunk = budget(2, 10);
+        assert!(chunk.try_add(50) && !chunk.try_add(1));
     }
 
     #[test]
-    fn both_bounds_hold() {
-        let mut few = piece(2, 10);
-        assert!(few.fits(4) && few.fits(4) && !few.fits(1));
-        let mut small = piece(9, 10);
-        assert!(small.fits(4) && !small.fits(7) && small.fits(6));
+    fn item_and_byte_limits_both_apply() {
+        let mut few = budget(2, 10);
+        assert!(few.try_add(4) && few.try_add(4) && !few.try_add(1));
+        let mut small = budget(9, 10);
+        assert!(small.try_add(4) && !small.try_add(7) && small.try_add(6));
     }
 }

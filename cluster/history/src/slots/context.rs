@@ -3,16 +3,17 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::replica::Machine;
+use super::replica::SlotReplica;
 use super::rules::{Rule, Rules};
 use super::{
-    Action, Eid, Membership, Message, NodeId, Now, RosterId, Settings, SlotNo, Token, Write,
+    Action, ClockReading, EpochId, LogWrite, Membership, NodeId, RosterId, SlotMessage, SlotNo,
+    SlotSettings, WriteToken,
 };
-use tidings_cluster::hash::next;
+use tidings_cluster::hash::splitmix64;
 
 /// What a node takes the cluster for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct View {
+pub(crate) struct ClusterView {
     /// Nodes that are seen alive, whatever they do.
     pub alive: BTreeSet<NodeId>,
     /// Those of them that are ready to hold slots; this node too if it is.
@@ -20,140 +21,143 @@ pub(crate) struct View {
     /// Which start of each node is alive, this node too.
     pub boots: BTreeMap<NodeId, u64>,
     /// Nodes that know [`Message::Ahead`].
-    pub hears_ahead: BTreeSet<NodeId>,
+    pub early_notify_peers: BTreeSet<NodeId>,
     /// The roster of each live node, this one too. Versions without agreed rosters are missing.
     pub rosters: BTreeMap<NodeId, RosterId>,
 }
 
 /// What happens when something is on the disk.
 #[derive(Clone, Debug)]
-pub(super) enum Then {
+pub(super) enum AfterWrite {
     /// A message may go.
-    Send(NodeId, SlotNo, Box<Message>),
+    Send(NodeId, SlotNo, Box<SlotMessage>),
     /// The owner has stored its log up to here.
-    Flushed(SlotNo, Eid, u64),
+    OwnerFlushed(SlotNo, EpochId, u64),
     /// The opener has stored its basis.
-    Adopted(SlotNo, Eid),
+    BaseAdopted(SlotNo, EpochId),
     /// The follower has stored what this owner has added, up to here.
-    Copied(NodeId, SlotNo, Eid, u64),
+    FollowerFlushed(NodeId, SlotNo, EpochId, u64),
     /// Nothing waits for this write.
     Nothing,
 }
 
 /// Time is passed more often than that: before so long a step the process was stopped, or had no processor.
-pub(super) const STOPPED_MS: u64 = 1000;
+pub(super) const PAUSE_THRESHOLD_MS: u64 = 1000;
 /// How long a node that was stopped opens nothing without a quorum: it must hear of the others again.
-const PATIENCE_MS: u64 = 3000;
+const RESUME_GRACE_MS: u64 = 3000;
 
 #[derive(Clone, Debug)]
 pub(super) struct Context {
     pub(super) id: NodeId,
-    pub(super) settings: Settings,
+    pub(super) settings: SlotSettings,
     pub(super) rules: Rules,
-    pub(super) now: Now,
+    pub(super) now: ClockReading,
     /// When this node last went on after it had been stopped.
-    resumed_ms: Option<u64>,
+    resumed_at_ms: Option<u64>,
     /// For how long it waits for the others.
-    patience_ms: u64,
-    pub(super) view: View,
+    resume_grace_left_ms: u64,
+    pub(super) view: ClusterView,
     /// By slot: ready nodes in the order in which they are to hold it.
-    orders: Vec<Vec<NodeId>>,
+    placement: Vec<Vec<NodeId>>,
     /// How many live nodes count towards a quorum, this one too.
-    pub(super) alive: u64,
+    pub(super) live_voters: u64,
     /// The cluster's membership, as this node knows it.
     pub(super) membership: Membership,
     pub(super) actions: Vec<Action>,
     /// The number of slots that this node is opening, as of the current tick.
-    pub(super) openings: usize,
+    pub(super) opening_count: usize,
     /// Slots that this node has opened just now.
-    pub(super) opened: Vec<SlotNo>,
+    pub(super) newly_opened: Vec<SlotNo>,
     /// What this node says to itself.
-    pub(super) local: VecDeque<(SlotNo, Message)>,
-    waiting: BTreeMap<Token, Then>,
+    pub(super) loopback: VecDeque<(SlotNo, SlotMessage)>,
+    pending_writes: BTreeMap<WriteToken, AfterWrite>,
     last_token: u64,
-    random: u64,
+    rng_state: u64,
     /// Whether nothing was under way at the last tick, and nothing has happened since.
-    pub(super) rests: bool,
+    pub(super) is_idle: bool,
 }
 
 impl Context {
-    pub(super) fn new(id: NodeId, settings: Settings, rules: Rules, seed: u64) -> Self {
+    pub(super) fn new(id: NodeId, settings: SlotSettings, rules: Rules, seed: u64) -> Self {
         Self {
             id,
             settings,
             rules,
-            now: Now::default(),
-            resumed_ms: None,
-            patience_ms: 0,
-            view: View::default(),
-            orders: Vec::new(),
-            alive: 1,
+            now: ClockReading::default(),
+            resumed_at_ms: None,
+            resume_grace_left_ms: 0,
+            view: ClusterView::default(),
+            placement: Vec::new(),
+            live_voters: 1,
             membership: Membership::default(),
             actions: Vec::new(),
-            openings: 0,
-            opened: Vec::new(),
-            local: VecDeque::new(),
-            waiting: BTreeMap::new(),
+            opening_count: 0,
+            newly_opened: Vec::new(),
+            loopback: VecDeque::new(),
+            pending_writes: BTreeMap::new(),
             last_token: 0,
-            random: seed,
-            rests: false,
+            rng_state: seed,
+            is_idle: false,
         }
     }
 
     /// It is later now. Patience is a matter of time in which this node ran: it is not used up by
     /// another stop, nor drawn out by many. A node that saw no quorum before has nobody to wait for.
-    pub(super) fn pass(&mut self, now: Now) {
-        let is_first = self.now == Now::default();
-        let step_ms = now.ms.saturating_sub(self.now.ms);
+    pub(super) fn advance_clock(&mut self, now: ClockReading) {
+        let is_first = self.now == ClockReading::default();
+        let step_ms = now.monotonic_ms.saturating_sub(self.now.monotonic_ms);
         self.now = now;
-        self.rests = false;
+        self.is_idle = false;
         if is_first {
             return;
         }
-        if step_ms < STOPPED_MS {
-            self.patience_ms = self.patience_ms.saturating_sub(step_ms);
+        if step_ms < PAUSE_THRESHOLD_MS {
+            self.resume_grace_left_ms = self.resume_grace_left_ms.saturating_sub(step_ms);
             return;
         }
-        self.resumed_ms = Some(now.ms);
+        self.resumed_at_ms = Some(now.monotonic_ms);
         if self.has_quorum() {
-            self.patience_ms = PATIENCE_MS;
+            self.resume_grace_left_ms = RESUME_GRACE_MS;
         }
     }
 
     /// Whether this node may take others for dead of whom it has only not heard again since it was
     /// stopped.
-    pub(super) fn is_patient(&self) -> bool {
-        self.patience_ms > 0
+    pub(super) fn in_resume_grace(&self) -> bool {
+        self.resume_grace_left_ms > 0
     }
 
     /// Whether this node was stopped since then.
-    pub(super) fn was_stopped_since(&self, ms: u64) -> bool {
-        self.resumed_ms.is_some_and(|resumed_ms| resumed_ms > ms)
+    pub(super) fn was_paused_since(&self, ms: u64) -> bool {
+        self.resumed_at_ms
+            .is_some_and(|resumed_at_ms| resumed_at_ms > ms)
     }
 
     /// How many nodes the cluster has: `n`.
-    pub(super) fn size(&self) -> u64 {
-        self.settings.size.max(self.membership.counted.len() as u64)
+    pub(super) fn cluster_size(&self) -> u64 {
+        self.settings
+            .cluster_size
+            .max(self.membership.voters.len() as u64)
     }
 
     /// Whether enough nodes are alive for an epoch to be kept.
     pub(super) fn has_quorum(&self) -> bool {
-        self.alive > self.size() / 2
+        self.live_voters > self.cluster_size() / 2
     }
 
     /// Whether enough nodes are alive to change the roster, whatever the configured size.
     pub(super) fn has_live_majority(&self) -> bool {
-        let counted = &self.membership.counted;
+        let counted = &self.membership.voters;
         counted.iter().filter(|node| self.is_alive(**node)).count() > counted.len() / 2
     }
 
-    pub(super) fn is_counted(&self, node: NodeId) -> bool {
-        self.membership.counted.contains(&node)
+    pub(super) fn is_in_roster(&self, node: NodeId) -> bool {
+        self.membership.voters.contains(&node)
     }
 
     /// Whether a node's promises count, and whether it may hold a copy of a kept epoch.
     pub(super) fn is_voter(&self, node: NodeId) -> bool {
-        self.membership.agreed.is_none() || self.is_counted(node)
+        self.membership.agreed.is_none() || self.is_in_roster(node)
     }
 
     /// Whether a live node runs a version with agreed rosters.
@@ -174,19 +178,20 @@ impl Context {
     }
 
     /// Forces the membership to disk, after all that was asked for before.
-    pub(super) fn store_membership(&mut self, then: Option<Then>) {
-        let token = then.map(|then| self.wait(then));
+    pub(super) fn store_membership(&mut self, after_write: Option<AfterWrite>) {
+        let token = after_write.map(|after_write| self.register_write(after_write));
         let membership = Box::new(self.membership.clone());
-        self.actions.push(Action::Membership { membership, token });
+        self.actions
+            .push(Action::SyncMembership { membership, token });
     }
 
     /// Forces a slot's promise and latest reign to disk.
-    pub(super) fn sync_slot(&mut self, machine: &Machine, then: Then) {
-        let token = self.wait(then);
-        self.actions.push(Action::Sync {
-            slot: machine.slot,
-            promise: machine.promise,
-            record: machine.record.clone(),
+    pub(super) fn sync_slot(&mut self, replica: &SlotReplica, after_write: AfterWrite) {
+        let token = self.register_write(after_write);
+        self.actions.push(Action::SyncPromise {
+            slot: replica.slot,
+            promise: replica.promise,
+            assignment: replica.assignment.clone(),
             token,
         });
     }
@@ -194,36 +199,46 @@ impl Context {
     /// Sends the agreed roster, if there is one.
     pub(super) fn send_roster(&mut self, to: NodeId) {
         if let Some(roster) = self.membership.agreed.clone() {
-            self.send(to, 0, Message::Roster { roster });
+            self.send(to, 0, SlotMessage::Roster { roster });
         }
     }
 
     /// Takes a new id, and drops the messages that were about to be sent under the old one.
     pub(super) fn change_identity(&mut self, id: NodeId) {
         self.id = id;
-        self.local.clear();
-        self.waiting.clear();
+        self.loopback.clear();
+        self.pending_writes.clear();
         self.actions.retain(|it| !matches!(it, Action::Send { .. }));
     }
 
-    pub(super) fn send(&mut self, to: NodeId, slot: SlotNo, message: Message) {
+    pub(super) fn send(&mut self, to: NodeId, slot: SlotNo, message: SlotMessage) {
         if to == self.id {
-            self.local.push_back((slot, message));
+            self.loopback.push_back((slot, message));
         } else {
             self.actions.push(Action::Send { to, slot, message });
         }
     }
 
     /// Sends when what has been written is on the disk.
-    pub(super) fn send_stored(&mut self, to: NodeId, slot: SlotNo, message: Message) -> Then {
-        Then::Send(to, slot, Box::new(message))
+    pub(super) fn send_after_write(
+        &mut self,
+        to: NodeId,
+        slot: SlotNo,
+        message: SlotMessage,
+    ) -> AfterWrite {
+        AfterWrite::Send(to, slot, Box::new(message))
     }
 
     /// Stores changes of a log; `then` happens once they, and all before them, are flushed.
-    pub(super) fn store(&mut self, slot: SlotNo, writes: Vec<Write>, then: Option<Then>) {
-        let token = then.map(|then| self.wait(then));
+    pub(super) fn store(
+        &mut self,
+        slot: SlotNo,
+        writes: Vec<LogWrite>,
+        after_write: Option<AfterWrite>,
+    ) {
+        let token = after_write.map(|after_write| self.register_write(after_write));
         if token.is_some() || !writes.is_empty() {
-            self.actions.push(Action::Store {
+            self.actions.push(Action::StoreLog {
                 slot,
                 writes,
                 token,
@@ -231,24 +246,24 @@ impl Context {
         }
     }
 
-    pub(super) fn wait(&mut self, then: Then) -> Token {
+    pub(super) fn register_write(&mut self, after_write: AfterWrite) -> WriteToken {
         self.last_token += 1;
-        let token = Token(self.last_token);
-        self.waiting.insert(token, then);
+        let token = WriteToken(self.last_token);
+        self.pending_writes.insert(token, after_write);
         token
     }
 
-    pub(super) fn take(&mut self, token: Token) -> Option<Then> {
-        self.waiting.remove(&token)
+    pub(super) fn complete_write(&mut self, token: WriteToken) -> Option<AfterWrite> {
+        self.pending_writes.remove(&token)
     }
 
     /// Whether neither the disk nor the others have something to say.
-    pub(super) fn waits_for_nothing(&self) -> bool {
-        self.waiting.is_empty() && !self.is_patient()
+    pub(super) fn has_no_pending_work(&self) -> bool {
+        self.pending_writes.is_empty() && !self.in_resume_grace()
     }
 
-    pub(super) fn random(&mut self) -> u64 {
-        next(&mut self.random)
+    pub(super) fn next_random(&mut self) -> u64 {
+        splitmix64(&mut self.rng_state)
     }
 
     /// Whether a node is there and one of the cluster.
@@ -261,31 +276,31 @@ impl Context {
     }
 
     /// Whether a start of a node is there.
-    pub(super) fn is_home_alive(&self, node: NodeId, boot: u64) -> bool {
+    pub(super) fn is_boot_alive(&self, node: NodeId, boot: u64) -> bool {
         self.is_alive(node) && self.view.boots.get(&node) == Some(&boot)
     }
 
     /// Takes the cluster for this from now on.
-    pub(super) fn look(&mut self, view: View) {
+    pub(super) fn set_view(&mut self, view: ClusterView) {
         if view != self.view {
             self.view = view;
-            self.count();
+            self.recompute_placement();
         }
     }
 
     /// Works out what would be too much to work out at every tick.
-    pub(super) fn count(&mut self) {
+    pub(super) fn recompute_placement(&mut self) {
         let alive = self.live_nodes().into_iter();
-        self.alive = alive.filter(|node| self.is_voter(*node)).count() as u64;
-        let ready = self.holders();
-        let slots = (0..self.settings.slots).map(|slot| slot as SlotNo);
+        self.live_voters = alive.filter(|node| self.is_voter(*node)).count() as u64;
+        let ready = self.eligible_nodes();
+        let slots = (0..self.settings.slot_count).map(|slot| slot as SlotNo);
         let orders = slots.map(|slot| super::rendezvous(slot, ready.iter().copied()));
-        self.orders = orders.collect();
+        self.placement = orders.collect();
     }
 
     /// Rule *voters*: the nodes that are to hold slots. Other ready nodes step in only if no voter
     /// is ready. A version without agreed rosters takes its turn regardless, so it must be given one.
-    pub(super) fn holders(&self) -> Vec<NodeId> {
+    pub(super) fn eligible_nodes(&self) -> Vec<NodeId> {
         let ready = self.view.ready.iter().copied();
         let mut ready: Vec<NodeId> = ready.filter(|node| self.is_alive(*node)).collect();
         if self.membership.agreed.is_none() && self.sees_agreed_roster() {
@@ -293,16 +308,16 @@ impl Context {
             ready.retain(|node| *node != self.id);
         }
         let holds = |node: &NodeId| self.is_voter(*node) || !self.supports_rosters(*node);
-        if ready.iter().any(holds) && self.rules.keep(Rule::VotersHold) {
+        if ready.iter().any(holds) && self.rules.is_enabled(Rule::OnlyVotersHoldSlots) {
             ready.retain(holds);
         }
         ready
     }
 
     /// Ready nodes in the order in which they are to hold a slot.
-    pub(super) fn order(&self, slot: SlotNo) -> &[NodeId] {
-        self.orders
+    pub(super) fn placement_order(&self, slot: SlotNo) -> &[NodeId] {
+        self.placement
             .get(usize::from(slot))
-            .map_or(&[], |order| order)
+            .map_or(&[], |placement_order| placement_order)
     }
 }

@@ -1,103 +1,143 @@
 //! Dispatch of messages to the slots that they are for.
 
-use super::fetch::FetchedPiece;
-use super::{Action, Message, NodeId, SlotNo, Slots};
+use super::fetch::FetchedChunk;
+use super::{Action, NodeId, SlotMessage, SlotNo, Slots};
 
 impl Slots {
     /// Says to itself what there is to say, and hands on what was appended.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn process_local_work(&mut self) {
         loop {
-            while let Some((slot, message)) = self.context.local.pop_front() {
-                self.handle(self.context.id, slot, message);
+            while let Some((slot, message)) = self.context.loopback.pop_front() {
+                self.dispatch(self.context.id, slot, message);
             }
-            for slot in std::mem::take(&mut self.touched) {
-                self.machines[usize::from(slot)].pump(&mut self.context);
+            for slot in std::mem::take(&mut self.dirty_slots) {
+                self.replicas[usize::from(slot)].flush_appends(&mut self.context);
             }
-            for slot in std::mem::take(&mut self.context.opened) {
-                self.meet(slot);
+            for slot in std::mem::take(&mut self.context.newly_opened) {
+                self.reconcile_owner(slot);
             }
-            if self.context.local.is_empty() {
+            if self.context.loopback.is_empty() {
                 return;
             }
         }
     }
 
-    pub(super) fn handle(&mut self, from: NodeId, slot: SlotNo, message: Message) {
-        if matches!(message, Message::Fetch { .. } | Message::Fill { .. }) {
+    pub(super) fn dispatch(&mut self, from: NodeId, slot: SlotNo, message: SlotMessage) {
+        if matches!(
+            message,
+            SlotMessage::Fetch { .. } | SlotMessage::BackfillRequest { .. }
+        ) {
             self.record_served();
         }
-        let Some(machine) = self.machines.get_mut(usize::from(slot)) else {
+        let Some(replica) = self.replicas.get_mut(usize::from(slot)) else {
             return;
         };
-        self.touched.insert(slot);
+        self.dirty_slots.insert(slot);
         let context = &mut self.context;
         match message {
-            Message::Seal { eid } => machine.on_seal(from, eid, context),
-            Message::Sealed { eid, sealed } => machine.on_sealed(from, eid, sealed, context),
-            Message::Refused { eid, promise } => machine.on_refused(eid, promise, context),
-            Message::Fetch {
-                eid,
+            SlotMessage::Seal { epoch } => replica.on_seal(from, epoch, context),
+            SlotMessage::Sealed { epoch, report } => {
+                replica.on_sealed(from, epoch, report, context)
+            }
+            SlotMessage::EpochRejected { epoch, promise } => {
+                replica.on_epoch_rejected(epoch, promise, context)
+            }
+            SlotMessage::Fetch {
+                epoch,
                 chain,
-                end,
-                rest,
-            } => machine.on_fetch(from, eid, &chain, end, rest, context),
-            Message::Fetched {
-                eid,
-                asked,
-                basis,
-                rest,
+                end_seq,
+                cursor,
+            } => replica.on_fetch(from, epoch, &chain, end_seq, cursor, context),
+            SlotMessage::Fetched {
+                epoch,
+                requested,
+                snapshot,
+                next,
             } => {
-                let piece = FetchedPiece { asked, basis, rest };
-                machine.on_fetched(from, eid, piece, context);
+                let chunk = FetchedChunk {
+                    requested,
+                    snapshot,
+                    cursor: next,
+                };
+                replica.on_fetched(from, epoch, chunk, context);
             }
-            Message::Follow { eid, sources } => machine.on_follow(from, eid, sources, context),
-            Message::Followed { eid } => machine.on_followed(from, eid, context),
-            Message::Install { reign } => machine.on_install(from, reign, context),
-            Message::Installed { eid } => machine.on_installed(from, eid, context),
-            Message::Copy { eid, prev, entries } => {
-                machine.on_copy(from, eid, prev, entries, context);
+            SlotMessage::Follow {
+                epoch,
+                backfill_sources,
+            } => replica.on_follow(from, epoch, backfill_sources, context),
+            SlotMessage::Followed { epoch } => replica.on_followed(from, epoch, context),
+            SlotMessage::Install { assignment } => replica.on_install(from, assignment, context),
+            SlotMessage::Installed { epoch } => replica.on_installed(from, epoch, context),
+            SlotMessage::Replicate {
+                epoch,
+                prev_seq,
+                entries,
+            } => {
+                replica.on_replicate(from, epoch, prev_seq, entries, context);
             }
-            Message::Copied { eid, seq } => machine.on_copied(from, eid, seq, context),
-            Message::CopyRefused { eid, promise } => machine.on_copy_refused(eid, promise, context),
-            ahead @ Message::Ahead { .. } => self.on_ahead(from, slot, ahead),
-            Message::Fill { chain, end, below } => {
-                machine.on_fill(from, &chain, end, below, context);
+            SlotMessage::ReplicateAck { epoch, seq } => {
+                replica.on_replicate_ack(from, epoch, seq, context)
             }
-            filled @ Message::Filled { .. } => machine.on_filled(from, filled, context),
-            Message::Holding { slots } => self.holding(from, slots),
-            Message::Ask { rid, request } => machine.on_ask(from, rid, request, context),
-            Message::Told { rid, answer } => self.on_told(slot, rid, answer),
-            Message::Feed {
-                eid,
+            SlotMessage::ReplicateRejected { epoch, promise } => {
+                replica.on_replicate_rejected(epoch, promise, context)
+            }
+            notification @ SlotMessage::EarlyNotify { .. } => {
+                self.on_early_notify(from, slot, notification)
+            }
+            SlotMessage::BackfillRequest {
+                chain,
+                end_seq,
+                below,
+            } => {
+                replica.on_backfill_request(from, &chain, end_seq, below, context);
+            }
+            response @ SlotMessage::BackfillResponse { .. } => {
+                replica.on_backfill_response(from, response, context)
+            }
+            SlotMessage::OwnerHeartbeat { slots } => self.on_owner_heartbeat(from, slots),
+            SlotMessage::Request {
+                request_id,
+                request,
+            } => replica.on_request(from, request_id, request, context),
+            SlotMessage::Response {
+                request_id,
+                response,
+            } => self.on_response(slot, request_id, response),
+            SlotMessage::FeedOpen {
+                epoch,
                 stream,
                 rooms,
                 after,
-            } => machine.on_feed(from, eid, stream, rooms, after, context),
-            Message::FeedChange {
+            } => replica.on_feed_open(from, epoch, stream, rooms, after, context),
+            SlotMessage::FeedChange {
                 stream,
-                nth,
+                index,
                 room,
-                wanted,
-            } => machine.on_feed_change(from, stream, nth, room, wanted, context),
-            Message::FeedMore { stream, nth } => machine.on_feed_more(from, stream, nth, context),
-            Message::FeedEnd { stream } => machine.on_feed_end(from, stream),
-            fed @ Message::Fed { .. } => self.on_fed(from, slot, fed),
-            Message::Feeding { streams } => self.feeding(from, streams),
-            Message::Confirm { events } => machine.on_confirm(from, events, context),
-            Message::Confirmed { events } => machine.on_confirmed(events, context),
-            Message::Roster { roster } => self.on_roster(roster),
-            Message::Prepare { current, ballot } => self.on_prepare(from, current, ballot),
-            Message::Promised { ballot, promise } => self.on_promised(from, ballot, promise),
-            Message::Accept {
+                subscribe,
+            } => replica.on_feed_change(from, stream, index, room, subscribe, context),
+            SlotMessage::FeedMore { stream, index } => {
+                replica.on_feed_more(from, stream, index, context)
+            }
+            SlotMessage::FeedClose { stream } => replica.on_feed_close(from, stream),
+            feed_data @ SlotMessage::FeedData { .. } => self.on_feed_data(from, slot, feed_data),
+            SlotMessage::FeedHeartbeat { streams } => self.on_feed_heartbeat(from, streams),
+            SlotMessage::Confirm { events } => replica.on_confirm(from, events, context),
+            SlotMessage::Confirmed { events } => replica.on_confirmed(events, context),
+            SlotMessage::Roster { roster } => self.on_roster(roster),
+            SlotMessage::Prepare { current, ballot } => self.on_prepare(from, current, ballot),
+            SlotMessage::Promised { ballot, promise } => self.on_promised(from, ballot, promise),
+            SlotMessage::Accept {
                 ballot,
                 proposal,
-                reigns,
-            } => self.on_accept(from, ballot, proposal, reigns),
-            Message::Accepted { ballot } => self.on_accepted(from, ballot),
-            Message::Rejected { ballot, promised } => self.on_rejected(ballot, promised),
-            Message::HoldingsQuery { is_leaving } => self.on_holdings_query(from, is_leaving),
-            Message::Holdings { report } => self.on_holdings(from, report),
-            Message::Evict { pid, home } => context.actions.push(Action::Evicted { pid, home }),
+                assignments,
+            } => self.on_accept(from, ballot, proposal, assignments),
+            SlotMessage::Accepted { ballot } => self.on_accepted(from, ballot),
+            SlotMessage::BallotRejected { ballot, promised } => self.on_rejected(ballot, promised),
+            SlotMessage::HoldingsQuery { is_leaving } => self.on_holdings_query(from, is_leaving),
+            SlotMessage::Holdings { report } => self.on_holdings(from, report),
+            SlotMessage::EvictRecordOwner { pid, record_owner } => context
+                .actions
+                .push(Action::RecordEvicted { pid, record_owner }),
         }
     }
 }

@@ -7,147 +7,155 @@
 use std::collections::VecDeque;
 
 use super::context::Context;
-use super::owner::Ownership;
-use super::replica::{Machine, Role};
+use super::owner::OwnerState;
+use super::replica::{Role, SlotReplica};
 use super::rules::Rule;
-use super::{Action, Eid, Message, NodeId, Position, SlotAnswer, SlotNo, Slots};
+use super::{Action, EpochId, NodeId, Position, SlotMessage, SlotNo, SlotResponse, Slots};
 
 /// Copies of a slot that has a follower.
-const COPIES: u8 = 2;
+const REPLICA_COUNT: u8 = 2;
 
 /// What an owner has said ahead, until its follower has what it is about.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ToldAhead {
+pub(super) struct SentNotifications {
     /// Who waits for entries up to here was told.
-    upto: u64,
+    notified_up_to: u64,
     /// What may have to be said again.
-    said: VecDeque<(u64, Message)>,
+    unacked: VecDeque<(u64, SlotMessage)>,
 }
 
-impl ToldAhead {
+impl SentNotifications {
     /// The follower has all up to a number.
-    pub(super) fn copied(&mut self, seq: u64) {
-        while self.said.front().is_some_and(|(upto, _)| *upto <= seq) {
-            self.said.pop_front();
+    pub(super) fn on_acked(&mut self, seq: u64) {
+        while self.unacked.front().is_some_and(|(up_to, _)| *up_to <= seq) {
+            self.unacked.pop_front();
         }
     }
 }
 
 /// What a follower has heard ahead, in order, until it has stored what that is about.
 #[derive(Clone, Debug, Default)]
-pub(super) struct HeardAhead {
+pub(super) struct PendingNotifications {
     owner: NodeId,
-    eid: Eid,
+    epoch: EpochId,
     /// Up to here this node has stored what the owner has added.
-    stored: u64,
-    waiting: VecDeque<(u64, Message)>,
+    stored_up_to: u64,
+    queue: VecDeque<(u64, SlotMessage)>,
 }
 
-impl HeardAhead {
+impl PendingNotifications {
     /// What an owner said before the next one no longer matters: whoever waits for it asks again.
-    fn begin(&mut self, owner: NodeId, eid: Eid) {
-        if self.eid < eid {
+    fn switch_epoch(&mut self, owner: NodeId, epoch: EpochId) {
+        if self.epoch < epoch {
             *self = Self {
                 owner,
-                eid,
+                epoch,
                 ..Self::default()
             };
         }
     }
 
     /// The first that waits for nothing more, if so much is stored.
-    fn next(&mut self, stored: u64) -> Option<Message> {
-        let first = self.waiting.front();
-        let is_due = first.is_some_and(|(upto, _)| *upto <= stored);
-        let first = is_due.then(|| self.waiting.pop_front());
+    fn pop_ready(&mut self, stored: u64) -> Option<SlotMessage> {
+        let first = self.queue.front();
+        let is_due = first.is_some_and(|(up_to, _)| *up_to <= stored);
+        let first = is_due.then(|| self.queue.pop_front());
         first.flatten().map(|(_, message)| message)
     }
 
     /// Up to which number something waits.
-    fn last(&self) -> Option<u64> {
-        self.waiting.back().map(|(upto, _)| *upto)
+    fn last_seq(&self) -> Option<u64> {
+        self.queue.back().map(|(up_to, _)| *up_to)
     }
 
     /// Whether something of a stream waits.
-    fn has_of(&self, of: u64) -> bool {
-        self.waiting.iter().any(|(_, message)| match message {
-            Message::Ahead { fed, .. } => fed.as_ref().is_some_and(|(stream, ..)| *stream == of),
-            Message::Fed { stream, .. } => *stream == of,
+    fn has_stream(&self, stream_id: u64) -> bool {
+        self.queue.iter().any(|(_, message)| match message {
+            SlotMessage::EarlyNotify { feed_data, .. } => feed_data
+                .as_ref()
+                .is_some_and(|(stream, ..)| *stream == stream_id),
+            SlotMessage::FeedData { stream, .. } => *stream == stream_id,
             _ => false,
         })
     }
 
     /// The first entry that is still to be taken from the log.
-    pub(super) fn first(&self) -> Option<u64> {
-        let fed = self
-            .waiting
-            .iter()
-            .filter_map(|(_, message)| match message {
-                Message::Ahead { fed, .. } => fed.as_ref()?.2.first().copied(),
-                _ => None,
-            });
-        fed.min()
+    pub(super) fn first_needed_seq(&self) -> Option<u64> {
+        let feed_data = self.queue.iter().filter_map(|(_, message)| match message {
+            SlotMessage::EarlyNotify { feed_data, .. } => feed_data.as_ref()?.2.first().copied(),
+            _ => None,
+        });
+        feed_data.min()
     }
 }
 
-impl Ownership {
+impl OwnerState {
     /// The follower, if it takes what is said ahead.
-    fn hears_ahead(&self, context: &Context) -> Option<NodeId> {
+    fn early_notify_target(&self, context: &Context) -> Option<NodeId> {
         let follower = self.follower();
-        follower.filter(|it| context.view.hears_ahead.contains(it))
+        follower.filter(|it| context.view.early_notify_peers.contains(it))
     }
 }
 
-impl Machine {
+impl SlotReplica {
     /// Whether the follower is to be told of something after a number, and takes that ahead.
-    pub(super) fn has_news(&self, after: u64, context: &Context) -> bool {
-        let Role::Open(owned) = &self.role else {
+    pub(super) fn needs_early_notify(&self, after: u64, context: &Context) -> bool {
+        let Role::Owner(owner_state) = &self.role else {
             return false;
         };
-        let Some(follower) = owned.hears_ahead(context) else {
+        let Some(follower) = owner_state.early_notify_target(context) else {
             return false;
         };
-        let mut entries = self.log.range(after, self.log.end);
-        owned.awaits(follower, after) || entries.any(|it| owned.feeder.feeds_to(follower, it))
+        let mut entries = self.log.range(after, self.log.end_seq);
+        owner_state.has_waiter_after(follower, after)
+            || entries.any(|it| owner_state.feeds.will_send(follower, it))
     }
 
     /// Tells the follower what it is to know of all that this node has stored.
-    pub(super) fn tell_ahead(&mut self, context: &mut Context) {
-        let Role::Open(owned) = &mut self.role else {
+    pub(super) fn send_early_notify(&mut self, context: &mut Context) {
+        let Role::Owner(owner_state) = &mut self.role else {
             return;
         };
-        let Some(follower) = owned.hears_ahead(context) else {
+        let Some(follower) = owner_state.early_notify_target(context) else {
             return;
         };
-        let (eid, upto) = (owned.eid, owned.sent_and_stored(context.rules));
-        if upto <= owned.copied {
+        let (epoch, up_to) = (
+            owner_state.epoch,
+            owner_state.sent_and_stored(context.rules),
+        );
+        if up_to <= owner_state.acked_seq {
             // It has said that it has all: what it is to know goes with the rest.
             return;
         }
-        let position = Position { eid, seq: upto };
-        let fed = owned.feeder.feed_ahead(follower, &self.log, position);
-        let before = std::mem::replace(&mut owned.ahead.upto, upto);
-        let told = owned.take_done(follower, before, upto);
-        if fed.is_some() || !told.is_empty() {
-            let kept = owned.kept;
-            let message = Message::Ahead {
-                eid,
-                upto,
-                kept,
-                fed,
-                told,
+        let position = Position { epoch, seq: up_to };
+        let feed_data = owner_state
+            .feeds
+            .next_early_chunk(follower, &self.log, position);
+        let before = std::mem::replace(&mut owner_state.notifications.notified_up_to, up_to);
+        let completed = owner_state.take_commit_waiters(follower, before, up_to);
+        if feed_data.is_some() || !completed.is_empty() {
+            let quorum_committed = owner_state.quorum_committed;
+            let message = SlotMessage::EarlyNotify {
+                epoch,
+                up_to,
+                quorum_committed,
+                feed_data,
+                completed,
             };
-            owned.ahead.said.push_back((upto, message.clone()));
+            owner_state
+                .notifications
+                .unacked
+                .push_back((up_to, message.clone()));
             context.send(follower, self.slot, message);
         }
     }
 
     /// Says again what belongs to entries that are sent again.
-    pub(super) fn tell_ahead_again(&self, context: &mut Context) {
-        if let Role::Open(owned) = &self.role
-            && let Some(follower) = owned.follower()
+    pub(super) fn resend_early_notify(&self, context: &mut Context) {
+        if let Role::Owner(owner_state) = &self.role
+            && let Some(follower) = owner_state.follower()
         {
-            for (_, message) in &owned.ahead.said {
+            for (_, message) in &owner_state.notifications.unacked {
                 context.send(follower, self.slot, message.clone());
             }
         }
@@ -156,122 +164,149 @@ impl Machine {
 
 impl Slots {
     /// The owner says what this node may act on once it has stored everything up to a number.
-    pub(super) fn on_ahead(&mut self, from: NodeId, slot: SlotNo, ahead: Message) {
-        let Message::Ahead { eid, upto, .. } = ahead else {
+    pub(super) fn on_early_notify(
+        &mut self,
+        from: NodeId,
+        slot: SlotNo,
+        notification: SlotMessage,
+    ) {
+        let SlotMessage::EarlyNotify { epoch, up_to, .. } = notification else {
             return;
         };
-        let machine = &mut self.machines[usize::from(slot)];
-        if matches!(machine.role, Role::Following(own) if own == eid) {
-            machine.heard.begin(from, eid);
-            machine.heard.waiting.push_back((upto, ahead));
-            self.act_ahead(slot);
+        let replica = &mut self.replicas[usize::from(slot)];
+        if matches!(replica.role, Role::Following(own) if own == epoch) {
+            replica.pending_notifications.switch_epoch(from, epoch);
+            replica
+                .pending_notifications
+                .queue
+                .push_back((up_to, notification));
+            self.apply_ready_notifications(slot);
         }
     }
 
     /// The next of a stream, which must not overtake what was said ahead of it.
-    pub(super) fn on_fed(&mut self, from: NodeId, slot: SlotNo, fed: Message) {
-        let heard = &mut self.machines[usize::from(slot)].heard;
-        match (&fed, heard.last()) {
-            (Message::Fed { stream, .. }, Some(upto)) if heard.has_of(*stream) => {
-                heard.waiting.push_back((upto, fed));
+    pub(super) fn on_feed_data(&mut self, from: NodeId, slot: SlotNo, feed_data: SlotMessage) {
+        let pending = &mut self.replicas[usize::from(slot)].pending_notifications;
+        match (&feed_data, pending.last_seq()) {
+            (SlotMessage::FeedData { stream, .. }, Some(up_to)) if pending.has_stream(*stream) => {
+                pending.queue.push_back((up_to, feed_data));
             }
-            _ => self.fed(from, slot, fed),
+            _ => self.handle_feed_data(from, slot, feed_data),
         }
     }
 
     /// An answer, which must not overtake the event that it is about.
-    pub(super) fn on_told(&mut self, slot: SlotNo, rid: u64, answer: SlotAnswer) {
-        let heard = self
-            .machines
+    pub(super) fn on_response(&mut self, slot: SlotNo, request_id: u64, response: SlotResponse) {
+        let pending = self
+            .replicas
             .get_mut(usize::from(slot))
-            .map(|it| &mut it.heard);
-        if let (SlotAnswer::Done { position, .. }, Some(heard)) = (&answer, heard)
-            && let Some(upto) = heard.last()
-            && position.eid == heard.eid
-            && position.seq <= upto
+            .map(|it| &mut it.pending_notifications);
+        if let (SlotResponse::Committed { position, .. }, Some(pending)) = (&response, pending)
+            && let Some(up_to) = pending.last_seq()
+            && position.epoch == pending.epoch
+            && position.seq <= up_to
         {
-            let told = Message::Told { rid, answer };
-            return heard.waiting.push_back((upto, told));
+            let message = SlotMessage::Response {
+                request_id,
+                response,
+            };
+            return pending.queue.push_back((up_to, message));
         }
-        self.told(rid, answer);
+        self.handle_response(request_id, response);
     }
 
     /// This node has stored what an owner has added, up to a number.
-    pub(super) fn copy_stored(&mut self, owner: NodeId, slot: SlotNo, eid: Eid, seq: u64) {
-        self.context.send(owner, slot, Message::Copied { eid, seq });
-        let heard = &mut self.machines[usize::from(slot)].heard;
-        heard.begin(owner, eid);
-        if heard.eid == eid {
-            heard.stored = heard.stored.max(seq);
-            self.act_ahead(slot);
+    pub(super) fn on_replica_stored(
+        &mut self,
+        owner: NodeId,
+        slot: SlotNo,
+        epoch: EpochId,
+        seq: u64,
+    ) {
+        self.context
+            .send(owner, slot, SlotMessage::ReplicateAck { epoch, seq });
+        let pending = &mut self.replicas[usize::from(slot)].pending_notifications;
+        pending.switch_epoch(owner, epoch);
+        if pending.epoch == epoch {
+            pending.stored_up_to = pending.stored_up_to.max(seq);
+            self.apply_ready_notifications(slot);
         }
     }
 
     /// Acts on all that no longer waits.
-    fn act_ahead(&mut self, slot: SlotNo) {
+    fn apply_ready_notifications(&mut self, slot: SlotNo) {
         loop {
-            let machine = &mut self.machines[usize::from(slot)];
-            let stored = match self.context.rules.keep(Rule::StoreBeforeHeard) {
-                true => machine.heard.stored,
-                false => machine.log.end,
+            let replica = &mut self.replicas[usize::from(slot)];
+            let stored = match self
+                .context
+                .rules
+                .is_enabled(Rule::StoreBeforeApplyingNotify)
+            {
+                true => replica.pending_notifications.stored_up_to,
+                false => replica.log.end_seq,
             };
-            let next = machine.heard.next(stored);
-            let owner = machine.heard.owner;
+            let next = replica.pending_notifications.pop_ready(stored);
+            let owner = replica.pending_notifications.owner;
             match next {
                 None => return,
-                Some(Message::Told { rid, answer }) => self.told(rid, answer),
-                Some(ahead @ Message::Ahead { .. }) => self.take_ahead(owner, slot, ahead),
-                Some(fed) => self.fed(owner, slot, fed),
+                Some(SlotMessage::Response {
+                    request_id,
+                    response,
+                }) => self.handle_response(request_id, response),
+                Some(notification @ SlotMessage::EarlyNotify { .. }) => {
+                    self.apply_early_notify(owner, slot, notification)
+                }
+                Some(feed_data) => self.handle_feed_data(owner, slot, feed_data),
             }
         }
     }
 
-    fn take_ahead(&mut self, owner: NodeId, slot: SlotNo, ahead: Message) {
-        let Message::Ahead {
-            eid,
-            upto,
-            kept,
-            fed,
-            told,
-        } = ahead
+    fn apply_early_notify(&mut self, owner: NodeId, slot: SlotNo, notification: SlotMessage) {
+        let SlotMessage::EarlyNotify {
+            epoch,
+            up_to,
+            quorum_committed,
+            feed_data,
+            completed,
+        } = notification
         else {
             return;
         };
-        let position = Position { eid, seq: upto };
+        let position = Position { epoch, seq: up_to };
         self.context.actions.push(Action::Committed {
             slot,
             position,
-            kept,
+            quorum_committed,
         });
         // Whoever is answered may count on the listeners of its own node having it.
-        let log = &self.machines[usize::from(slot)].log;
-        let fed = fed.and_then(|(stream, nth, entries)| {
-            let whole = |seq| log.entries.get(seq).filter(|entry| !entry.is_stub());
-            let entries = entries.iter().map(|seq| whole(seq).cloned());
+        let log = &self.replicas[usize::from(slot)].log;
+        let feed_data = feed_data.and_then(|(stream, nth, entries)| {
+            let readable = |seq| log.entries.get(seq).filter(|entry| !entry.is_stub());
+            let entries = entries.iter().map(|seq| readable(seq).cloned());
             Some((stream, nth, entries.collect::<Option<_>>()?))
         });
         // What is trimmed by now leaves a gap in the stream, which is noticed.
-        if let Some((stream, nth, entries)) = fed {
-            let fed = Message::Fed {
+        if let Some((stream, index, entries)) = feed_data {
+            let feed_data = SlotMessage::FeedData {
                 stream,
-                nth,
-                cut: Vec::new(),
+                index,
+                interrupted: Vec::new(),
                 entries,
                 added: None,
                 position,
-                more: false,
+                has_more: false,
             };
-            self.fed(owner, slot, fed);
+            self.handle_feed_data(owner, slot, feed_data);
         }
-        for (rid, seq) in told {
-            let log = &self.machines[usize::from(slot)].log;
-            let eid = log.chain.name(seq).unwrap_or(eid);
-            let answer = SlotAnswer::Done {
-                position: Position { eid, seq },
-                copies: COPIES,
-                kept,
+        for (request_id, seq) in completed {
+            let log = &self.replicas[usize::from(slot)].log;
+            let epoch = log.chain.epoch_for_seq(seq).unwrap_or(epoch);
+            let response = SlotResponse::Committed {
+                position: Position { epoch, seq },
+                replica_count: REPLICA_COUNT,
+                quorum_committed,
             };
-            self.told(rid, answer);
+            self.handle_response(request_id, response);
         }
     }
 }

@@ -4,125 +4,125 @@
 //! is trimmed: that is why entries come first, then up to where rooms are trimmed.
 
 use super::context::Context;
-use super::log::{Basis, Log, Rest};
-use super::{Eid, Message, NodeId, SlotNo};
+use super::log::{LogSnapshot, SlotLog, SnapshotCursor};
+use super::{EpochId, NodeId, SlotMessage, SlotNo};
 
 /// How often what is not answered is asked again.
-const AGAIN_MS: u64 = 250;
+const RESEND_INTERVAL_MS: u64 = 250;
 
 /// What came so far, and where to go on.
 #[derive(Clone, Debug)]
-pub(super) struct Fetching {
-    eid: Eid,
-    from: NodeId,
-    basis: Basis,
-    rest: Option<Rest>,
-    asked_ms: u64,
+pub(super) struct LogFetch {
+    epoch: EpochId,
+    source: NodeId,
+    snapshot: LogSnapshot,
+    cursor: Option<SnapshotCursor>,
+    requested_at_ms: u64,
     /// When the last piece came.
-    pub(super) since_ms: u64,
+    pub(super) last_chunk_at_ms: u64,
 }
 
 /// A piece of the log that is fetched.
 #[derive(Debug)]
-pub(super) struct FetchedPiece {
+pub(super) struct FetchedChunk {
     /// Where it goes on from: what was asked for.
-    pub(super) asked: Option<Rest>,
-    pub(super) basis: Basis,
+    pub(super) requested: Option<SnapshotCursor>,
+    pub(super) snapshot: LogSnapshot,
     /// Where the next piece goes on; none if this is the last one.
-    pub(super) rest: Option<Rest>,
+    pub(super) cursor: Option<SnapshotCursor>,
 }
 
 /// What a piece made of it.
 #[derive(Debug)]
-pub(super) enum Fetched {
+pub(super) enum FetchProgress {
     /// It is one that came before, or was not asked for.
-    Repeated,
+    Duplicate,
     /// It is of another log than those before.
-    Changed,
+    SourceChanged,
     /// More must come.
-    Part,
+    Partial,
     /// This is all.
-    All(Basis),
+    Complete(LogSnapshot),
 }
 
-impl Fetching {
+impl LogFetch {
     /// Asks for the first piece.
     pub(super) fn start(
         slot: SlotNo,
-        eid: Eid,
+        epoch: EpochId,
         from: NodeId,
-        log: &Log,
+        log: &SlotLog,
         context: &mut Context,
     ) -> Self {
-        let mut fetching = Self {
-            eid,
-            from,
-            basis: Basis::default(),
-            rest: None,
-            asked_ms: 0,
-            since_ms: context.now.ms,
+        let mut fetch = Self {
+            epoch,
+            source: from,
+            snapshot: LogSnapshot::default(),
+            cursor: None,
+            requested_at_ms: 0,
+            last_chunk_at_ms: context.now.monotonic_ms,
         };
-        fetching.ask(slot, log, context);
-        fetching
+        fetch.request_next(slot, log, context);
+        fetch
     }
 
-    pub(super) fn eid(&self) -> Eid {
-        self.eid
+    pub(super) fn epoch(&self) -> EpochId {
+        self.epoch
     }
 
     /// Asks for the next piece.
-    fn ask(&mut self, slot: SlotNo, log: &Log, context: &mut Context) {
-        self.asked_ms = context.now.ms;
-        let message = Message::Fetch {
-            eid: self.eid,
+    fn request_next(&mut self, slot: SlotNo, log: &SlotLog, context: &mut Context) {
+        self.requested_at_ms = context.now.monotonic_ms;
+        let message = SlotMessage::Fetch {
+            epoch: self.epoch,
             chain: log.chain.clone(),
-            end: log.end,
-            rest: self.rest.clone(),
+            end_seq: log.end_seq,
+            cursor: self.cursor.clone(),
         };
-        context.send(self.from, slot, message);
+        context.send(self.source, slot, message);
     }
 
-    pub(super) fn ask_again(&mut self, slot: SlotNo, log: &Log, context: &mut Context) {
-        if context.now.ms >= self.asked_ms + AGAIN_MS {
-            self.ask(slot, log, context);
+    pub(super) fn resend_if_due(&mut self, slot: SlotNo, log: &SlotLog, context: &mut Context) {
+        if context.now.monotonic_ms >= self.requested_at_ms + RESEND_INTERVAL_MS {
+            self.request_next(slot, log, context);
         }
     }
 
     /// Takes a piece, and asks for the next.
-    pub(super) fn take(
+    pub(super) fn on_chunk(
         &mut self,
         slot: SlotNo,
         from: NodeId,
-        piece: FetchedPiece,
-        log: &Log,
+        chunk: FetchedChunk,
+        log: &SlotLog,
         context: &mut Context,
-    ) -> Fetched {
-        let FetchedPiece {
-            asked,
-            mut basis,
-            rest,
-        } = piece;
-        if from != self.from || asked != self.rest {
-            return Fetched::Repeated;
+    ) -> FetchProgress {
+        let FetchedChunk {
+            requested,
+            mut snapshot,
+            cursor,
+        } = chunk;
+        if from != self.source || requested != self.cursor {
+            return FetchProgress::Duplicate;
         }
-        if self.rest.is_some() {
-            let own = &mut self.basis;
-            if own.chain != basis.chain || own.end != basis.end {
-                return Fetched::Changed;
+        if self.cursor.is_some() {
+            let own = &mut self.snapshot;
+            if own.chain != snapshot.chain || own.end_seq != snapshot.end_seq {
+                return FetchProgress::SourceChanged;
             }
-            own.low = basis.low;
-            own.entries.append(&mut basis.entries);
-            own.marks.append(&mut basis.marks);
-            own.records.append(&mut basis.records);
+            own.payloads_above = snapshot.payloads_above;
+            own.entries.append(&mut snapshot.entries);
+            own.watermarks.append(&mut snapshot.watermarks);
+            own.records.append(&mut snapshot.records);
         } else {
-            self.basis = basis;
+            self.snapshot = snapshot;
         }
-        self.since_ms = context.now.ms;
-        if rest.is_none() {
-            return Fetched::All(std::mem::take(&mut self.basis));
+        self.last_chunk_at_ms = context.now.monotonic_ms;
+        if cursor.is_none() {
+            return FetchProgress::Complete(std::mem::take(&mut self.snapshot));
         }
-        self.rest = rest;
-        self.ask(slot, log, context);
-        Fetched::Part
+        self.cursor = cursor;
+        self.request_next(slot, log, context);
+        FetchProgress::Partial
     }
 }

@@ -3,176 +3,191 @@
 use std::sync::Arc;
 
 use super::backfill::Backfill;
-use super::context::{Context, Then};
-use super::fetch::{Fetched, FetchedPiece, Fetching};
-use super::log::Basis;
-use super::replica::{Machine, Role};
+use super::context::{AfterWrite, Context};
+use super::fetch::{FetchProgress, FetchedChunk, LogFetch};
+use super::log::LogSnapshot;
+use super::replica::{Role, SlotReplica};
 use super::rules::Rule;
-use super::{Body, Eid, Entry, KeptRecord, Message, NodeId, Write};
+use super::{Entry, EntryBody, EpochId, LogWrite, NodeId, SlotMessage, StoredRecord};
 
 /// How long the opener may be silent.
-const SILENCE_MS: u64 = 3000;
+const CATCH_UP_TIMEOUT_MS: u64 = 3000;
 
 /// What is fetched to follow an epoch.
 #[derive(Clone, Debug)]
-pub(super) struct Taking {
-    fetching: Fetching,
+pub(super) struct CatchUp {
+    fetch: LogFetch,
     /// Who may have what the opener has not.
-    sources: Vec<NodeId>,
+    backfill_sources: Vec<NodeId>,
 }
 
-impl Machine {
+impl SlotReplica {
     /// Rule *follow*: is to become the follower.
     pub(super) fn on_follow(
         &mut self,
         from: NodeId,
-        eid: Eid,
-        sources: Vec<NodeId>,
+        epoch: EpochId,
+        backfill_sources: Vec<NodeId>,
         context: &mut Context,
     ) {
-        if matches!(self.role, Role::Following(own) if own == eid) {
+        if matches!(self.role, Role::Following(own) if own == epoch) {
             // Asked again. The first answer may be lost, and entries may have come since.
-            let then = context.send_stored(from, self.slot, Message::Followed { eid });
-            return context.store(self.slot, Vec::new(), Some(then));
+            let after_write =
+                context.send_after_write(from, self.slot, SlotMessage::Followed { epoch });
+            return context.store(self.slot, Vec::new(), Some(after_write));
         }
-        if matches!(&self.role, Role::Taking(taking) if taking.fetching.eid() == eid) {
+        if matches!(&self.role, Role::CatchingUp(catch_up) if catch_up.fetch.epoch() == epoch) {
             return;
         }
-        let promised = self.promise == eid || !context.rules.keep(Rule::FollowWhilePromised);
-        let voided = self.sealed != Some(eid) && context.rules.keep(Rule::RestartVoidsPromise);
-        if !promised || (voided && self.promise == eid) {
+        let promised =
+            self.promise == epoch || !context.rules.is_enabled(Rule::FollowWhilePromised);
+        let invalidated = self.sealed_epoch != Some(epoch)
+            && context.rules.is_enabled(Rule::RestartInvalidatesPromise);
+        if !promised || (invalidated && self.promise == epoch) {
             return;
         }
-        if self.log.chain.has(eid) {
+        if self.log.chain.contains_epoch(epoch) {
             // Late: it has gone on from there.
             return;
         }
-        let fetching = Fetching::start(self.slot, eid, from, &self.log, context);
-        self.role = Role::Taking(Box::new(Taking { fetching, sources }));
+        let fetch = LogFetch::start(self.slot, epoch, from, &self.log, context);
+        self.role = Role::CatchingUp(Box::new(CatchUp {
+            fetch,
+            backfill_sources,
+        }));
     }
 
     /// A piece of what it lacks.
-    pub(super) fn take_piece(
+    pub(super) fn on_catch_up_chunk(
         &mut self,
         from: NodeId,
-        eid: Eid,
-        piece: FetchedPiece,
+        epoch: EpochId,
+        chunk: FetchedChunk,
         context: &mut Context,
     ) {
-        let taking = match &mut self.role {
-            Role::Taking(taking) if taking.fetching.eid() == eid => taking,
+        let catch_up = match &mut self.role {
+            Role::CatchingUp(catch_up) if catch_up.fetch.epoch() == epoch => catch_up,
             _ => return,
         };
-        let fetched = taking
-            .fetching
-            .take(self.slot, from, piece, &self.log, context);
-        match fetched {
-            Fetched::Repeated | Fetched::Part => {}
-            Fetched::Changed => self.role = Role::None,
-            Fetched::All(basis) => {
-                let sources = std::mem::take(&mut taking.sources);
-                self.follow(from, eid, basis, sources, context);
+        let progress = catch_up
+            .fetch
+            .on_chunk(self.slot, from, chunk, &self.log, context);
+        match progress {
+            FetchProgress::Duplicate | FetchProgress::Partial => {}
+            FetchProgress::SourceChanged => self.role = Role::None,
+            FetchProgress::Complete(snapshot) => {
+                let sources = std::mem::take(&mut catch_up.backfill_sources);
+                self.become_follower(from, epoch, snapshot, sources, context);
             }
         }
     }
 
     /// Has all that it needs.
-    fn follow(
+    fn become_follower(
         &mut self,
         owner: NodeId,
-        eid: Eid,
-        mut basis: Basis,
+        epoch: EpochId,
+        mut snapshot: LogSnapshot,
         sources: Vec<NodeId>,
         context: &mut Context,
     ) {
         let mut writes = Vec::new();
-        if !context.rules.keep(Rule::TransferRecords) {
-            basis.records = self.log.records.clone().into_iter().collect();
+        if !context.rules.is_enabled(Rule::TransferRecords) {
+            snapshot.records = self.log.records.clone().into_iter().collect();
         }
-        if basis.chain.0.len() == 1 {
+        if snapshot.chain.0.len() == 1 {
             // A cut, on which nothing goes on.
-            self.log.cut(basis.end, &mut writes);
+            self.log.reset_history(snapshot.end_seq, &mut writes);
         }
-        self.log
-            .adopt(basis, &mut writes, context.rules.keep(Rule::DropUnfit));
+        self.log.adopt(
+            snapshot,
+            &mut writes,
+            context.rules.is_enabled(Rule::TruncateDivergent),
+        );
         self.suspect = false;
-        writes.push(Write::Suspect(false));
-        self.role = Role::Following(eid);
-        self.fill = Backfill::new(sources);
-        let then = context.send_stored(owner, self.slot, Message::Followed { eid });
-        context.store(self.slot, writes, Some(then));
+        writes.push(LogWrite::Suspect(false));
+        self.role = Role::Following(epoch);
+        self.backfill = Backfill::new(sources);
+        let after_write =
+            context.send_after_write(owner, self.slot, SlotMessage::Followed { epoch });
+        context.store(self.slot, writes, Some(after_write));
     }
 
     /// The opener does not serve it any more.
-    pub(super) fn give_up_taking(&mut self, eid: Eid) {
-        if matches!(&self.role, Role::Taking(taking) if taking.fetching.eid() == eid) {
+    pub(super) fn abort_catch_up(&mut self, epoch: EpochId) {
+        if matches!(&self.role, Role::CatchingUp(catch_up) if catch_up.fetch.epoch() == epoch) {
             self.role = Role::None;
         }
     }
 
     /// Asks again for what does not come, for a while.
-    pub(super) fn take_again(&mut self, context: &mut Context) {
-        let Role::Taking(taking) = &mut self.role else {
+    pub(super) fn retry_catch_up(&mut self, context: &mut Context) {
+        let Role::CatchingUp(catch_up) = &mut self.role else {
             return;
         };
-        if context.now.ms >= taking.fetching.since_ms + SILENCE_MS {
+        if context.now.monotonic_ms >= catch_up.fetch.last_chunk_at_ms + CATCH_UP_TIMEOUT_MS {
             self.role = Role::None;
         } else {
-            taking.fetching.ask_again(self.slot, &self.log, context);
+            catch_up.fetch.resend_if_due(self.slot, &self.log, context);
         }
     }
 
     /// The owner's next entries.
-    pub(super) fn on_copy(
+    pub(super) fn on_replicate(
         &mut self,
         from: NodeId,
-        eid: Eid,
+        epoch: EpochId,
         prev: u64,
         entries: Vec<Arc<Entry>>,
         context: &mut Context,
     ) {
-        let follows = matches!(self.role, Role::Following(own) if own == eid)
-            || (!context.rules.keep(Rule::RestartVoids) && self.log.chain.last() == Some(eid));
-        let strict = context.rules.keep(Rule::CopyWhilePromised);
-        let loose = !strict && self.log.chain.last() == Some(eid);
-        if (self.promise != eid || !follows) && !loose {
+        let follows = matches!(self.role, Role::Following(own) if own == epoch)
+            || (!context.rules.is_enabled(Rule::RestartEndsFollowing)
+                && self.log.chain.last_epoch() == Some(epoch));
+        let strict = context.rules.is_enabled(Rule::ReplicateWhilePromised);
+        let loose = !strict && self.log.chain.last_epoch() == Some(epoch);
+        if (self.promise != epoch || !follows) && !loose {
             let promise = self.promise;
-            return context.send(from, self.slot, Message::CopyRefused { eid, promise });
+            return context.send(
+                from,
+                self.slot,
+                SlotMessage::ReplicateRejected { epoch, promise },
+            );
         }
-        if prev > self.log.end && context.rules.keep(Rule::CopyContiguous) {
+        if prev > self.log.end_seq && context.rules.is_enabled(Rule::ReplicateContiguously) {
             // Something is under way, or lost: the owner sends again.
             return;
         }
-        let (mut writes, before) = (Vec::new(), self.log.end);
+        let (mut writes, before) = (Vec::new(), self.log.end_seq);
         for (seq, entry) in (prev + 1..).zip(entries) {
-            if entry.position.seq != seq && context.rules.keep(Rule::CopyContiguous) {
+            if entry.position.seq != seq && context.rules.is_enabled(Rule::ReplicateContiguously) {
                 break;
             }
-            if seq > self.log.end {
-                put_record(&entry, &mut writes);
-                writes.push(Write::Put(Arc::clone(&entry)));
+            if seq > self.log.end_seq {
+                push_record_write(&entry, &mut writes);
+                writes.push(LogWrite::PutEntry(Arc::clone(&entry)));
                 self.log.push(entry);
             }
         }
-        if self.reign_eid() != Some(eid) {
+        if self.assignment_epoch() != Some(epoch) {
             self.mark_unconfirmed_after(before, &mut writes, context);
         }
-        let seq = self.log.end;
-        if context.rules.keep(Rule::FlushCopy) {
-            let then = Then::Copied(from, self.slot, eid, seq);
-            context.store(self.slot, writes, Some(then));
+        let seq = self.log.end_seq;
+        if context.rules.is_enabled(Rule::FlushBeforeAck) {
+            let after_write = AfterWrite::FollowerFlushed(from, self.slot, epoch, seq);
+            context.store(self.slot, writes, Some(after_write));
         } else {
-            context.send(from, self.slot, Message::Copied { eid, seq });
+            context.send(from, self.slot, SlotMessage::ReplicateAck { epoch, seq });
             context.store(self.slot, writes, None);
         }
     }
 }
 
 /// What an entry changes in the table of records, as it is stored.
-pub(super) fn put_record(entry: &Entry, writes: &mut Vec<Write>) {
-    if let Body::Record { pid, record } = &entry.body {
+pub(super) fn push_record_write(entry: &Entry, writes: &mut Vec<LogWrite>) {
+    if let EntryBody::Record { pid, record } = &entry.body {
         let seq = entry.position.seq;
-        let kept = record.clone().map(|record| KeptRecord { record, seq });
-        writes.push(Write::Record(pid.clone(), kept));
+        let stored = record.clone().map(|record| StoredRecord { record, seq });
+        writes.push(LogWrite::Record(pid.clone(), stored));
     }
 }

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::context::Context;
 use super::message::{HeldSlot, HoldingsReport};
-use super::replica::{Machine, Role};
+use super::replica::{Role, SlotReplica};
 use super::rules::Rule;
-use super::{Message, NodeId, SlotNo, Slots};
+use super::{NodeId, SlotMessage, SlotNo, Slots};
 
 /// Interval at which the successors are queried.
 const QUERY_INTERVAL_MS: u64 = 200;
@@ -40,7 +40,7 @@ pub struct HandoverProgress {
     /// Rooms with events that were accepted without a quorum, and that no quorum has seen since.
     pub unconfirmed_rooms: usize,
     /// Whether the node still counts towards the quorum although it could be removed.
-    pub is_counted: bool,
+    pub awaits_removal: bool,
     /// Whether more waiting would achieve nothing.
     pub is_finished: bool,
 }
@@ -49,8 +49,8 @@ impl Slots {
     /// Starts the hand-over unless it has begun. It has until `deadline_ms`. The node must no longer
     /// be ready.
     pub(crate) fn start_handover(&mut self, deadline_ms: u64) {
-        let now_ms = self.context.now.ms;
-        self.context.rests = false;
+        let now_ms = self.context.now.monotonic_ms;
+        self.context.is_idle = false;
         self.handover.get_or_insert(Handover {
             overdue_at_ms: deadline_ms - deadline_ms.saturating_sub(now_ms) / 4,
             served_at_ms: now_ms,
@@ -66,7 +66,7 @@ impl Slots {
     /// Records that a peer is still fetching entries.
     pub(super) fn record_served(&mut self) {
         if let Some(handover) = &mut self.handover {
-            handover.served_at_ms = self.context.now.ms;
+            handover.served_at_ms = self.context.now.monotonic_ms;
         }
     }
 
@@ -83,13 +83,13 @@ impl Slots {
         }
         // Only a successor's holdings matter.
         let is_ready = self.context.view.ready.contains(&self.context.id);
-        let held = self.machines.iter().filter(|_| is_ready);
+        let held = self.replicas.iter().filter(|_| is_ready);
         let report = HoldingsReport {
             roster: self.context.membership.roster_id(),
-            size: self.context.settings.size,
-            slots: held.filter_map(Machine::held_slot).collect(),
+            cluster_size: self.context.settings.cluster_size,
+            slots: held.filter_map(SlotReplica::held_slot).collect(),
         };
-        self.context.send(from, 0, Message::Holdings { report });
+        self.context.send(from, 0, SlotMessage::Holdings { report });
     }
 
     pub(super) fn on_holdings(&mut self, from: NodeId, report: HoldingsReport) {
@@ -103,23 +103,23 @@ impl Slots {
         let handover = self.handover.as_mut();
         let ready = handover.map(|it| (it.track_successors(&self.draining, context), it));
         self.draining
-            .retain(|node, boot| context.is_home_alive(*node, *boot));
+            .retain(|node, boot| context.is_boot_alive(*node, *boot));
         let Some((ready, handover)) = ready else {
             return;
         };
-        handover.progress = handover.assess(&ready, &self.machines, context);
-        let now_ms = context.now.ms;
+        handover.progress = handover.assess(&ready, &self.replicas, context);
+        let now_ms = context.now.monotonic_ms;
         if (handover.queried_at_ms).is_some_and(|at| now_ms < at + QUERY_INTERVAL_MS) {
             return;
         }
         handover.queried_at_ms = Some(now_ms);
-        let ready_voters = ready.iter().filter(|node| context.is_counted(**node));
-        let breaks_quorum = ready_voters.count() as u64 <= context.size() / 2;
+        let ready_voters = ready.iter().filter(|node| context.is_in_roster(**node));
+        let breaks_quorum = ready_voters.count() as u64 <= context.cluster_size() / 2;
         let is_leaving = !ready.is_empty()
             && (handover.progress.slots.is_empty()
                 || (now_ms >= handover.overdue_at_ms && breaks_quorum));
         for node in context.live_nodes() {
-            context.send(node, 0, Message::HoldingsQuery { is_leaving });
+            context.send(node, 0, SlotMessage::HoldingsQuery { is_leaving });
         }
     }
 }
@@ -136,7 +136,7 @@ impl Handover {
         ready.retain(|node| stays(node) && context.view.ready.contains(node));
         self.successors
             .retain(|node, _| stays(node) && !context.is_alive(*node));
-        let now_ms = context.now.ms;
+        let now_ms = context.now.monotonic_ms;
         self.successors.extend(ready.iter().map(|it| (*it, now_ms)));
         self.reports.retain(|node, _| ready.contains(node));
         ready
@@ -146,31 +146,36 @@ impl Handover {
     fn assess(
         &self,
         ready: &BTreeSet<NodeId>,
-        machines: &[Machine],
+        replicas: &[SlotReplica],
         context: &Context,
     ) -> HandoverProgress {
-        let unconfirmed_rooms = machines.iter().map(|it| it.unconfirmed.len()).sum();
+        let unconfirmed_rooms = replicas.iter().map(|it| it.unconfirmed.len()).sum();
         // If all nodes drain, nobody takes over, and each keeps its history on its disk.
         let has_successors = !self.successors.is_empty();
-        let can_keep = context.has_quorum() && ready.len() > 1;
-        let pending = machines.iter().filter(|machine| {
-            has_successors && !self.is_handed_over(machine, ready, can_keep, context)
+        let can_reach_quorum = context.has_quorum() && ready.len() > 1;
+        let pending = replicas.iter().filter(|replica| {
+            has_successors && !self.is_handed_over(replica, ready, can_reach_quorum, context)
         });
-        let pending: Vec<&Machine> = pending.collect();
-        let events = pending.iter().map(|machine| machine.log.held().0).sum();
-        let is_counted = !ready.is_empty() && self.awaits_removal(ready, context);
+        let pending: Vec<&SlotReplica> = pending.collect();
+        let events = pending
+            .iter()
+            .map(|replica| replica.log.readable_totals().0)
+            .sum();
+        let awaits_removal = !ready.is_empty() && self.awaits_removal(ready, context);
         let is_finished = if ready.is_empty() {
             let mut last_seen = self.successors.values();
-            events == 0 || last_seen.all(|ms| context.now.ms >= ms + SILENT_SUCCESSOR_TIMEOUT_MS)
+            events == 0
+                || last_seen.all(|ms| context.now.monotonic_ms >= ms + SILENT_SUCCESSOR_TIMEOUT_MS)
         } else {
-            let can_confirm = can_keep && ready.iter().all(|it| context.supports_rosters(*it));
-            pending.is_empty() && !is_counted && (unconfirmed_rooms == 0 || !can_confirm)
+            let can_confirm =
+                can_reach_quorum && ready.iter().all(|it| context.supports_rosters(*it));
+            pending.is_empty() && !awaits_removal && (unconfirmed_rooms == 0 || !can_confirm)
         };
         HandoverProgress {
-            slots: pending.iter().map(|machine| machine.slot).collect(),
+            slots: pending.iter().map(|replica| replica.slot).collect(),
             events,
             unconfirmed_rooms,
-            is_counted,
+            awaits_removal,
             is_finished,
         }
     }
@@ -178,39 +183,41 @@ impl Handover {
     /// Whether successors own and follow the slot, with all of its history.
     fn is_handed_over(
         &self,
-        machine: &Machine,
+        replica: &SlotReplica,
         ready: &BTreeSet<NodeId>,
-        can_keep: bool,
+        can_reach_quorum: bool,
         context: &Context,
     ) -> bool {
-        let Some((eid, owner)) = machine.owner(context).filter(|it| ready.contains(&it.1)) else {
+        let Some((epoch, owner)) = replica.owner(context).filter(|it| ready.contains(&it.1)) else {
             return false;
         };
-        if !context.rules.keep(Rule::AwaitSuccessors) {
+        if !context.rules.is_enabled(Rule::AwaitSuccessors) {
             return true;
         }
-        let is_quiet = context.now.ms >= self.served_at_ms + LEGACY_QUIET_MS;
+        let is_quiet = context.now.monotonic_ms >= self.served_at_ms + LEGACY_QUIET_MS;
         if !context.supports_rosters(owner) {
-            return matches!(machine.role, Role::None) && is_quiet;
+            return matches!(replica.role, Role::None) && is_quiet;
         }
         let report_of = |node: NodeId| {
             let slots = &self.reports.get(&node)?.slots;
-            let at = slots.binary_search_by_key(&machine.slot, |it| it.slot);
-            slots.get(at.ok()?).filter(|held| held.eid == eid)
+            let at = slots.binary_search_by_key(&replica.slot, |it| it.slot);
+            slots.get(at.ok()?).filter(|held| held.epoch == epoch)
         };
         let Some(held) = report_of(owner) else {
             return false;
         };
-        let is_copied = match held.follower {
+        let is_replicated = match held.follower {
             Some(follower) if !ready.contains(&follower) => false,
             Some(follower) if !context.supports_rosters(follower) => is_quiet,
             Some(follower) => report_of(follower).is_some(),
             None => ready.len() == 1,
         };
         // Without the latest reign in its log, this node cannot help the slot to be kept.
-        let record = machine.record.as_ref();
-        let has_reign = record.is_some_and(|reign| machine.log.chain.has(reign.eid));
-        is_copied && (held.kept || !can_keep || !has_reign || machine.suspect)
+        let latest = replica.assignment.as_ref();
+        let has_assignment =
+            latest.is_some_and(|assignment| replica.log.chain.contains_epoch(assignment.epoch));
+        is_replicated
+            && (held.quorum_committed || !can_reach_quorum || !has_assignment || replica.suspect)
     }
 
     /// Whether this node can be removed from the roster, and a successor does not know that it is.
@@ -220,35 +227,39 @@ impl Handover {
             return false;
         }
         let own = context.membership.roster_id();
-        if !context.is_counted(context.id) {
+        if !context.is_in_roster(context.id) {
             let knows = |node| {
                 let report = self.reports.get(node);
                 report.is_some_and(|report| !own.supersedes(report.roster))
             };
             return !ready.iter().all(knows);
         }
-        let sizes = self.reports.values().map(|report| report.size);
-        let size = sizes.fold(context.settings.size, u64::max);
+        let sizes = self.reports.values().map(|report| report.cluster_size);
+        let size = sizes.fold(context.settings.cluster_size, u64::max);
         // Successors that are no voters yet are about to be promoted.
-        let voters = context.membership.counted.union(ready).count() as u64;
+        let voters = context.membership.voters.union(ready).count() as u64;
         let can_agree = own.is_agreed() || ready.len() as u64 >= size;
-        can_agree && voters > size && context.rules.keep(Rule::AwaitRemoval)
+        can_agree && voters > size && context.rules.is_enabled(Rule::AwaitRemoval)
     }
 }
 
-impl Machine {
+impl SlotReplica {
     /// This node's role in the slot, if it has one and needs no more entries from others.
     fn held_slot(&self) -> Option<HeldSlot> {
-        let (eid, follower, kept) = match &self.role {
-            Role::Open(owned) => (owned.eid, owned.follower(), owned.kept),
-            Role::Following(eid) => (*eid, None, false),
+        let (epoch, follower, quorum_committed) = match &self.role {
+            Role::Owner(owner_state) => (
+                owner_state.epoch,
+                owner_state.follower(),
+                owner_state.quorum_committed,
+            ),
+            Role::Following(epoch) => (*epoch, None, false),
             _ => return None,
         };
-        self.fill.is_none().then_some(HeldSlot {
+        self.backfill.is_none().then_some(HeldSlot {
             slot: self.slot,
-            eid,
+            epoch,
             follower,
-            kept,
+            quorum_committed,
         })
     }
 }

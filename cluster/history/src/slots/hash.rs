@@ -3,7 +3,7 @@
 use sha2::{Digest, Sha256};
 
 use super::{NodeId, SlotNo};
-use tidings_cluster::hash::{finish, hash};
+use tidings_cluster::hash::{mix64, stable_hash};
 
 /// The part of a room's name that decides its slot: what follows the first colon, else all of it.
 fn tag(room: &str) -> &str {
@@ -29,7 +29,7 @@ pub(crate) fn rendezvous(slot: SlotNo, nodes: impl IntoIterator<Item = NodeId>) 
         let mut bytes = [0; 9];
         bytes[..8].copy_from_slice(&node.0.to_be_bytes());
         bytes[8] = slot;
-        (finish(hash(&bytes)), node.0)
+        (mix64(stable_hash(&bytes)), node.0)
     };
     let mut nodes: Vec<NodeId> = nodes.into_iter().collect();
     nodes.sort_by_key(|node| std::cmp::Reverse(weight(node)));
@@ -42,7 +42,7 @@ mod tests {
 
     /// Computed with coreutils: `printf %s TAG | sha256sum | cut -c1-2`.
     #[test]
-    fn slots_are_the_same_on_every_node_and_version() {
+    fn slot_hash_is_stable() {
         assert_eq!(slot_of("user:u1"), 0xbb);
         assert_eq!(slot_of("lobby"), 0x4b);
         assert_eq!(slot_of("user:"), 0xe3);

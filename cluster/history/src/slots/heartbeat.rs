@@ -4,54 +4,56 @@
 use std::collections::BTreeMap;
 
 use super::replica::Role;
-use super::{Eid, Message, NodeId, SlotNo, Slots};
+use super::{EpochId, NodeId, SlotMessage, SlotNo, Slots};
 
 /// How often.
-const BEAT_MS: u64 = 1000;
+const HEARTBEAT_INTERVAL_MS: u64 = 1000;
 
 impl Slots {
-    pub(super) fn beat(&mut self) {
-        if self.context.now.ms < self.beat_ms + BEAT_MS {
+    pub(super) fn send_heartbeats(&mut self) {
+        if self.context.now.monotonic_ms < self.last_heartbeat_at_ms + HEARTBEAT_INTERVAL_MS {
             return;
         }
-        self.beat_ms = self.context.now.ms;
-        let mut feeding = BTreeMap::<NodeId, Vec<_>>::new();
-        let mut holding = BTreeMap::<NodeId, Vec<_>>::new();
-        for machine in &self.machines {
-            let Role::Open(owned) = &machine.role else {
+        self.last_heartbeat_at_ms = self.context.now.monotonic_ms;
+        let mut streams_by_node = BTreeMap::<NodeId, Vec<_>>::new();
+        let mut slots_by_follower = BTreeMap::<NodeId, Vec<_>>::new();
+        for replica in &self.replicas {
+            let Role::Owner(owner_state) = &replica.role else {
                 continue;
             };
-            for (node, stream, sent) in owned.feeder.streams() {
-                feeding
+            for (node, stream, sent) in owner_state.feeds.streams() {
+                streams_by_node
                     .entry(node)
                     .or_default()
-                    .push((machine.slot, stream, sent));
+                    .push((replica.slot, stream, sent));
             }
-            if let Some(follower) = owned.follower() {
-                holding
+            if let Some(follower) = owner_state.follower() {
+                slots_by_follower
                     .entry(follower)
                     .or_default()
-                    .push((machine.slot, owned.eid));
+                    .push((replica.slot, owner_state.epoch));
             }
         }
-        feeding.remove(&self.context.id);
-        for (node, streams) in feeding {
-            self.context.send(node, 0, Message::Feeding { streams });
+        streams_by_node.remove(&self.context.id);
+        for (node, streams) in streams_by_node {
+            self.context
+                .send(node, 0, SlotMessage::FeedHeartbeat { streams });
         }
-        for (node, slots) in holding {
-            self.context.send(node, 0, Message::Holding { slots });
+        for (node, slots) in slots_by_follower {
+            self.context
+                .send(node, 0, SlotMessage::OwnerHeartbeat { slots });
         }
     }
 
     /// A follower that does not follow any more says so, though nothing is appended.
-    pub(super) fn holding(&mut self, from: NodeId, slots: Vec<(SlotNo, Eid)>) {
-        for (slot, eid) in slots {
-            let Some(machine) = self.machines.get(usize::from(slot)) else {
+    pub(super) fn on_owner_heartbeat(&mut self, from: NodeId, slots: Vec<(SlotNo, EpochId)>) {
+        for (slot, epoch) in slots {
+            let Some(replica) = self.replicas.get(usize::from(slot)) else {
                 continue;
             };
-            if !matches!(machine.role, Role::Following(own) if own == eid) {
-                let promise = machine.promise;
-                let message = Message::CopyRefused { eid, promise };
+            if !matches!(replica.role, Role::Following(own) if own == epoch) {
+                let promise = replica.promise;
+                let message = SlotMessage::ReplicateRejected { epoch, promise };
                 self.context.send(from, slot, message);
             }
         }

@@ -12,7 +12,7 @@ pub(super) const MAX_SEQ: u64 = 1 << 62;
 
 /// An epoch's name: one reign over a slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Eid {
+pub struct EpochId {
     /// Above every counter that its opener had seen.
     pub counter: u64,
     /// Tells apart two epochs that were opened without knowledge of each other.
@@ -24,10 +24,10 @@ pub struct Eid {
 /// Rule *prefer*: the greatest claim counts, and the order of the fields puts a kept epoch above all
 /// that are not. A side without a quorum may have counted higher, but its branch is about to be dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Claim {
+pub(crate) struct OwnershipClaim {
     /// Whether a quorum stored the epoch when it was opened. Versions that do not report it count as kept.
-    pub(crate) kept: bool,
-    pub(crate) eid: Eid,
+    pub(crate) quorum_committed: bool,
+    pub(crate) epoch: EpochId,
 }
 
 /// A place in the log of one slot: everything up to and including `seq` is behind it.
@@ -39,14 +39,14 @@ pub(crate) struct Claim {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Position {
     /// A number alone could mean another branch.
-    pub eid: Eid,
+    pub epoch: EpochId,
     /// Number within the slot, over all of its rooms.
     pub seq: u64,
 }
 
 impl Ord for Position {
     fn cmp(&self, other: &Self) -> Ordering {
-        (self.seq, self.eid).cmp(&(other.seq, other.eid))
+        (self.seq, self.epoch).cmp(&(other.seq, other.epoch))
     }
 }
 
@@ -58,9 +58,9 @@ impl PartialOrd for Position {
 
 /// The present, as the edge sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Now {
+pub(crate) struct ClockReading {
     /// This process's own monotonic milliseconds: for patience.
-    pub ms: u64,
+    pub monotonic_ms: u64,
     /// Unix milliseconds, which may be set: for age.
     pub wall_ms: u64,
 }

@@ -3,30 +3,30 @@
 use std::collections::BTreeSet;
 
 use super::replica::Role;
-use super::{Action, Chain, Eid, Message, NodeId, SlotNo, Slots, View};
+use super::{Action, ClusterView, EpochChain, EpochId, NodeId, SlotMessage, SlotNo, Slots};
 
 /// A slot on a node, from inside.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Peek {
-    pub(crate) promise: Eid,
-    pub(crate) chain: Chain,
-    pub(crate) from: u64,
+pub(crate) struct ReplicaSnapshot {
+    pub(crate) promise: EpochId,
+    pub(crate) chain: EpochChain,
+    pub(crate) complete_above: u64,
     pub(crate) suspect: bool,
-    pub(crate) open: Option<(Eid, bool, u64)>,
-    pub(crate) copies: Vec<NodeId>,
-    pub(crate) following: Option<Eid>,
-    pub(crate) filling: bool,
-    pub(crate) size: u64,
+    pub(crate) owned_epoch: Option<(EpochId, bool, u64)>,
+    pub(crate) replica_set: Vec<NodeId>,
+    pub(crate) following: Option<EpochId>,
+    pub(crate) is_backfilling: bool,
+    pub(crate) cluster_size: u64,
 }
 
-impl View {
+impl ClusterView {
     /// All of these are there since their first start, and ready.
-    pub(crate) fn of(nodes: impl IntoIterator<Item = NodeId>) -> Self {
+    pub(crate) fn all_ready(nodes: impl IntoIterator<Item = NodeId>) -> Self {
         let all: BTreeSet<NodeId> = nodes.into_iter().collect();
         Self {
             boots: all.iter().map(|id| (*id, 1)).collect(),
             ready: all.clone(),
-            hears_ahead: all.clone(),
+            early_notify_peers: all.clone(),
             alive: all,
             ..Self::default()
         }
@@ -35,82 +35,97 @@ impl View {
 
 impl Slots {
     /// What a tick led to that found this node at rest could wait.
-    pub(super) fn check_rest(&self, rested: bool, before: usize) {
+    pub(super) fn assert_idle_tick(&self, was_idle: bool, before: usize) {
         let can_wait = |action: &Action| match action {
-            Action::Store { .. } | Action::Committed { .. } => true,
+            Action::StoreLog { .. } | Action::Committed { .. } => true,
             Action::Send { message, .. } => matches!(
                 message,
-                Message::Feeding { .. }
-                    | Message::Holding { .. }
-                    | Message::Copy { .. }
-                    | Message::Roster { .. }
+                SlotMessage::FeedHeartbeat { .. }
+                    | SlotMessage::OwnerHeartbeat { .. }
+                    | SlotMessage::Replicate { .. }
+                    | SlotMessage::Roster { .. }
             ),
             _ => false,
         };
         let urgent = self.context.actions[before..]
             .iter()
             .find(|it| !can_wait(it));
-        assert!(!rested || urgent.is_none(), "at rest, and yet: {urgent:?}");
+        assert!(
+            !was_idle || urgent.is_none(),
+            "at rest, and yet: {urgent:?}"
+        );
     }
 
-    pub(crate) fn peek(&self, slot: SlotNo) -> Peek {
-        let machine = &self.machines[usize::from(slot)];
-        let mut peek = Peek {
-            promise: machine.promise,
-            chain: machine.log.chain.clone(),
-            from: machine.log.from,
-            suspect: machine.suspect,
-            filling: machine.fill.is_some(),
-            ..Peek::default()
+    pub(crate) fn snapshot(&self, slot: SlotNo) -> ReplicaSnapshot {
+        let replica = &self.replicas[usize::from(slot)];
+        let mut snapshot = ReplicaSnapshot {
+            promise: replica.promise,
+            chain: replica.log.chain.clone(),
+            complete_above: replica.log.complete_above,
+            suspect: replica.suspect,
+            is_backfilling: replica.backfill.is_some(),
+            ..ReplicaSnapshot::default()
         };
-        match &machine.role {
-            Role::Open(owned) => {
-                peek.open = Some((owned.eid, owned.kept, owned.commit));
-                peek.copies.clone_from(&owned.copies);
-                peek.size = owned.size;
+        match &replica.role {
+            Role::Owner(owner_state) => {
+                snapshot.owned_epoch = Some((
+                    owner_state.epoch,
+                    owner_state.quorum_committed,
+                    owner_state.commit_seq,
+                ));
+                snapshot.replica_set.clone_from(&owner_state.replica_set);
+                snapshot.cluster_size = owner_state.cluster_size;
             }
-            Role::Following(eid) => peek.following = Some(*eid),
+            Role::Following(epoch) => snapshot.following = Some(*epoch),
             _ => {}
         }
-        peek
+        snapshot
     }
 
     /// Opens a slot now, whatever time it is.
     pub(crate) fn open_now(&mut self, slot: SlotNo) {
-        self.touched.insert(slot);
-        self.machines[usize::from(slot)].start_open(&mut self.context);
+        self.dirty_slots.insert(slot);
+        self.replicas[usize::from(slot)].start_open(&mut self.context);
     }
 
     /// What decides over all that can become of a slot here, but for what is fed.
-    pub(crate) fn print(&self, slot: SlotNo) -> impl std::hash::Hash {
-        let machine = &self.machines[usize::from(slot)];
-        let log = &machine.log;
+    pub(crate) fn fingerprint(&self, slot: SlotNo) -> impl std::hash::Hash {
+        let replica = &self.replicas[usize::from(slot)];
+        let log = &replica.log;
         let entries: Vec<_> = log.entries.values().map(|entry| entry.position).collect();
-        let promises = (machine.promise, machine.sealed, machine.suspect);
+        let promises = (replica.promise, replica.sealed_epoch, replica.suspect);
         let text = format!(
             "{:?} {:?} {:?} {:?}",
-            machine.record, machine.role, self.context.view.alive, log.chain
+            replica.assignment, replica.role, self.context.view.alive, log.chain
         );
-        (promises, text, entries, (log.end, log.from, machine.seen))
+        (
+            promises,
+            text,
+            entries,
+            (log.end_seq, log.complete_above, replica.max_epoch_counter),
+        )
     }
 
     /// All rooms' entries that can be read, up to a number.
-    pub(crate) fn readable(&self, slot: SlotNo) -> Vec<u64> {
-        let log = &self.machines[usize::from(slot)].log;
-        let entries = log.entries.iter().filter(|(seq, _)| **seq > log.from);
+    pub(crate) fn readable_seqs(&self, slot: SlotNo) -> Vec<u64> {
+        let log = &self.replicas[usize::from(slot)].log;
+        let entries = log
+            .entries
+            .iter()
+            .filter(|(seq, _)| **seq > log.complete_above);
         entries.map(|(seq, _)| *seq).collect()
     }
 
-    pub(crate) fn trimmed(&self, slot: SlotNo, room: &super::Room) -> u64 {
-        let log = &self.machines[usize::from(slot)].log;
-        log.trimmed.get(room).copied().unwrap_or(0)
+    pub(crate) fn trim_watermark(&self, slot: SlotNo, room: &super::Room) -> u64 {
+        let log = &self.replicas[usize::from(slot)].log;
+        log.trim_watermarks.get(room).copied().unwrap_or(0)
     }
 
-    pub(crate) fn homes(&self, slot: SlotNo) -> Vec<(super::Pid, super::Record)> {
-        let log = &self.machines[usize::from(slot)].log;
+    pub(crate) fn records(&self, slot: SlotNo) -> Vec<(super::Pid, super::RecoveryRecord)> {
+        let log = &self.replicas[usize::from(slot)].log;
         let records = log.records.iter();
         records
-            .map(|(pid, kept)| (pid.clone(), kept.record.clone()))
+            .map(|(pid, stored)| (pid.clone(), stored.record.clone()))
             .collect()
     }
 }

@@ -5,35 +5,36 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::log::{Basis, Rest};
+use super::log::{LogSnapshot, SnapshotCursor};
 use super::{
-    AgreedRoster, Chain, Eid, Entry, Home, NodeId, Pid, Position, Record, Room, RosterId, SlotNo,
+    AgreedRoster, Entry, EpochChain, EpochId, NodeId, Pid, Position, RecordOwner, RecoveryRecord,
+    Room, RosterId, SlotNo,
 };
 
 /// Who held the slot at the last epoch that a quorum knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Reign {
+pub struct EpochAssignment {
     /// The epoch.
-    pub eid: Eid,
+    pub epoch: EpochId,
     /// Its owner and its follower.
-    pub copies: Vec<NodeId>,
+    pub replica_set: Vec<NodeId>,
 }
 
 /// What a node that was sealed has.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Sealed {
+pub(crate) struct SealReport {
     /// The last reign that it knows a quorum to know.
-    pub record: Option<Reign>,
+    pub assignment: Option<EpochAssignment>,
     /// Its log's epochs.
-    pub chain: Chain,
+    pub chain: EpochChain,
     /// Where its log ends.
-    pub end: u64,
+    pub end_seq: u64,
     /// Above what its log is complete.
-    pub from: u64,
+    pub complete_above: u64,
     /// Whether the newest part may be missing.
     pub suspect: bool,
     /// How it counts a quorum.
-    pub basis: QuorumBasis,
+    pub quorum_basis: QuorumBasis,
 }
 
 /// The roster by which a node counts a quorum.
@@ -64,11 +65,11 @@ impl Default for QuorumBasis {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RosterPromise {
     /// The proposal that it accepted last, with its ballot.
-    pub accepted: Option<(Eid, AgreedRoster)>,
+    pub accepted: Option<(EpochId, AgreedRoster)>,
     /// The nodes that it counts.
-    pub counted: BTreeSet<NodeId>,
+    pub voters: BTreeSet<NodeId>,
     /// The latest reign of each slot.
-    pub reigns: Vec<(SlotNo, Reign)>,
+    pub assignments: Vec<(SlotNo, EpochAssignment)>,
     /// The highest counter of an epoch that it has promised in any slot.
     pub highest_epoch: u64,
 }
@@ -79,7 +80,7 @@ pub(crate) struct HoldingsReport {
     /// Its roster.
     pub roster: RosterId,
     /// Its configured size of the cluster.
-    pub size: u64,
+    pub cluster_size: u64,
     /// The slots that it owns or follows and has in full, in ascending order.
     pub slots: Vec<HeldSlot>,
 }
@@ -88,96 +89,96 @@ pub(crate) struct HoldingsReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HeldSlot {
     pub slot: SlotNo,
-    pub eid: Eid,
+    pub epoch: EpochId,
     /// The follower, if the node is the owner and has one.
     pub follower: Option<NodeId>,
     /// Whether the node is the owner and the epoch is kept.
-    pub kept: bool,
+    pub quorum_committed: bool,
 }
 
 /// Something about one slot, or, with slot 0, about all of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Message {
+pub(crate) enum SlotMessage {
     /// Rule *seal*: promise to follow no lower epoch.
-    Seal { eid: Eid },
+    Seal { epoch: EpochId },
     /// The promise is stored.
-    Sealed { eid: Eid, sealed: Sealed },
+    Sealed { epoch: EpochId, report: SealReport },
     /// A higher promise was given.
-    Refused { eid: Eid, promise: Eid },
+    EpochRejected { epoch: EpochId, promise: EpochId },
     /// Rule *fetch*: send what I lack of your log.
     Fetch {
-        eid: Eid,
+        epoch: EpochId,
         /// The sender's epochs.
-        chain: Chain,
+        chain: EpochChain,
         /// Where the sender's log ends.
-        end: u64,
+        end_seq: u64,
         /// Where to go on; from the start if none.
-        rest: Option<Rest>,
+        cursor: Option<SnapshotCursor>,
     },
     /// What was fetched.
     Fetched {
-        eid: Eid,
+        epoch: EpochId,
         /// Where it was to go on.
-        asked: Option<Rest>,
+        requested: Option<SnapshotCursor>,
         /// A piece of what the asker lacks.
-        basis: Basis,
+        snapshot: LogSnapshot,
         /// Where the next one begins; none if this is the last.
-        rest: Option<Rest>,
+        next: Option<SnapshotCursor>,
     },
     /// Rule *follow*: be the follower of this epoch. Fetch what you lack from me, as the opener does
     /// from the base.
     Follow {
-        eid: Eid,
+        epoch: EpochId,
         /// Who may have what the opener has not.
-        sources: Vec<NodeId>,
+        backfill_sources: Vec<NodeId>,
     },
     /// The follower has stored it all.
-    Followed { eid: Eid },
+    Followed { epoch: EpochId },
     /// Rule *install*: store who holds the slot.
-    Install { reign: Reign },
+    Install { assignment: EpochAssignment },
     /// The reign is stored.
-    Installed { eid: Eid },
+    Installed { epoch: EpochId },
     /// Entries for the follower.
-    Copy {
-        eid: Eid,
+    Replicate {
+        epoch: EpochId,
         /// The number before the first of them.
-        prev: u64,
+        prev_seq: u64,
         /// Rising without a gap.
         entries: Vec<Arc<Entry>>,
     },
     /// The follower has stored everything up to a number.
-    Copied { eid: Eid, seq: u64 },
+    ReplicateAck { epoch: EpochId, seq: u64 },
     /// The follower does not follow this epoch any more.
-    CopyRefused { eid: Eid, promise: Eid },
+    ReplicateRejected { epoch: EpochId, promise: EpochId },
     /// What the follower may act on once it has stored everything up to a number.
-    Ahead {
-        eid: Eid,
-        upto: u64,
+    EarlyNotify {
+        epoch: EpochId,
+        up_to: u64,
         /// Whether the epoch is.
-        kept: bool,
+        quorum_committed: bool,
         /// The next of a stream: which, how many came before on it, and the numbers of the entries.
-        fed: Option<(u64, u64, Vec<u64>)>,
+        feed_data: Option<(u64, u64, Vec<u64>)>,
         /// The asker's numbers for what is done, each with that of its entry.
-        told: Vec<(u64, u64)>,
+        completed: Vec<(u64, u64)>,
     },
     /// All epochs that the sender owns and takes the receiver for the follower of.
-    Holding {
+    OwnerHeartbeat {
         /// Slot, epoch.
-        slots: Vec<(u8, Eid)>,
+        slots: Vec<(u8, EpochId)>,
     },
     /// Send older entries: I have this branch, completely above `below`.
-    Fill {
+    BackfillRequest {
         /// The sender's epochs.
-        chain: Chain,
+        chain: EpochChain,
         /// Where its log ends.
-        end: u64,
+        end_seq: u64,
         /// What it lacks is at or below this.
         below: u64,
     },
     /// All that the sender has in `(low, below]`.
-    Filled {
+    BackfillResponse {
         /// On which branch.
-        eid: Eid,
+        epoch: EpochId,
         /// Complete above this.
         low: u64,
         /// And up to this.
@@ -185,20 +186,23 @@ pub(crate) enum Message {
         /// Entries, rising.
         entries: Vec<Arc<Entry>>,
         /// Up to where rooms are trimmed.
-        marks: Vec<(Room, u64)>,
+        watermarks: Vec<(Room, u64)>,
     },
     /// Something for the owner to do.
-    Ask {
+    Request {
         /// The asker's number for it.
-        rid: u64,
-        request: Request,
+        request_id: u64,
+        request: SlotRequest,
     },
     /// What came of it.
-    Told { rid: u64, answer: SlotAnswer },
+    Response {
+        request_id: u64,
+        response: SlotResponse,
+    },
     /// Feed me these rooms from now on.
-    Feed {
+    FeedOpen {
         /// The epoch that is asked: a late request must not be taken for one of the next.
-        eid: Eid,
+        epoch: EpochId,
         /// The listener's number for this stream; what came on others is void.
         stream: u64,
         /// Rooms that have been fed up to `after`, and new ones.
@@ -210,19 +214,19 @@ pub(crate) enum Message {
     FeedChange {
         stream: u64,
         /// How many changes there were before on it.
-        nth: u64,
+        index: u64,
         room: Room,
-        wanted: bool,
+        subscribe: bool,
     },
     /// The listener does not want anything more on this stream.
-    FeedEnd { stream: u64 },
+    FeedClose { stream: u64 },
     /// The next of a stream.
-    Fed {
+    FeedData {
         stream: u64,
         /// How many came before on it.
-        nth: u64,
+        index: u64,
         /// Rooms whose entries after the listener's position cannot be had any more.
-        cut: Vec<Room>,
+        interrupted: Vec<Room>,
         /// Committed entries, rising.
         entries: Vec<Arc<Entry>>,
         /// A room that is fed from here on.
@@ -230,24 +234,24 @@ pub(crate) enum Message {
         /// Everything of the rooms of this stream up to here has been fed.
         position: Position,
         /// There is more, which must be asked for.
-        more: bool,
+        has_more: bool,
     },
     /// Feed me what comes after the last message that said that there is more.
     FeedMore {
         stream: u64,
         /// How many messages have come on it.
-        nth: u64,
+        index: u64,
     },
     /// All streams that the sender feeds to the receiver, and how much was sent on each.
-    Feeding {
+    FeedHeartbeat {
         /// Slot, stream, how many.
         streams: Vec<(u8, u64, u64)>,
     },
     /// A connection's record has another home now.
-    Evict {
+    EvictRecordOwner {
         pid: Pid,
         /// The home that has lost it.
-        home: Home,
+        record_owner: RecordOwner,
     },
     /// Rule *gap*: confirm these events of epochs that were not kept, or report their loss.
     Confirm { events: Vec<(Room, Position)> },
@@ -258,20 +262,23 @@ pub(crate) enum Message {
     /// Promise to accept no lower ballot for the successor of `current`.
     Prepare {
         current: Option<AgreedRoster>,
-        ballot: Eid,
+        ballot: EpochId,
     },
     /// The promise is stored.
-    Promised { ballot: Eid, promise: RosterPromise },
+    Promised {
+        ballot: EpochId,
+        promise: RosterPromise,
+    },
     /// Store this proposal for the next roster, and these reigns.
     Accept {
-        ballot: Eid,
+        ballot: EpochId,
         proposal: AgreedRoster,
-        reigns: Vec<(SlotNo, Reign)>,
+        assignments: Vec<(SlotNo, EpochAssignment)>,
     },
     /// The proposal and the reigns are stored.
-    Accepted { ballot: Eid },
+    Accepted { ballot: EpochId },
     /// A higher ballot was promised.
-    Rejected { ballot: Eid, promised: Eid },
+    BallotRejected { ballot: EpochId, promised: EpochId },
     /// The sender drains, and asks which slots the receiver holds.
     HoldingsQuery {
         /// Whether the sender also asks to be removed from the roster.
@@ -283,7 +290,7 @@ pub(crate) enum Message {
 
 /// Something that only a slot's owner can do. Safe to repeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Request {
+pub(crate) enum SlotRequest {
     /// Append an event; at most [`super::MAX_NAME`] and [`super::MAX_EVENT`] bytes.
     Emit {
         room: Room,
@@ -292,37 +299,37 @@ pub(crate) enum Request {
         payload: Bytes,
     },
     /// A connection's record is this now.
-    Put {
+    PutRecord {
         pid: Pid,
-        record: Record,
+        record: RecoveryRecord,
         /// Where this home took the record over, or wrote it first; none for the first.
-        taken: Option<Position>,
+        taken_at: Option<Position>,
         /// Where this home's last put was; none for the first.
-        last: Option<Position>,
+        last_write: Option<Position>,
     },
     /// A client came back at another connection.
-    Take {
+    TakeOverRecord {
         pid: Pid,
         /// Where it is now.
-        home: Home,
+        record_owner: RecordOwner,
         /// The offset that it presents, and where the record was written last when that was sent.
         offset: Option<(Bytes, Position)>,
     },
     /// The home has lost its client, which may come back.
-    Leave { pid: Pid, home: Home },
+    ReleaseRecord { pid: Pid, record_owner: RecordOwner },
     /// The client will not come back.
-    Delete { pid: Pid, home: Home },
+    DeleteRecord { pid: Pid, record_owner: RecordOwner },
     /// Read rooms.
-    Read {
+    ReadMissed {
         /// Each after a position.
         rooms: Vec<(Room, Position)>,
         /// Positions that must be on this branch as well.
-        known: Vec<Position>,
+        required_positions: Vec<Position>,
         /// All up to this; the commit if none.
-        upto: Option<Position>,
+        up_to: Option<Position>,
     },
     /// Read one room, for whoever is not a client.
-    History {
+    ReadRoom {
         room: Room,
         /// After this; the oldest that is kept if none.
         after: Option<Position>,
@@ -333,31 +340,31 @@ pub(crate) enum Request {
 
 /// What came of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum SlotAnswer {
+pub(crate) enum SlotResponse {
     /// The entry is committed, here.
-    Done {
+    Committed {
         position: Position,
         /// How many nodes hold it.
-        copies: u8,
+        replica_count: u8,
         /// Whether it is on the branch that goes on, or clients will be told.
-        kept: bool,
+        quorum_committed: bool,
     },
     /// The record is the asker's home's now; committed.
-    Taken {
-        record: Record,
+    RecordTaken {
+        record: RecoveryRecord,
         /// Where that is written.
         position: Position,
         /// Whether it is on the branch that goes on. If not, changes that others kept may lack.
-        kept: bool,
+        quorum_committed: bool,
     },
     /// The record has another home, or is unknown.
-    Lost,
+    RecordLost,
     /// What was read.
     Entries {
         /// Rising.
         entries: Vec<Arc<Entry>>,
         /// Up to where was read. If that is less than was asked for, go on from there.
-        upto: Position,
+        up_to: Position,
     },
     /// A position proves nothing: what followed it is not known. Or an event is too large, or its
     /// room's name too long.

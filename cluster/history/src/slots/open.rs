@@ -5,255 +5,283 @@ mod install;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::context::{Context, Then};
-use super::fetch::{Fetched, FetchedPiece, Fetching};
-use super::log::{Basis, Rest};
-use super::replica::{Machine, Role};
+use super::context::{AfterWrite, Context};
+use super::fetch::{FetchProgress, FetchedChunk, LogFetch};
+use super::log::{LogSnapshot, SnapshotCursor};
+use super::replica::{Role, SlotReplica};
 use super::rules::Rule;
-use super::{Action, Eid, Message, NodeId, Sealed};
-use base::Choice;
+use super::{Action, EpochId, NodeId, SealReport, SlotMessage};
+use base::BaseChoice;
 
 /// How long all nodes that are seen alive are waited for.
-const SEAL_MS: u64 = 3000;
+const SEAL_TIMEOUT_MS: u64 = 3000;
 /// How long one node is waited for in a later step, at least.
-const MIN_STEP_MS: u64 = 1000;
+const MIN_STEP_TIMEOUT_MS: u64 = 1000;
 /// A step may take this many times as long as all nodes took to promise, up to [`SEAL_MS`]. With a
 /// fixed timeout, nodes that are short of CPU would time out and start over for ever.
 const STEP_ROUND_TRIPS: u64 = 4;
 /// How often a promise that is missing is requested again.
-const AGAIN_MS: u64 = 250;
+const RESEND_INTERVAL_MS: u64 = 250;
 
 /// How far an opener has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Stage {
+enum OpenStage {
     /// Collecting promises.
     #[default]
     Sealing,
     /// Waiting for the base, piece by piece.
     Fetching,
     /// Storing the basis, here and at the follower.
-    Copying,
+    Replicating,
     /// Waiting for a quorum to store the reign.
     Installing,
 }
 
 /// An epoch that is being opened.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Opening {
-    pub(super) eid: Eid,
-    began_ms: u64,
-    stage: Stage,
+pub(super) struct OpenAttempt {
+    pub(super) epoch: EpochId,
+    started_at_ms: u64,
+    stage: OpenStage,
     stage_since_ms: u64,
     /// The timeout of each step after the promises.
-    step_ms: u64,
-    asked_ms: u64,
-    answers: BTreeMap<NodeId, Sealed>,
-    fetching: Option<Fetching>,
+    step_timeout_ms: u64,
+    requested_at_ms: u64,
+    seal_reports: BTreeMap<NodeId, SealReport>,
+    fetch: Option<LogFetch>,
     /// Where the base ended.
     base_end: u64,
-    is_cut: bool,
+    resets_history: bool,
     /// The opener has stored it all.
-    adopted: bool,
+    is_base_stored: bool,
     follower: Option<NodeId>,
     /// What the follower asked for last.
-    follower_rest: Option<Rest>,
-    in_step: bool,
-    installed: BTreeSet<NodeId>,
+    follower_cursor: Option<SnapshotCursor>,
+    is_follower_ready: bool,
+    installed_by: BTreeSet<NodeId>,
 }
 
-impl Machine {
+impl SlotReplica {
     /// Begins to open the slot, with an epoch above all that were heard of.
     pub(super) fn start_open(&mut self, context: &mut Context) {
         self.close(context);
         let agreed = context.membership.agreed.as_ref();
-        let floor = agreed.filter(|_| context.rules.keep(Rule::EpochFloor));
+        let floor = agreed.filter(|_| context.rules.is_enabled(Rule::EpochFloor));
         let floor = floor.map_or(0, |roster| roster.epoch_floor);
-        let eid = Eid {
-            counter: self.seen.max(self.promise.counter).max(floor) + 1,
-            random: context.random(),
+        let epoch = EpochId {
+            counter: self.max_epoch_counter.max(self.promise.counter).max(floor) + 1,
+            random: context.next_random(),
         };
-        self.see(eid);
-        context.actions.push(Action::Opening {
+        self.observe_epoch(epoch);
+        context.actions.push(Action::OpenStarted {
             slot: self.slot,
-            eid,
+            epoch,
         });
-        self.role = Role::Opening(Box::new(Opening {
-            eid,
-            began_ms: context.now.ms,
-            stage_since_ms: context.now.ms,
-            asked_ms: context.now.ms,
-            ..Opening::default()
+        self.role = Role::Opening(Box::new(OpenAttempt {
+            epoch,
+            started_at_ms: context.now.monotonic_ms,
+            stage_since_ms: context.now.monotonic_ms,
+            requested_at_ms: context.now.monotonic_ms,
+            ..OpenAttempt::default()
         }));
-        self.ask_seals(context);
+        self.send_seal_requests(context);
     }
 
-    fn opening(&mut self, eid: Eid) -> Option<&mut Opening> {
+    fn opening(&mut self, epoch: EpochId) -> Option<&mut OpenAttempt> {
         match &mut self.role {
-            Role::Opening(opening) if opening.eid == eid => Some(opening),
+            Role::Opening(opening) if opening.epoch == epoch => Some(opening),
             _ => None,
         }
     }
 
-    fn ask_seals(&mut self, context: &mut Context) {
+    fn send_seal_requests(&mut self, context: &mut Context) {
         let Role::Opening(opening) = &self.role else {
             return;
         };
         let mut missing = context.live_nodes();
-        missing.retain(|node| !opening.answers.contains_key(node));
+        missing.retain(|node| !opening.seal_reports.contains_key(node));
         for node in missing {
-            context.send(node, self.slot, Message::Seal { eid: opening.eid });
+            context.send(
+                node,
+                self.slot,
+                SlotMessage::Seal {
+                    epoch: opening.epoch,
+                },
+            );
         }
     }
 
     pub(super) fn on_sealed(
         &mut self,
         from: NodeId,
-        eid: Eid,
-        mut sealed: Sealed,
+        epoch: EpochId,
+        mut report: SealReport,
         context: &mut Context,
     ) {
         if context.membership.forgotten.contains(&from) {
             return;
         }
-        let Some(opening) = self.opening(eid) else {
+        let Some(opening) = self.opening(epoch) else {
             return;
         };
-        if opening.stage != Stage::Sealing {
+        if opening.stage != OpenStage::Sealing {
             return;
         }
-        let (own, theirs) = (context.membership.roster_id(), sealed.basis.roster_id());
-        if theirs != own && context.rules.keep(Rule::FenceSeal) {
+        let (own, theirs) = (
+            context.membership.roster_id(),
+            report.quorum_basis.roster_id(),
+        );
+        if theirs != own && context.rules.is_enabled(Rule::FenceSeal) {
             let is_behind = own.supersedes(theirs) && context.supports_rosters(from);
             if theirs.supersedes(own) || (is_behind && context.is_voter(from)) {
                 // Rule *fence*: try again once both have the same roster.
                 context.send_roster(from);
-                return self.abort(context);
+                return self.abort_open(context);
             }
             if theirs.is_foreign_to(own) || (is_behind && !theirs.is_agreed()) {
                 // Its history is not this cluster's.
-                sealed = Sealed {
+                report = SealReport {
                     suspect: true,
-                    basis: sealed.basis,
-                    ..Sealed::default()
+                    quorum_basis: report.quorum_basis,
+                    ..SealReport::default()
                 };
             }
         }
-        opening.answers.insert(from, sealed);
-        self.advance(context);
+        opening.seal_reports.insert(from, report);
+        self.advance_open(context);
     }
 
     /// A higher promise was given somewhere: it is for another to open the slot, or to try later.
-    pub(super) fn on_refused(&mut self, eid: Eid, promise: Eid, context: &mut Context) {
-        self.see(promise);
-        if self.opening(eid).is_some() {
-            self.abort(context);
+    pub(super) fn on_epoch_rejected(
+        &mut self,
+        epoch: EpochId,
+        promise: EpochId,
+        context: &mut Context,
+    ) {
+        self.observe_epoch(promise);
+        if self.opening(epoch).is_some() {
+            self.abort_open(context);
         } else {
-            self.give_up_taking(eid);
+            self.abort_catch_up(epoch);
         }
     }
 
-    fn abort(&mut self, context: &mut Context) {
+    fn abort_open(&mut self, context: &mut Context) {
         self.role = Role::None;
-        self.back_off(context);
-        context.actions.push(Action::Aborted { slot: self.slot });
+        self.start_backoff(context);
+        context
+            .actions
+            .push(Action::OpenAborted { slot: self.slot });
     }
 
-    pub(super) fn back_off(&mut self, context: &mut Context) {
-        self.attempts += 1;
-        let most = 200 << self.attempts.min(5);
-        self.not_before_ms = context.now.ms + 50 + context.random() % most;
+    pub(super) fn start_backoff(&mut self, context: &mut Context) {
+        self.failed_attempts += 1;
+        let max_backoff_ms = 200 << self.failed_attempts.min(5);
+        self.backoff_until_ms =
+            context.now.monotonic_ms + 50 + context.next_random() % max_backoff_ms;
     }
 
     /// Goes on if what is waited for is there, or has been waited for long enough.
-    pub(super) fn advance(&mut self, context: &mut Context) {
+    pub(super) fn advance_open(&mut self, context: &mut Context) {
         let Role::Opening(opening) = &mut self.role else {
             return;
         };
-        if context.was_stopped_since(opening.began_ms) {
+        if context.was_paused_since(opening.started_at_ms) {
             // Others have long opened it without this node, or will.
-            return self.abort(context);
+            return self.abort_open(context);
         }
-        let waited = context.now.ms.saturating_sub(opening.stage_since_ms);
+        let waited = context
+            .now
+            .monotonic_ms
+            .saturating_sub(opening.stage_since_ms);
         match opening.stage {
-            Stage::Sealing => {
+            OpenStage::Sealing => {
                 let mut alive = context
                     .view
                     .alive
                     .iter()
                     .filter(|it| context.is_alive(**it));
-                let all = alive.all(|node| opening.answers.contains_key(node));
-                let own = opening.answers.contains_key(&context.id);
-                let enough =
-                    install::is_quorum_sealed(&opening.answers, context) || !context.is_patient();
-                if own && enough && (all || waited >= SEAL_MS) {
-                    let is_measured = all && context.rules.keep(Rule::AdaptTimeout);
+                let all = alive.all(|node| opening.seal_reports.contains_key(node));
+                let own = opening.seal_reports.contains_key(&context.id);
+                let enough = install::is_quorum_sealed(&opening.seal_reports, context)
+                    || !context.in_resume_grace();
+                if own && enough && (all || waited >= SEAL_TIMEOUT_MS) {
+                    let is_measured = all && context.rules.is_enabled(Rule::AdaptTimeout);
                     let round_trip_ms = if is_measured { waited } else { 0 };
-                    opening.step_ms =
-                        (STEP_ROUND_TRIPS * round_trip_ms).clamp(MIN_STEP_MS, SEAL_MS);
-                    self.choose(context);
-                } else if waited >= 2 * SEAL_MS {
-                    self.abort(context);
-                } else if context.now.ms >= opening.asked_ms + AGAIN_MS {
-                    opening.asked_ms = context.now.ms;
-                    self.ask_seals(context);
+                    opening.step_timeout_ms = (STEP_ROUND_TRIPS * round_trip_ms)
+                        .clamp(MIN_STEP_TIMEOUT_MS, SEAL_TIMEOUT_MS);
+                    self.choose_base(context);
+                } else if waited >= 2 * SEAL_TIMEOUT_MS {
+                    self.abort_open(context);
+                } else if context.now.monotonic_ms >= opening.requested_at_ms + RESEND_INTERVAL_MS {
+                    opening.requested_at_ms = context.now.monotonic_ms;
+                    self.send_seal_requests(context);
                 }
             }
-            Stage::Fetching => match &mut opening.fetching {
-                Some(it) if context.now.ms < it.since_ms + opening.step_ms => {
-                    it.ask_again(self.slot, &self.log, context);
+            OpenStage::Fetching => match &mut opening.fetch {
+                Some(it)
+                    if context.now.monotonic_ms < it.last_chunk_at_ms + opening.step_timeout_ms =>
+                {
+                    it.resend_if_due(self.slot, &self.log, context);
                 }
-                _ => self.abort(context),
+                _ => self.abort_open(context),
             },
-            Stage::Copying if opening.adopted => {
-                if opening.in_step || opening.follower.is_none() || waited >= opening.step_ms {
-                    self.install(context);
-                } else if context.now.ms >= opening.retry_at_ms() {
-                    self.ask_follower(context);
+            OpenStage::Replicating if opening.is_base_stored => {
+                if opening.is_follower_ready
+                    || opening.follower.is_none()
+                    || waited >= opening.step_timeout_ms
+                {
+                    self.start_install(context);
+                } else if context.now.monotonic_ms >= opening.retry_at_ms() {
+                    self.send_follow_request(context);
                 }
             }
-            Stage::Installing => {
-                let voters = opening.installed.iter().filter(|it| context.is_voter(**it));
-                let enough = voters.count() as u64 >= install::quorum(&opening.answers, context)
-                    || !context.rules.keep(Rule::QuorumInstalled);
-                if enough || waited >= opening.step_ms {
-                    self.finish(enough, context);
-                } else if context.now.ms >= opening.retry_at_ms() {
-                    self.ask_installs(context);
+            OpenStage::Installing => {
+                let voters = opening
+                    .installed_by
+                    .iter()
+                    .filter(|it| context.is_voter(**it));
+                let enough = voters.count() as u64
+                    >= install::quorum_size(&opening.seal_reports, context)
+                    || !context.rules.is_enabled(Rule::QuorumInstalled);
+                if enough || waited >= opening.step_timeout_ms {
+                    self.finish_open(enough, context);
+                } else if context.now.monotonic_ms >= opening.retry_at_ms() {
+                    self.send_install_requests(context);
                 }
             }
-            Stage::Copying => {}
+            OpenStage::Replicating => {}
         }
     }
 
-    fn enter(&mut self, stage: Stage, context: &Context) {
+    fn enter_stage(&mut self, stage: OpenStage, context: &Context) {
         if let Role::Opening(opening) = &mut self.role {
             opening.stage = stage;
-            opening.stage_since_ms = context.now.ms;
-            opening.asked_ms = context.now.ms;
+            opening.stage_since_ms = context.now.monotonic_ms;
+            opening.requested_at_ms = context.now.monotonic_ms;
         }
     }
 
     /// Rule *base*.
-    fn choose(&mut self, context: &mut Context) {
+    fn choose_base(&mut self, context: &mut Context) {
         let Role::Opening(opening) = &mut self.role else {
             return;
         };
-        match base::choose(&opening.answers, context) {
-            Choice::Base(base, end) => {
+        match base::choose(&opening.seal_reports, context) {
+            BaseChoice::Log(base, end) => {
                 opening.base_end = end;
                 if base == context.id {
-                    self.adopt(None, context);
+                    self.adopt_base(None, context);
                 } else {
-                    let fetching =
-                        Fetching::start(self.slot, opening.eid, base, &self.log, context);
-                    opening.fetching = Some(fetching);
-                    self.enter(Stage::Fetching, context);
+                    let fetch = LogFetch::start(self.slot, opening.epoch, base, &self.log, context);
+                    opening.fetch = Some(fetch);
+                    self.enter_stage(OpenStage::Fetching, context);
                 }
             }
-            Choice::Cut(end) => {
+            BaseChoice::Reset(end) => {
                 opening.base_end = end;
-                opening.is_cut = true;
-                self.adopt(None, context);
+                opening.resets_history = true;
+                self.adopt_base(None, context);
             }
         }
     }
@@ -262,124 +290,129 @@ impl Machine {
     pub(super) fn on_fetched(
         &mut self,
         from: NodeId,
-        eid: Eid,
-        piece: FetchedPiece,
+        epoch: EpochId,
+        chunk: FetchedChunk,
         context: &mut Context,
     ) {
         let opening = match &mut self.role {
-            Role::Opening(opening) if opening.eid == eid => opening,
-            _ => return self.take_piece(from, eid, piece, context),
+            Role::Opening(opening) if opening.epoch == epoch => opening,
+            _ => return self.on_catch_up_chunk(from, epoch, chunk, context),
         };
-        let Some(fetching) = &mut opening.fetching else {
+        let Some(fetch) = &mut opening.fetch else {
             return;
         };
-        match fetching.take(self.slot, from, piece, &self.log, context) {
-            Fetched::Repeated | Fetched::Part => {}
-            Fetched::Changed => self.abort(context),
-            Fetched::All(basis) => {
-                (opening.fetching, opening.base_end) = (None, basis.end);
-                self.adopt(Some(basis), context);
+        match fetch.on_chunk(self.slot, from, chunk, &self.log, context) {
+            FetchProgress::Duplicate | FetchProgress::Partial => {}
+            FetchProgress::SourceChanged => self.abort_open(context),
+            FetchProgress::Complete(snapshot) => {
+                (opening.fetch, opening.base_end) = (None, snapshot.end_seq);
+                self.adopt_base(Some(snapshot), context);
             }
         }
     }
 
     /// Whether what this node has is what another asks it for: as a base, or to follow it.
-    pub(super) fn serves(
+    pub(super) fn may_serve_fetch(
         &mut self,
         to: NodeId,
-        eid: Eid,
-        rest: &Option<Rest>,
+        epoch: EpochId,
+        cursor: &Option<SnapshotCursor>,
         context: &Context,
     ) -> bool {
         match &mut self.role {
-            Role::Open(_) => !context.rules.keep(Rule::FetchWhilePromised),
-            Role::Opening(opening) if opening.eid == eid => {
-                let serves = opening.stage == Stage::Copying && opening.follower == Some(to);
-                if serves && opening.follower_rest != *rest {
-                    opening.follower_rest.clone_from(rest);
-                    opening.stage_since_ms = context.now.ms;
+            Role::Owner(_) => !context.rules.is_enabled(Rule::FetchWhilePromised),
+            Role::Opening(opening) if opening.epoch == epoch => {
+                let may_serve =
+                    opening.stage == OpenStage::Replicating && opening.follower == Some(to);
+                if may_serve && opening.follower_cursor != *cursor {
+                    opening.follower_cursor.clone_from(cursor);
+                    opening.stage_since_ms = context.now.monotonic_ms;
                 }
-                serves
+                may_serve
             }
             _ => true,
         }
     }
 
     /// Rule *follow*: begins the epoch on the base, and asks the follower to.
-    fn adopt(&mut self, basis: Option<Basis>, context: &mut Context) {
-        self.enter(Stage::Copying, context);
+    fn adopt_base(&mut self, snapshot: Option<LogSnapshot>, context: &mut Context) {
+        self.enter_stage(OpenStage::Replicating, context);
         let Role::Opening(opening) = &mut self.role else {
             return;
         };
-        let (eid, end) = (opening.eid, opening.base_end);
+        let (epoch, end) = (opening.epoch, opening.base_end);
         let mut writes = Vec::new();
-        if opening.is_cut {
-            self.log.cut(end, &mut writes);
-        } else if let Some(mut basis) = basis {
-            if !context.rules.keep(Rule::TransferRecords) {
-                basis.records = self.log.records.clone().into_iter().collect();
+        if opening.resets_history {
+            self.log.reset_history(end, &mut writes);
+        } else if let Some(mut snapshot) = snapshot {
+            if !context.rules.is_enabled(Rule::TransferRecords) {
+                snapshot.records = self.log.records.clone().into_iter().collect();
             }
-            let drop = context.rules.keep(Rule::DropUnfit);
-            self.log.adopt(basis, &mut writes, drop);
+            let truncate = context.rules.is_enabled(Rule::TruncateDivergent);
+            self.log.adopt(snapshot, &mut writes, truncate);
         }
         self.suspect = false;
-        self.log.chain.open(eid, end + 1);
-        writes.push(super::Write::Chain(self.log.chain.clone()));
-        writes.push(super::Write::Suspect(false));
-        let answered = super::rendezvous(self.slot, opening.answers.keys().copied());
-        let holders = context.holders();
-        let ready = |node: &NodeId| holders.contains(node);
-        opening.follower = answered
+        self.log.chain.push_epoch(epoch, end + 1);
+        writes.push(super::LogWrite::Chain(self.log.chain.clone()));
+        writes.push(super::LogWrite::Suspect(false));
+        let candidates = super::rendezvous(self.slot, opening.seal_reports.keys().copied());
+        let eligible = context.eligible_nodes();
+        let ready = |node: &NodeId| eligible.contains(node);
+        opening.follower = candidates
             .into_iter()
             .find(|node| *node != context.id && ready(node));
-        let sources = opening.answers.keys().copied();
-        self.fill = super::backfill::Backfill::new(sources.filter(|node| *node != context.id));
-        context.store(self.slot, writes, Some(Then::Adopted(self.slot, eid)));
-        self.ask_follower(context);
+        let sources = opening.seal_reports.keys().copied();
+        self.backfill = super::backfill::Backfill::new(sources.filter(|node| *node != context.id));
+        context.store(
+            self.slot,
+            writes,
+            Some(AfterWrite::BaseAdopted(self.slot, epoch)),
+        );
+        self.send_follow_request(context);
     }
 
-    fn ask_follower(&mut self, context: &mut Context) {
+    fn send_follow_request(&mut self, context: &mut Context) {
         let Role::Opening(opening) = &mut self.role else {
             return;
         };
         let Some(follower) = opening.follower else {
             return;
         };
-        opening.asked_ms = context.now.ms;
-        let sources = opening.answers.keys().copied();
-        let message = Message::Follow {
-            eid: opening.eid,
-            sources: sources.filter(|node| *node != follower).collect(),
+        opening.requested_at_ms = context.now.monotonic_ms;
+        let sources = opening.seal_reports.keys().copied();
+        let message = SlotMessage::Follow {
+            epoch: opening.epoch,
+            backfill_sources: sources.filter(|node| *node != follower).collect(),
         };
         context.send(follower, self.slot, message);
     }
 
-    pub(super) fn on_adopted(&mut self, eid: Eid, context: &mut Context) {
-        if let Some(opening) = self.opening(eid) {
-            opening.adopted = true;
-            self.advance(context);
+    pub(super) fn on_base_stored(&mut self, epoch: EpochId, context: &mut Context) {
+        if let Some(opening) = self.opening(epoch) {
+            opening.is_base_stored = true;
+            self.advance_open(context);
         }
     }
 
-    pub(super) fn on_followed(&mut self, from: NodeId, eid: Eid, context: &mut Context) {
-        if let Some(opening) = self.opening(eid)
-            && opening.stage == Stage::Copying
+    pub(super) fn on_followed(&mut self, from: NodeId, epoch: EpochId, context: &mut Context) {
+        if let Some(opening) = self.opening(epoch)
+            && opening.stage == OpenStage::Replicating
             && opening.follower == Some(from)
         {
-            opening.in_step = true;
-            self.advance(context);
+            opening.is_follower_ready = true;
+            self.advance_open(context);
         }
     }
 }
 
-impl Opening {
+impl OpenAttempt {
     /// When the request of a step after the promises is sent again.
     fn retry_at_ms(&self) -> u64 {
-        self.asked_ms + self.step_ms / STEP_ROUND_TRIPS
+        self.requested_at_ms + self.step_timeout_ms / STEP_ROUND_TRIPS
     }
 
-    fn copies(&self, own: NodeId) -> Vec<NodeId> {
-        let follower = self.follower.filter(|_| self.in_step);
+    fn replica_set(&self, own: NodeId) -> Vec<NodeId> {
+        let follower = self.follower.filter(|_| self.is_follower_ready);
         [own].into_iter().chain(follower).collect()
     }
 }

@@ -4,407 +4,510 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::context::{Context, Then};
-use super::early_notify::ToldAhead;
-use super::entry::{MAX_EVENT, MAX_NAME};
-use super::feed::Feeder;
-use super::follow::put_record;
-use super::replica::{Machine, Role};
-use super::replication::Copying;
+use super::context::{AfterWrite, Context};
+use super::early_notify::SentNotifications;
+use super::entry::{MAX_EVENT_BYTES, MAX_NAME_BYTES};
+use super::feed::FeedSenders;
+use super::follow::push_record_write;
+use super::replica::{Role, SlotReplica};
+use super::replication::ReplicationWindow;
 use super::rules::{Rule, Rules};
 use super::{
-    Body, Eid, Home, Message, NodeId, Pid, Position, Record, Request, Room, SlotAnswer, SlotNo,
-    Write,
+    EntryBody, EpochId, LogWrite, NodeId, Pid, Position, RecordOwner, RecoveryRecord, Room,
+    SlotMessage, SlotNo, SlotRequest, SlotResponse,
 };
 
 /// How long the follower may take until another epoch is opened without it.
-const LATE_MS: u64 = 1000;
+const FOLLOWER_TIMEOUT_MS: u64 = 1000;
 
 /// Names no client, as theirs are longer: an entry that is to change nothing says that its record is
 /// gone.
-const NOBODY: &[u8] = b"nobody";
+const NOOP_PID: &[u8] = b"nobody";
 
 /// What an answer says once an entry is committed.
 #[derive(Clone, Debug)]
-pub(super) enum Outcome {
-    Done,
+pub(super) enum PendingOutcome {
+    Committed,
     /// The record was taken over from a home.
-    Taken(Record, Option<(Pid, Home)>),
+    RecordTaken(RecoveryRecord, Option<(Pid, RecordOwner)>),
     /// There is no such record here.
-    Lost,
+    RecordLost,
     /// What followed a position is not known here.
     Invalid,
 }
 
 /// Whom an answer goes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Asker {
+pub(super) struct Requester {
     pub(super) node: NodeId,
     /// That node's number for the request.
-    pub(super) rid: u64,
+    pub(super) request_id: u64,
 }
 
 /// Who is to be answered once an entry is committed.
 #[derive(Clone, Debug)]
-struct Waiting {
-    asker: Asker,
-    outcome: Outcome,
+struct CommitWaiter {
+    requester: Requester,
+    outcome: PendingOutcome,
 }
 
-impl Waiting {
-    fn is_done_for(&self, node: NodeId) -> bool {
-        self.asker.node == node && matches!(self.outcome, Outcome::Done)
+impl CommitWaiter {
+    fn is_plain_commit_for(&self, node: NodeId) -> bool {
+        self.requester.node == node && matches!(self.outcome, PendingOutcome::Committed)
     }
 }
 
 /// An epoch that this node owns.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Ownership {
-    pub(super) eid: Eid,
-    pub(super) copies: Vec<NodeId>,
-    pub(super) kept: bool,
+pub(super) struct OwnerState {
+    pub(super) epoch: EpochId,
+    pub(super) replica_set: Vec<NodeId>,
+    pub(super) quorum_committed: bool,
     /// Whether it was opened as kept. Its claim says so also after a demotion.
-    pub(super) is_claimed_kept: bool,
+    pub(super) claims_quorum: bool,
     /// For how large a cluster it was opened.
-    pub(super) size: u64,
+    pub(super) cluster_size: u64,
     /// Up to here the log can be read.
-    pub(super) commit: u64,
+    pub(super) commit_seq: u64,
     /// Up to here it is stored by the owner, and by the follower.
-    flushed: u64,
-    pub(super) copied: u64,
+    flushed_seq: u64,
+    pub(super) acked_seq: u64,
     /// Up to here it has been given to the disk.
-    given: u64,
+    submitted_seq: u64,
     /// Up to here it may go to the follower.
-    pub(super) sent: u64,
+    pub(super) sendable_seq: u64,
     /// When the follower last made progress or had nothing to do.
-    pub(super) copied_ms: u64,
-    pub(super) copying: Copying,
-    pub(super) ahead: ToldAhead,
-    waiting: BTreeMap<u64, Vec<Waiting>>,
+    pub(super) last_ack_at_ms: u64,
+    pub(super) replication: ReplicationWindow,
+    pub(super) notifications: SentNotifications,
+    waiters: BTreeMap<u64, Vec<CommitWaiter>>,
     /// Who is to be told that something is not known here, once that is proved; and the entry that
     /// proves it for those before.
-    denied: BTreeMap<Asker, Outcome>,
-    proof: u64,
-    pub(super) feeder: Feeder,
+    pending_denials: BTreeMap<Requester, PendingOutcome>,
+    barrier_seq: u64,
+    pub(super) feeds: FeedSenders,
     /// Since when homes are seen to be gone.
-    pub(super) gone: BTreeMap<(NodeId, u64), u64>,
-    pub(super) swept_ms: u64,
+    pub(super) dead_boots_since_ms: BTreeMap<(NodeId, u64), u64>,
+    pub(super) swept_at_ms: u64,
 }
 
-impl Ownership {
+impl OwnerState {
     pub(super) fn new(
-        eid: Eid,
-        copies: Vec<NodeId>,
-        kept: bool,
-        size: u64,
+        epoch: EpochId,
+        replica_set: Vec<NodeId>,
+        quorum_committed: bool,
+        cluster_size: u64,
         end: u64,
         context: &Context,
     ) -> Self {
         Self {
-            eid,
-            copies,
-            kept,
-            is_claimed_kept: kept,
-            size,
-            commit: end,
-            flushed: end,
-            copied: end,
-            given: end,
-            sent: end,
-            copied_ms: context.now.ms,
-            copying: Copying::new(end),
-            swept_ms: context.now.ms,
+            epoch,
+            replica_set,
+            quorum_committed,
+            claims_quorum: quorum_committed,
+            cluster_size,
+            commit_seq: end,
+            flushed_seq: end,
+            acked_seq: end,
+            submitted_seq: end,
+            sendable_seq: end,
+            last_ack_at_ms: context.now.monotonic_ms,
+            replication: ReplicationWindow::new(end),
+            swept_at_ms: context.now.monotonic_ms,
             ..Self::default()
         }
     }
 
     pub(super) fn follower(&self) -> Option<NodeId> {
-        self.copies.get(1).copied()
+        self.replica_set.get(1).copied()
     }
 
     /// Whether the follower has had something to do for too long.
-    pub(super) fn is_late(&self, now_ms: u64) -> bool {
-        self.copies.len() > 1 && self.copied < self.sent && now_ms >= self.copied_ms + LATE_MS
+    pub(super) fn is_follower_late(&self, now_ms: u64) -> bool {
+        self.replica_set.len() > 1
+            && self.acked_seq < self.sendable_seq
+            && now_ms >= self.last_ack_at_ms + FOLLOWER_TIMEOUT_MS
     }
 
     /// More may go to the follower.
-    fn send_upto(&mut self, seq: u64, now_ms: u64) {
-        if self.copied == self.sent {
-            self.copied_ms = now_ms;
+    fn allow_send_up_to(&mut self, seq: u64, now_ms: u64) {
+        if self.acked_seq == self.sendable_seq {
+            self.last_ack_at_ms = now_ms;
         }
-        self.sent = self.sent.max(seq);
+        self.sendable_seq = self.sendable_seq.max(seq);
     }
 
     /// Up to where this node has stored what it has sent to the follower.
     pub(super) fn sent_and_stored(&self, rules: Rules) -> u64 {
-        match rules.keep(Rule::StoreBeforeTold) {
-            true => self.flushed.min(self.copying.upto()),
-            false => self.copying.upto(),
+        match rules.is_enabled(Rule::StoreBeforeEarlyNotify) {
+            true => self.flushed_seq.min(self.replication.sent_up_to()),
+            false => self.replication.sent_up_to(),
         }
     }
 
     /// Whether a node waits for an entry after a number.
-    pub(super) fn awaits(&self, node: NodeId, after: u64) -> bool {
-        let mut waiting = self.waiting.range(after + 1..).flat_map(|(_, it)| it);
-        waiting.any(|it| it.is_done_for(node))
+    pub(super) fn has_waiter_after(&self, node: NodeId, after: u64) -> bool {
+        let mut waiting = self.waiters.range(after + 1..).flat_map(|(_, it)| it);
+        waiting.any(|it| it.is_plain_commit_for(node))
     }
 
     /// Takes out whoever of a node only waits until an entry in `(after, upto]` is committed: its
     /// number, and the entry's.
-    pub(super) fn take_done(&mut self, node: NodeId, after: u64, upto: u64) -> Vec<(u64, u64)> {
-        let mut told = Vec::new();
-        for (seq, waiting) in self.waiting.range_mut(after + 1..=upto.max(after + 1)) {
-            let done = waiting.extract_if(.., |it| *seq <= upto && it.is_done_for(node));
-            told.extend(done.map(|it| (it.asker.rid, *seq)));
+    pub(super) fn take_commit_waiters(
+        &mut self,
+        node: NodeId,
+        after: u64,
+        up_to: u64,
+    ) -> Vec<(u64, u64)> {
+        let mut completed = Vec::new();
+        for (seq, waiting) in self.waiters.range_mut(after + 1..=up_to.max(after + 1)) {
+            let done = waiting.extract_if(.., |it| *seq <= up_to && it.is_plain_commit_for(node));
+            completed.extend(done.map(|it| (it.requester.request_id, *seq)));
         }
-        told
+        completed
     }
 
     /// Tells all that wait that the outcome is unknown.
-    pub(super) fn turn_away(self, slot: SlotNo, context: &mut Context) {
-        let waiting = self.waiting.into_values().flatten();
-        let waiting = waiting.map(|it| it.asker);
-        for Asker { node, rid } in waiting.chain(self.denied.into_keys()) {
-            let answer = SlotAnswer::NotOwner;
-            context.send(node, slot, Message::Told { rid, answer });
+    pub(super) fn reject_waiters(self, slot: SlotNo, context: &mut Context) {
+        let waiting = self.waiters.into_values().flatten();
+        let waiting = waiting.map(|it| it.requester);
+        for Requester { node, request_id } in waiting.chain(self.pending_denials.into_keys()) {
+            let response = SlotResponse::NotOwner;
+            context.send(
+                node,
+                slot,
+                SlotMessage::Response {
+                    request_id,
+                    response,
+                },
+            );
         }
     }
 }
 
-impl Machine {
-    pub(super) fn on_ask(
+impl SlotReplica {
+    pub(super) fn on_request(
         &mut self,
         from: NodeId,
-        rid: u64,
-        request: Request,
+        request_id: u64,
+        request: SlotRequest,
         context: &mut Context,
     ) {
-        let Role::Open(owned) = &self.role else {
-            let answer = SlotAnswer::NotOwner;
-            return context.send(from, self.slot, Message::Told { rid, answer });
+        let Role::Owner(owner_state) = &self.role else {
+            let response = SlotResponse::NotOwner;
+            return context.send(
+                from,
+                self.slot,
+                SlotMessage::Response {
+                    request_id,
+                    response,
+                },
+            );
         };
-        let is_kept = owned.kept;
-        let asker = Asker { node: from, rid };
+        let has_quorum = owner_state.quorum_committed;
+        let requester = Requester {
+            node: from,
+            request_id,
+        };
         match request {
-            Request::Emit { room, id, payload }
-                if room.len() > MAX_NAME || id.len() + payload.len() > MAX_EVENT =>
+            SlotRequest::Emit { room, id, payload }
+                if room.len() > MAX_NAME_BYTES || id.len() + payload.len() > MAX_EVENT_BYTES =>
             {
                 // What the store could not take would make it refuse all that comes with it.
-                let answer = SlotAnswer::Invalid;
-                context.send(from, self.slot, Message::Told { rid, answer });
+                let response = SlotResponse::Invalid;
+                context.send(
+                    from,
+                    self.slot,
+                    SlotMessage::Response {
+                        request_id,
+                        response,
+                    },
+                );
             }
-            Request::Emit { room, .. }
-                if !is_kept
-                    && (context.settings.requires_quorum
-                        || !self.unconfirmed.has_room_for(&room)) =>
+            SlotRequest::Emit { room, .. }
+                if !has_quorum
+                    && (context.settings.requires_quorum || !self.unconfirmed.can_track(&room)) =>
             {
                 // The requester retries, in case a kept epoch follows soon.
-                let answer = SlotAnswer::NotOwner;
-                context.send(from, self.slot, Message::Told { rid, answer });
+                let response = SlotResponse::NotOwner;
+                context.send(
+                    from,
+                    self.slot,
+                    SlotMessage::Response {
+                        request_id,
+                        response,
+                    },
+                );
             }
-            Request::Emit { room, id, payload } => self.emit(asker, room, id, payload, context),
-            Request::Read { rooms, known, upto } => {
-                let answer = self.read(&rooms, &known, upto, context);
-                self.tell_read(asker, answer, context);
+            SlotRequest::Emit { room, id, payload } => {
+                self.append_event(requester, room, id, payload, context)
             }
-            Request::History { room, after, limit } => {
-                let answer = self.history(&room, after, limit, context);
-                self.tell_read(asker, answer, context);
+            SlotRequest::ReadMissed {
+                rooms,
+                required_positions,
+                up_to,
+            } => {
+                let response = self.read_missed(&rooms, &required_positions, up_to, context);
+                self.respond_to_read(requester, response, context);
+            }
+            SlotRequest::ReadRoom { room, after, limit } => {
+                let response = self.read_room(&room, after, limit, context);
+                self.respond_to_read(requester, response, context);
             }
             other => {
-                if let Some(answer) = self.change_record(asker, other, context) {
-                    context.send(from, self.slot, Message::Told { rid, answer });
+                if let Some(response) = self.change_record(requester, other, context) {
+                    context.send(
+                        from,
+                        self.slot,
+                        SlotMessage::Response {
+                            request_id,
+                            response,
+                        },
+                    );
                 }
             }
         }
     }
 
-    fn tell_read(&mut self, asker: Asker, answer: SlotAnswer, context: &mut Context) {
-        if matches!(answer, SlotAnswer::Invalid) {
-            return self.deny(asker, Outcome::Invalid, context);
+    fn respond_to_read(
+        &mut self,
+        requester: Requester,
+        response: SlotResponse,
+        context: &mut Context,
+    ) {
+        if matches!(response, SlotResponse::Invalid) {
+            return self.deny_after_barrier(requester, PendingOutcome::Invalid, context);
         }
-        let Asker { node, rid } = asker;
-        context.send(node, self.slot, Message::Told { rid, answer });
+        let Requester { node, request_id } = requester;
+        context.send(
+            node,
+            self.slot,
+            SlotMessage::Response {
+                request_id,
+                response,
+            },
+        );
     }
 
     /// Says that something is not known here once an entry is committed that changes nothing: a node
     /// that was stopped for a while does not know at once that others have opened the slot without
     /// it, and what it lacks is not lost.
-    pub(super) fn deny(&mut self, asker: Asker, outcome: Outcome, context: &mut Context) {
-        let Role::Open(owned) = &mut self.role else {
+    pub(super) fn deny_after_barrier(
+        &mut self,
+        requester: Requester,
+        outcome: PendingOutcome,
+        context: &mut Context,
+    ) {
+        let Role::Owner(owner_state) = &mut self.role else {
             return;
         };
-        let mut under_way = owned.waiting.get(&owned.proof).into_iter().flatten();
-        if !under_way.any(|it| it.asker == asker) {
-            owned.denied.insert(asker, outcome);
-            self.prove(context);
+        let mut in_flight = owner_state
+            .waiters
+            .get(&owner_state.barrier_seq)
+            .into_iter()
+            .flatten();
+        if !in_flight.any(|it| it.requester == requester) {
+            owner_state.pending_denials.insert(requester, outcome);
+            self.append_barrier(context);
         }
     }
 
     /// One entry at a time proves it to all who wait, so that many who ask cost no more than one. An
     /// entry that is on its way says nothing of those who ask after it.
-    fn prove(&mut self, context: &mut Context) {
-        let Role::Open(owned) = &mut self.role else {
+    fn append_barrier(&mut self, context: &mut Context) {
+        let Role::Owner(owner_state) = &mut self.role else {
             return;
         };
-        if owned.proof > owned.commit || owned.denied.is_empty() {
+        if owner_state.barrier_seq > owner_state.commit_seq
+            || owner_state.pending_denials.is_empty()
+        {
             return;
         }
-        let denied = std::mem::take(&mut owned.denied);
-        let pid = Pid::from_static(NOBODY);
-        let seq = self.append(Body::Record { pid, record: None }, context);
-        if let Role::Open(owned) = &mut self.role {
-            owned.proof = seq;
+        let pending_denials = std::mem::take(&mut owner_state.pending_denials);
+        let pid = Pid::from_static(NOOP_PID);
+        let seq = self.append(EntryBody::Record { pid, record: None }, context);
+        if let Role::Owner(owner_state) = &mut self.role {
+            owner_state.barrier_seq = seq;
         }
-        for (asker, outcome) in denied {
-            self.answer_at(seq, asker, outcome, context);
+        for (requester, outcome) in pending_denials {
+            self.respond_on_commit(seq, requester, outcome, context);
         }
     }
 
-    fn emit(&mut self, asker: Asker, room: Room, id: Bytes, payload: Bytes, context: &mut Context) {
-        let known_ms = context.settings.limits.known_ms;
-        let own = self.open_eid();
-        let known = self.log.known(&room, &id).filter(|entry| {
-            context.now.wall_ms.saturating_sub(entry.at_ms) <= known_ms
-                && (context.rules.keep(Rule::KnownIds) || Some(entry.position.eid) == own)
+    fn append_event(
+        &mut self,
+        requester: Requester,
+        room: Room,
+        id: Bytes,
+        payload: Bytes,
+        context: &mut Context,
+    ) {
+        let id_ttl_ms = context.settings.limits.id_ttl_ms;
+        let own = self.owned_epoch();
+        let known = self.log.find_by_id(&room, &id).filter(|entry| {
+            context.now.wall_ms.saturating_sub(entry.appended_at_ms) <= id_ttl_ms
+                && (context.rules.is_enabled(Rule::DedupAcrossEpochs)
+                    || Some(entry.position.epoch) == own)
         });
         let known = known.map(|entry| entry.position.seq);
         let seq = known.unwrap_or_else(|| {
             let payload = Some(payload);
-            self.append(Body::Event { room, id, payload }, context)
+            self.append(EntryBody::Event { room, id, payload }, context)
         });
-        self.answer_at(seq, asker, Outcome::Done, context);
+        self.respond_on_commit(seq, requester, PendingOutcome::Committed, context);
     }
 
     /// Adds an entry; it goes to the disk and to the follower with what else is added this turn.
-    pub(super) fn append(&mut self, body: Body, context: &Context) -> u64 {
-        let eid = self.open_eid().unwrap_or_default();
-        self.log.append(eid, context.now.wall_ms, body).position.seq
+    pub(super) fn append(&mut self, body: EntryBody, context: &Context) -> u64 {
+        let epoch = self.owned_epoch().unwrap_or_default();
+        self.log
+            .append(epoch, context.now.wall_ms, body)
+            .position
+            .seq
     }
 
     /// Answers once the entry is committed.
-    pub(super) fn answer_at(
+    pub(super) fn respond_on_commit(
         &mut self,
         seq: u64,
-        asker: Asker,
-        outcome: Outcome,
+        requester: Requester,
+        outcome: PendingOutcome,
         context: &mut Context,
     ) {
-        let waiting = Waiting { asker, outcome };
-        if let Role::Open(owned) = &mut self.role {
-            owned.waiting.entry(seq).or_default().push(waiting);
+        let waiting = CommitWaiter { requester, outcome };
+        if let Role::Owner(owner_state) = &mut self.role {
+            owner_state.waiters.entry(seq).or_default().push(waiting);
         }
-        self.answer_committed(context);
+        self.respond_to_committed(context);
     }
 
     /// Gives new entries to the disk and to the follower.
-    pub(super) fn pump(&mut self, context: &mut Context) {
-        let Role::Open(owned) = &self.role else {
+    pub(super) fn flush_appends(&mut self, context: &mut Context) {
+        let Role::Owner(owner_state) = &self.role else {
             return;
         };
-        let (eid, given, end) = (owned.eid, owned.given, self.log.end);
-        if given == end {
+        let (epoch, submitted_seq, end) = (
+            owner_state.epoch,
+            owner_state.submitted_seq,
+            self.log.end_seq,
+        );
+        if submitted_seq == end {
             return;
         }
         let mut writes = Vec::new();
-        for entry in self.log.range(given, end) {
-            put_record(entry, &mut writes);
-            writes.push(Write::Put(entry.clone()));
+        for entry in self.log.range(submitted_seq, end) {
+            push_record_write(entry, &mut writes);
+            writes.push(LogWrite::PutEntry(entry.clone()));
         }
-        if !owned.kept {
-            self.mark_unconfirmed_after(given, &mut writes, context);
+        if !owner_state.quorum_committed {
+            self.mark_unconfirmed_after(submitted_seq, &mut writes, context);
         }
-        context.store(self.slot, writes, Some(Then::Flushed(self.slot, eid, end)));
+        context.store(
+            self.slot,
+            writes,
+            Some(AfterWrite::OwnerFlushed(self.slot, epoch, end)),
+        );
         // What the follower is told ahead must be stored here first, and goes with the entries.
-        let has_news = self.has_news(given, context);
-        if let Role::Open(owned) = &mut self.role {
-            owned.given = end;
-            if !has_news || !context.rules.keep(Rule::StoreBeforeTold) {
-                owned.send_upto(end, context.now.ms);
+        let needs_notify = self.needs_early_notify(submitted_seq, context);
+        if let Role::Owner(owner_state) = &mut self.role {
+            owner_state.submitted_seq = end;
+            if !needs_notify || !context.rules.is_enabled(Rule::StoreBeforeEarlyNotify) {
+                owner_state.allow_send_up_to(end, context.now.monotonic_ms);
             }
         }
-        self.copy(context);
-        if !context.rules.keep(Rule::StoreBeforeTold) {
-            self.tell_ahead(context);
+        self.replicate(context);
+        if !context.rules.is_enabled(Rule::StoreBeforeEarlyNotify) {
+            self.send_early_notify(context);
         }
     }
 
-    pub(super) fn on_flushed(&mut self, eid: Eid, seq: u64, context: &mut Context) {
-        if let Role::Open(owned) = &mut self.role
-            && owned.eid == eid
+    pub(super) fn on_flushed(&mut self, epoch: EpochId, seq: u64, context: &mut Context) {
+        if let Role::Owner(owner_state) = &mut self.role
+            && owner_state.epoch == epoch
         {
-            owned.flushed = owned.flushed.max(seq);
-            owned.send_upto(seq, context.now.ms);
-            self.copy(context);
-            self.tell_ahead(context);
-            self.commit(context);
+            owner_state.flushed_seq = owner_state.flushed_seq.max(seq);
+            owner_state.allow_send_up_to(seq, context.now.monotonic_ms);
+            self.replicate(context);
+            self.send_early_notify(context);
+            self.advance_commit(context);
         }
     }
 
-    pub(super) fn commit(&mut self, context: &mut Context) {
-        let Role::Open(owned) = &mut self.role else {
+    pub(super) fn advance_commit(&mut self, context: &mut Context) {
+        let Role::Owner(owner_state) = &mut self.role else {
             return;
         };
-        let mut upto = owned.flushed;
-        if owned.copies.len() > 1 && context.rules.keep(Rule::AwaitFollower) {
-            upto = upto.min(owned.copied);
+        let mut up_to = owner_state.flushed_seq;
+        if owner_state.replica_set.len() > 1 && context.rules.is_enabled(Rule::AwaitFollower) {
+            up_to = up_to.min(owner_state.acked_seq);
         }
-        if upto > owned.commit {
-            owned.commit = upto;
+        if up_to > owner_state.commit_seq {
+            owner_state.commit_seq = up_to;
             context.actions.push(super::Action::Committed {
                 slot: self.slot,
                 position: Position {
-                    eid: owned.eid,
-                    seq: upto,
+                    epoch: owner_state.epoch,
+                    seq: up_to,
                 },
-                kept: owned.kept,
+                quorum_committed: owner_state.quorum_committed,
             });
             // Whoever is answered may count on the listeners of its own node having it.
             self.feed(context);
-            self.answer_committed(context);
-            self.prove(context);
+            self.respond_to_committed(context);
+            self.append_barrier(context);
         }
     }
 
-    fn answer_committed(&mut self, context: &mut Context) {
-        let Role::Open(owned) = &mut self.role else {
+    fn respond_to_committed(&mut self, context: &mut Context) {
+        let Role::Owner(owner_state) = &mut self.role else {
             return;
         };
-        let later = owned.waiting.split_off(&(owned.commit + 1));
-        let (copies, kept, own) = (owned.copies.len() as u8, owned.kept, owned.eid);
-        for (seq, waiting) in std::mem::replace(&mut owned.waiting, later) {
-            let eid = self.log.chain.name(seq).unwrap_or(own);
-            let position = Position { eid, seq };
-            for Waiting { asker, outcome } in waiting {
-                let (answer, evict) = match outcome {
-                    Outcome::Done => {
-                        let done = SlotAnswer::Done {
+        let later = owner_state.waiters.split_off(&(owner_state.commit_seq + 1));
+        let (replica_count, quorum_committed, own) = (
+            owner_state.replica_set.len() as u8,
+            owner_state.quorum_committed,
+            owner_state.epoch,
+        );
+        for (seq, waiting) in std::mem::replace(&mut owner_state.waiters, later) {
+            let epoch = self.log.chain.epoch_for_seq(seq).unwrap_or(own);
+            let position = Position { epoch, seq };
+            for CommitWaiter { requester, outcome } in waiting {
+                let (response, evict) = match outcome {
+                    PendingOutcome::Committed => {
+                        let done = SlotResponse::Committed {
                             position,
-                            copies,
-                            kept,
+                            replica_count,
+                            quorum_committed,
                         };
                         (done, None)
                     }
-                    Outcome::Taken(record, evict) => {
-                        let taken = SlotAnswer::Taken {
+                    PendingOutcome::RecordTaken(record, evict) => {
+                        let taken = SlotResponse::RecordTaken {
                             record,
                             position,
-                            kept,
+                            quorum_committed,
                         };
                         (taken, evict)
                     }
-                    Outcome::Lost => (SlotAnswer::Lost, None),
-                    Outcome::Invalid => (SlotAnswer::Invalid, None),
+                    PendingOutcome::RecordLost => (SlotResponse::RecordLost, None),
+                    PendingOutcome::Invalid => (SlotResponse::Invalid, None),
                 };
-                let rid = asker.rid;
-                let response = Message::Told { rid, answer };
-                if kept || eid == own {
-                    context.send(asker.node, self.slot, response);
+                let request_id = requester.request_id;
+                let message = SlotMessage::Response {
+                    request_id,
+                    response,
+                };
+                if quorum_committed || epoch == own {
+                    context.send(requester.node, self.slot, message);
                 } else {
-                    self.respond_to_retry(seq, asker.node, response, context);
+                    self.respond_to_retry(seq, requester.node, message, context);
                 }
-                if let Some((pid, home)) = evict {
-                    context.send(home.node, self.slot, Message::Evict { pid, home });
+                if let Some((pid, record_owner)) = evict {
+                    context.send(
+                        record_owner.node,
+                        self.slot,
+                        SlotMessage::EvictRecordOwner { pid, record_owner },
+                    );
                 }
             }
         }

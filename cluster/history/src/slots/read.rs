@@ -2,152 +2,166 @@
 
 use std::sync::Arc;
 
-use super::chunk::Piece;
+use super::chunk::ChunkBudget;
 use super::context::Context;
-use super::log::Invalid;
-use super::replica::{Machine, Role};
+use super::log::PositionError;
+use super::replica::{Role, SlotReplica};
 use super::rules::Rule;
-use super::{Entry, Position, Room, SlotAnswer};
+use super::{Entry, Position, Room, SlotResponse};
 
-impl Machine {
+impl SlotReplica {
     /// Committed entries of rooms, each after its position and all up to another. Of emits to many
     /// rooms also the copies before, without their payloads: see `log/copies.rs`.
-    pub(super) fn read(
+    pub(super) fn read_missed(
         &self,
         rooms: &[(Room, Position)],
-        known: &[Position],
-        upto: Option<Position>,
+        required: &[Position],
+        up_to: Option<Position>,
         context: &Context,
-    ) -> SlotAnswer {
-        let Role::Open(owned) = &self.role else {
-            return SlotAnswer::NotOwner;
+    ) -> SlotResponse {
+        let Role::Owner(owner_state) = &self.role else {
+            return SlotResponse::NotOwner;
         };
-        let eid = owned.eid;
+        let epoch = owner_state.epoch;
         let commit = Position {
-            eid,
-            seq: owned.commit,
+            epoch,
+            seq: owner_state.commit_seq,
         };
-        let upto = upto
-            .filter(|_| context.rules.keep(Rule::ReadUptoFeed))
+        let up_to = up_to
+            .filter(|_| context.rules.is_enabled(Rule::ReadUpToFeed))
             .unwrap_or(commit);
-        if upto.eid > eid {
+        if up_to.epoch > epoch {
             // Fed by a later owner.
-            return SlotAnswer::NotOwner;
+            return SlotResponse::NotOwner;
         }
-        let mut all = rooms.iter().map(|(_, after)| after).chain(known);
-        if all.any(|position| self.is_early(*position)) || self.is_early(upto) {
-            return SlotAnswer::NotOwner;
+        let mut all = rooms.iter().map(|(_, after)| after).chain(required);
+        if all.any(|position| self.is_awaiting_ack(*position)) || self.is_awaiting_ack(up_to) {
+            return SlotResponse::NotOwner;
         }
-        let holds = |position: &Position| self.log.chain.holds(*position, owned.commit);
-        if !(holds(&upto) && known.iter().all(holds)) && context.rules.keep(Rule::PositionOnBranch)
+        let is_on_branch = |position: &Position| {
+            self.log
+                .chain
+                .contains_position(*position, owner_state.commit_seq)
+        };
+        if !(is_on_branch(&up_to) && required.iter().all(is_on_branch))
+            && context.rules.is_enabled(Rule::PositionOnBranch)
         {
-            return SlotAnswer::Invalid;
+            return SlotResponse::Invalid;
         }
         for (room, after) in rooms {
-            match self.check(room, *after, owned.commit, context) {
+            match self.check_position(room, *after, owner_state.commit_seq, context) {
                 Ok(()) => {}
-                Err(Invalid::NotYet) if self.fill.is_some() => return SlotAnswer::NotOwner,
-                Err(_) => return SlotAnswer::Invalid,
+                Err(PositionError::NotBackfilled) if self.backfill.is_some() => {
+                    return SlotResponse::NotOwner;
+                }
+                Err(_) => return SlotResponse::Invalid,
             }
         }
         let has_gap = |(room, after): &(Room, Position)| {
-            let mut missed = self.log.read(room, after.seq, upto.seq);
+            let mut missed = self.log.read_room(room, after.seq, up_to.seq);
             missed.any(|entry| entry.is_gap())
         };
-        if rooms.iter().any(has_gap) && context.rules.keep(Rule::GapFailsRecovery) {
-            return SlotAnswer::Invalid;
+        if rooms.iter().any(has_gap) && context.rules.is_enabled(Rule::GapFailsRecovery) {
+            return SlotResponse::Invalid;
         }
-        let piece = Piece::new(&context.settings);
-        let mut entries = self.log.copies(rooms, piece);
+        let budget = ChunkBudget::new(&context.settings);
+        let mut entries = self.log.multi_room_copies_before(rooms, budget);
         let rooms = rooms.iter().map(|(room, after)| (room, after.seq));
-        let (missed, upto) = self.read_piece(rooms, upto, piece);
+        let (missed, up_to) = self.read_chunk(rooms, up_to, budget);
         entries.extend(missed);
         entries.sort_by_key(|entry| entry.position.seq);
-        SlotAnswer::Entries { entries, upto }
+        SlotResponse::Entries { entries, up_to }
     }
 
     /// Committed entries of one room.
-    pub(super) fn history(
+    pub(super) fn read_room(
         &self,
         room: &Room,
         after: Option<Position>,
         limit: u32,
         context: &Context,
-    ) -> SlotAnswer {
-        let Role::Open(owned) = &self.role else {
-            return SlotAnswer::NotOwner;
+    ) -> SlotResponse {
+        let Role::Owner(owner_state) = &self.role else {
+            return SlotResponse::NotOwner;
         };
         let commit = Position {
-            eid: owned.eid,
-            seq: owned.commit,
+            epoch: owner_state.epoch,
+            seq: owner_state.commit_seq,
         };
-        if after.is_some_and(|after| self.is_early(after)) {
-            return SlotAnswer::NotOwner;
+        if after.is_some_and(|after| self.is_awaiting_ack(after)) {
+            return SlotResponse::NotOwner;
         }
-        let after = match after.map(|after| (after, self.log.check(room, after, commit.seq))) {
-            None => self.log.oldest(room),
-            Some((after, Ok(()))) => after.seq,
-            Some((_, Err(Invalid::NotYet))) if self.fill.is_some() => return SlotAnswer::NotOwner,
-            Some(_) => return SlotAnswer::Invalid,
-        };
-        let piece = Piece::at_most(&context.settings, limit as usize);
-        let (entries, upto) = self.read_piece([(room, after)].into_iter(), commit, piece);
-        SlotAnswer::Entries { entries, upto }
+        let after =
+            match after.map(|after| (after, self.log.check_position(room, after, commit.seq))) {
+                None => self.log.complete_above_for(room),
+                Some((after, Ok(()))) => after.seq,
+                Some((_, Err(PositionError::NotBackfilled))) if self.backfill.is_some() => {
+                    return SlotResponse::NotOwner;
+                }
+                Some(_) => return SlotResponse::Invalid,
+            };
+        let budget = ChunkBudget::with_max_items(&context.settings, limit as usize);
+        let (entries, up_to) = self.read_chunk([(room, after)].into_iter(), commit, budget);
+        SlotResponse::Entries { entries, up_to }
     }
 
     /// Whether a position is known to the follower alone: it says so in a moment.
-    fn is_early(&self, position: Position) -> bool {
-        let Role::Open(owned) = &self.role else {
+    fn is_awaiting_ack(&self, position: Position) -> bool {
+        let Role::Owner(owner_state) = &self.role else {
             return false;
         };
-        position.eid == owned.eid && position.seq > owned.commit && position.seq <= self.log.end
+        position.epoch == owner_state.epoch
+            && position.seq > owner_state.commit_seq
+            && position.seq <= self.log.end_seq
     }
 
     /// The first entries of rooms, each after its number and all up to a position; and up to where
     /// these are all.
-    pub(super) fn read_piece<'a>(
+    pub(super) fn read_chunk<'a>(
         &self,
         rooms: impl Iterator<Item = (&'a Room, u64)>,
-        upto: Position,
-        mut piece: Piece,
+        up_to: Position,
+        mut budget: ChunkBudget,
     ) -> (Vec<Arc<Entry>>, Position) {
         let mut found = Vec::new();
         for (room, after) in rooms {
             // As much of each as would fit alone, and one more that says that there is more.
-            let mut of_room = piece;
-            let entries = self.log.read(room, after, upto.seq);
+            let mut of_room = budget;
+            let entries = self.log.read_room(room, after, up_to.seq);
             for entry in entries.filter(|entry| !entry.is_gap()) {
                 found.push(Arc::clone(entry));
-                if !of_room.fits(entry.size()) {
+                if !of_room.try_add(entry.encoded_len()) {
                     break;
                 }
             }
         }
         found.sort_by_key(|entry| entry.position.seq);
-        let fit = found.iter().take_while(|entry| piece.fits(entry.size()));
+        let fit = found
+            .iter()
+            .take_while(|entry| budget.try_add(entry.encoded_len()));
         let fit = fit.count();
-        let is_cut = fit < found.len();
+        let is_truncated = fit < found.len();
         found.truncate(fit);
-        let last = found.last().filter(|_| is_cut);
-        let upto = last.map_or(upto, |entry| entry.position);
-        (found, upto)
+        let last = found.last().filter(|_| is_truncated);
+        let up_to = last.map_or(up_to, |entry| entry.position);
+        (found, up_to)
     }
 
-    pub(super) fn check(
+    pub(super) fn check_position(
         &self,
         room: &Room,
         position: Position,
         commit: u64,
         context: &Context,
-    ) -> Result<(), Invalid> {
-        let rule = match self.log.check(room, position, commit) {
+    ) -> Result<(), PositionError> {
+        let rule = match self.log.check_position(room, position, commit) {
             Ok(()) => return Ok(()),
-            Err(Invalid::OtherBranch) => Rule::PositionOnBranch,
-            Err(Invalid::Trimmed) => Rule::PositionNotTrimmed,
-            Err(Invalid::NotYet) => Rule::PositionComplete,
+            Err(PositionError::OtherBranch) => Rule::PositionOnBranch,
+            Err(PositionError::Trimmed) => Rule::PositionNotTrimmed,
+            Err(PositionError::NotBackfilled) => Rule::PositionBackfilled,
         };
-        if context.rules.keep(rule) {
-            self.log.check(room, position, commit)
+        if context.rules.is_enabled(rule) {
+            self.log.check_position(room, position, commit)
         } else {
             Ok(())
         }

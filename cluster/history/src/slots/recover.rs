@@ -20,18 +20,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::rules::{Rule, Rules};
-use super::{Entry, Position, Record, Request, Room, SlotAnswer, SlotNo};
+use super::{Entry, Position, RecoveryRecord, Room, SlotNo, SlotRequest, SlotResponse};
 
 /// For each slot, up to where everything has been enqueued on a socket.
 pub type Cursor = BTreeMap<SlotNo, Position>;
 
 /// What a client returned.
 #[derive(Clone, Copy, Debug)]
-pub enum Presented<'a> {
+pub enum PresentedOffset<'a> {
     /// No offset.
-    Nothing,
+    Absent,
     /// An offset, and what it says.
-    Offset(&'a Bytes, &'a Cursor),
+    Valid(&'a Bytes, &'a Cursor),
     /// Something that is no offset of ours.
     Unreadable(&'a Bytes),
 }
@@ -40,34 +40,34 @@ pub enum Presented<'a> {
 #[derive(Debug)]
 pub(crate) struct Recovery {
     /// By slot: where each room is to be read from.
-    rooms: BTreeMap<SlotNo, BTreeMap<Room, Position>>,
+    read_from: BTreeMap<SlotNo, BTreeMap<Room, Position>>,
     /// By slot: all positions that the client was given, of which the later counts. They must be on
     /// one branch: the order of two positions says nothing if it forked in between.
-    known: BTreeMap<SlotNo, BTreeSet<Position>>,
+    required_positions: BTreeMap<SlotNo, BTreeSet<Position>>,
     /// Rooms that are not fed yet.
-    joining: BTreeSet<(SlotNo, Room)>,
+    pending_joins: BTreeSet<(SlotNo, Room)>,
     /// Slots that have not been read to the end, and up to where each was asked to be.
-    unread: BTreeMap<SlotNo, Position>,
+    pending_reads: BTreeMap<SlotNo, Position>,
     /// What was missed.
-    entries: Vec<Arc<Entry>>,
+    missed: Vec<Arc<Entry>>,
     /// Since when the client is in each room.
-    starts: BTreeMap<Room, Position>,
+    join_positions: BTreeMap<Room, Position>,
     /// Copies of emits to many rooms that the client was given before.
-    had: Vec<Arc<Entry>>,
+    received_copies: Vec<Arc<Entry>>,
     /// Up to where each room was read, or had been seen.
-    seen: BTreeMap<Room, Position>,
+    replayed_up_to: BTreeMap<Room, Position>,
     /// Where each was taken up.
-    taken: BTreeMap<Room, (SlotNo, Position)>,
+    resume_positions: BTreeMap<Room, (SlotNo, Position)>,
     /// What the client's offset says of these slots.
-    before: Cursor,
+    cursor_before: Cursor,
     /// And what it says after what was missed.
-    after: Cursor,
+    cursor_after: Cursor,
     rules: Rules,
 }
 
 /// What is next on a client's way back.
 #[derive(Debug)]
-pub(crate) enum Step {
+pub(crate) enum RecoveryStep {
     /// Nothing yet.
     Wait,
     /// Read a slot, up to where the feed is.
@@ -75,58 +75,58 @@ pub(crate) enum Step {
     /// Send CONNECT with the same pid, then the missed entries, then what was held and is new.
     Recovered {
         /// In the order of each slot.
-        entries: Vec<Arc<Entry>>,
+        missed: Vec<Arc<Entry>>,
         /// Copies of emits to many rooms that the client has now, these included: it is to be given
         /// no other.
-        had: Vec<Arc<Entry>>,
+        received_copies: Vec<Arc<Entry>>,
         /// What the socket's cursor says before the first of them. The cursor must go on from
         /// here: an offset that left out a slot would repeat its events.
-        before: Cursor,
+        cursor_before: Cursor,
         /// What it says after the last.
-        after: Cursor,
+        cursor_after: Cursor,
         /// By room: live entries up to here are among them, or were seen before.
-        seen: BTreeMap<Room, Position>,
+        replayed_up_to: BTreeMap<Room, Position>,
         /// What the record's rooms are from now on: where it was taken up, named so that it can be
         /// proved for long.
         rooms: BTreeMap<Room, (SlotNo, Position)>,
     },
     /// It cannot be proved what was missed: a new pid.
-    Refused,
+    Unrecoverable,
     /// Nobody answered, or the feed is not where the client has been: it is to come again.
-    Failed,
+    RetryLater,
 }
 
 impl Recovery {
     /// Begins with a record that was taken; none if the offset proves nothing.
     pub(crate) fn with_rules(
-        record: &Record,
-        presented: Presented<'_>,
+        record: &RecoveryRecord,
+        presented: PresentedOffset<'_>,
         rules: Rules,
     ) -> Option<Self> {
         let stale = record
-            .stale
+            .stale_offset
             .as_ref()
-            .filter(|_| rules.keep(Rule::IgnoreStale));
+            .filter(|_| rules.is_enabled(Rule::IgnoreStaleOffset));
         let cursor = match presented {
-            Presented::Offset(text, cursor) if stale != Some(text) => Some(cursor),
-            Presented::Unreadable(text) if stale != Some(text) => return None,
+            PresentedOffset::Valid(text, cursor) if stale != Some(text) => Some(cursor),
+            PresentedOffset::Unreadable(text) if stale != Some(text) => return None,
             _ => None,
         };
         let mut rooms = BTreeMap::<_, BTreeMap<_, _>>::new();
         // Slots without a room stay as well: another side of a partition may know of rooms there.
         let mut before = cursor.cloned().unwrap_or_default();
-        if !rules.keep(Rule::KeepCursor) {
+        if !rules.is_enabled(Rule::ContinueCursor) {
             before.clear();
         }
-        let mut known = BTreeMap::<_, BTreeSet<_>>::new();
+        let mut required_positions = BTreeMap::<_, BTreeSet<_>>::new();
         for (room, (slot, start)) in &record.rooms {
             let sent = cursor.and_then(|cursor| cursor.get(slot));
-            let known = known.entry(*slot).or_default();
-            known.insert(*start);
-            known.extend(sent.copied());
+            let required_positions = required_positions.entry(*slot).or_default();
+            required_positions.insert(*start);
+            required_positions.extend(sent.copied());
             // Along a branch numbers rise, so the later of two positions needs no log.
             let position = match sent {
-                Some(sent) if rules.keep(Rule::LaterOfBoth) => *sent.max(start),
+                Some(sent) if rules.is_enabled(Rule::ReadFromLaterPosition) => *sent.max(start),
                 Some(sent) => *sent,
                 None => *start,
             };
@@ -135,149 +135,171 @@ impl Recovery {
                 .or_default()
                 .insert(room.clone(), position);
         }
-        if !rules.keep(Rule::BothOnBranch) {
-            known.clear();
+        if !rules.is_enabled(Rule::BothPositionsOnBranch) {
+            required_positions.clear();
         }
         let all = rooms.iter();
-        let taken = all.clone().flat_map(|(slot, of)| {
-            let places = of.iter();
-            places.map(|(room, after)| (room.clone(), (*slot, *after)))
+        let resume_positions = all.clone().flat_map(|(slot, of)| {
+            let positions = of.iter();
+            positions.map(|(room, after)| (room.clone(), (*slot, *after)))
         });
-        let taken = taken.collect();
-        let starts = record.rooms.iter();
-        let starts = starts.map(|(room, (_, start))| (room.clone(), *start));
-        let joining = all.flat_map(|(slot, of)| of.keys().map(|room| (*slot, room.clone())));
+        let resume_positions = resume_positions.collect();
+        let join_positions = record.rooms.iter();
+        let join_positions = join_positions.map(|(room, (_, start))| (room.clone(), *start));
+        let pending_joins = all.flat_map(|(slot, of)| of.keys().map(|room| (*slot, room.clone())));
         Some(Self {
-            joining: joining.collect(),
-            known,
-            unread: rooms
+            pending_joins: pending_joins.collect(),
+            required_positions,
+            pending_reads: rooms
                 .keys()
                 .map(|slot| (*slot, Position::default()))
                 .collect(),
-            rooms,
-            entries: Vec::new(),
-            starts: starts.collect(),
-            had: Vec::new(),
-            seen: BTreeMap::new(),
-            taken,
-            after: before.clone(),
-            before,
+            read_from: rooms,
+            missed: Vec::new(),
+            join_positions: join_positions.collect(),
+            received_copies: Vec::new(),
+            replayed_up_to: BTreeMap::new(),
+            resume_positions,
+            cursor_after: before.clone(),
+            cursor_before: before,
             rules,
         })
     }
 
     /// The rooms that are to be joined first.
-    pub(crate) fn rooms(&self) -> Vec<(SlotNo, Room)> {
-        self.joining.iter().cloned().collect()
+    pub(crate) fn rooms_to_join(&self) -> Vec<(SlotNo, Room)> {
+        self.pending_joins.iter().cloned().collect()
     }
 
     /// A room is fed.
-    pub(crate) fn joined(&mut self, slot: SlotNo, room: &Room) -> Step {
-        self.joining.remove(&(slot, room.clone()));
-        if self.joining.iter().any(|(other, _)| *other == slot) {
-            return Step::Wait;
+    pub(crate) fn on_joined(&mut self, slot: SlotNo, room: &Room) -> RecoveryStep {
+        self.pending_joins.remove(&(slot, room.clone()));
+        if self.pending_joins.iter().any(|(other, _)| *other == slot) {
+            return RecoveryStep::Wait;
         }
-        Step::Read(slot)
+        RecoveryStep::Read(slot)
     }
 
     /// What to ask the owner of a slot whose rooms are all fed, up to `upto`.
-    pub(crate) fn request(&mut self, slot: SlotNo, upto: Position) -> Request {
-        self.unread.insert(slot, upto);
-        let rooms = self.rooms.get(&slot).into_iter().flatten();
-        Request::Read {
+    pub(crate) fn read_request(&mut self, slot: SlotNo, up_to: Position) -> SlotRequest {
+        self.pending_reads.insert(slot, up_to);
+        let rooms = self.read_from.get(&slot).into_iter().flatten();
+        SlotRequest::ReadMissed {
             rooms: rooms.map(|(room, after)| (room.clone(), *after)).collect(),
-            known: self
-                .known
+            required_positions: self
+                .required_positions
                 .get(&slot)
                 .into_iter()
                 .flatten()
                 .copied()
                 .collect(),
-            upto: Some(upto),
+            up_to: Some(up_to),
         }
     }
 
     /// What the owner answered. If it is not all, the slot is to be read again, up to where its feed
     /// is then.
-    pub(crate) fn read(&mut self, slot: SlotNo, answer: SlotAnswer) -> Step {
-        match answer {
-            SlotAnswer::Entries { entries, upto } => {
-                let (had, missed) = entries.into_iter().partition(|entry| entry.is_stub());
-                self.had_before(had);
-                self.entries.extend::<Vec<_>>(missed);
-                if self.unread.get(&slot).is_some_and(|asked| upto < *asked) {
-                    let rooms = self.rooms.get_mut(&slot);
+    pub(crate) fn on_read_response(
+        &mut self,
+        slot: SlotNo,
+        response: SlotResponse,
+    ) -> RecoveryStep {
+        match response {
+            SlotResponse::Entries { entries, up_to } => {
+                let (received_copies, missed) =
+                    entries.into_iter().partition(|entry| entry.is_stub());
+                self.record_received_copies(received_copies);
+                self.missed.extend::<Vec<_>>(missed);
+                if self
+                    .pending_reads
+                    .get(&slot)
+                    .is_some_and(|requested| up_to < *requested)
+                {
+                    let rooms = self.read_from.get_mut(&slot);
                     for after in rooms.into_iter().flat_map(BTreeMap::values_mut) {
-                        *after = upto.max(*after);
+                        *after = up_to.max(*after);
                     }
-                    return Step::Read(slot);
+                    return RecoveryStep::Read(slot);
                 }
-                let known = self.known.get(&slot).and_then(BTreeSet::last);
-                let is_ahead = known.is_some_and(|known| known.seq > upto.seq);
-                if is_ahead && self.rules.keep(Rule::NotAheadOfFeed) {
-                    return Step::Failed;
+                let required_positions =
+                    self.required_positions.get(&slot).and_then(BTreeSet::last);
+                let is_ahead = required_positions
+                    .is_some_and(|required_positions| required_positions.seq > up_to.seq);
+                if is_ahead && self.rules.is_enabled(Rule::NotAheadOfFeed) {
+                    return RecoveryStep::RetryLater;
                 }
-                for room in self.rooms.get(&slot).into_iter().flat_map(BTreeMap::keys) {
-                    self.seen.insert(room.clone(), upto);
-                    let missed = self.entries.iter().any(|entry| entry.is_of(room));
-                    let had = self.had.iter().any(|entry| entry.is_of(room));
-                    if let Some((_, place)) = self.taken.get_mut(room) {
+                for room in self
+                    .read_from
+                    .get(&slot)
+                    .into_iter()
+                    .flat_map(BTreeMap::keys)
+                {
+                    self.replayed_up_to.insert(room.clone(), up_to);
+                    let missed = self.missed.iter().any(|entry| entry.is_in_room(room));
+                    let received_copies = self
+                        .received_copies
+                        .iter()
+                        .any(|entry| entry.is_in_room(room));
+                    if let Some((_, position)) = self.resume_positions.get_mut(room) {
                         // All of these are on this branch, or it would not have been read.
-                        let seq = match self.starts.get(room) {
+                        let seq = match self.join_positions.get(room) {
                             // Should it come back once more, it still has these.
-                            Some(start) if had => start.seq,
-                            _ if missed => place.seq,
-                            _ => upto.seq,
+                            Some(start) if received_copies => start.seq,
+                            _ if missed => position.seq,
+                            _ => up_to.seq,
                         };
-                        *place = Position { seq, ..upto };
+                        *position = Position { seq, ..up_to };
                     }
                 }
-                self.after.insert(slot, upto);
-                self.unread.remove(&slot);
-                self.end()
+                self.cursor_after.insert(slot, up_to);
+                self.pending_reads.remove(&slot);
+                self.try_finish()
             }
-            SlotAnswer::Invalid => Step::Refused,
-            _ => Step::Failed,
+            SlotResponse::Invalid => RecoveryStep::Unrecoverable,
+            _ => RecoveryStep::RetryLater,
         }
     }
 
     /// Notes which of these copies the client was given: those since it joined the room, up to where
     /// it had everything. Others name what is replayed, or was before its time.
-    fn had_before(&mut self, copies: Vec<Arc<Entry>>) {
-        let had = copies.into_iter().filter(|entry| {
+    fn record_received_copies(&mut self, copies: Vec<Arc<Entry>>) {
+        let received_copies = copies.into_iter().filter(|entry| {
             let seq = entry.position.seq;
-            let room = entry.copy().map(|(room, _)| room);
-            let start = room.and_then(|room| self.starts.get(room));
-            let upto = room.and_then(|room| self.taken.get(room));
+            let room = entry.multi_room_copy().map(|(room, _)| room);
+            let start = room.and_then(|room| self.join_positions.get(room));
+            let up_to = room.and_then(|room| self.resume_positions.get(room));
             start.is_some_and(|start| start.seq < seq)
-                && upto.is_some_and(|(_, upto)| seq <= upto.seq)
+                && up_to.is_some_and(|(_, up_to)| seq <= up_to.seq)
         });
-        self.had.extend(had);
+        self.received_copies.extend(received_copies);
     }
 
     /// Leaves out what the client has by another of its rooms.
-    fn once(&mut self) {
-        let id = |entry: &Arc<Entry>| entry.copy().map(|(_, id)| id.clone());
-        let mut ids: BTreeSet<Bytes> = self.had.iter().filter_map(id).collect();
+    fn dedup_multi_room_copies(&mut self) {
+        let id = |entry: &Arc<Entry>| entry.multi_room_copy().map(|(_, id)| id.clone());
+        let mut ids: BTreeSet<Bytes> = self.received_copies.iter().filter_map(id).collect();
         let is_first = |entry: &Arc<Entry>| id(entry).is_none_or(|id| ids.insert(id));
-        self.entries.retain(is_first);
-        let copies = self.entries.iter().filter(|entry| entry.copy().is_some());
-        self.had.extend(copies.cloned());
+        self.missed.retain(is_first);
+        let copies = self
+            .missed
+            .iter()
+            .filter(|entry| entry.multi_room_copy().is_some());
+        self.received_copies.extend(copies.cloned());
     }
 
     /// The end, if all is read.
-    pub(crate) fn end(&mut self) -> Step {
-        if !self.unread.is_empty() {
-            return Step::Wait;
+    pub(crate) fn try_finish(&mut self) -> RecoveryStep {
+        if !self.pending_reads.is_empty() {
+            return RecoveryStep::Wait;
         }
-        self.once();
-        Step::Recovered {
-            entries: std::mem::take(&mut self.entries),
-            had: std::mem::take(&mut self.had),
-            before: std::mem::take(&mut self.before),
-            after: std::mem::take(&mut self.after),
-            seen: std::mem::take(&mut self.seen),
-            rooms: std::mem::take(&mut self.taken),
+        self.dedup_multi_room_copies();
+        RecoveryStep::Recovered {
+            missed: std::mem::take(&mut self.missed),
+            received_copies: std::mem::take(&mut self.received_copies),
+            cursor_before: std::mem::take(&mut self.cursor_before),
+            cursor_after: std::mem::take(&mut self.cursor_after),
+            replayed_up_to: std::mem::take(&mut self.replayed_up_to),
+            rooms: std::mem::take(&mut self.resume_positions),
         }
     }
 }
@@ -285,42 +307,54 @@ impl Recovery {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::slots::Eid;
+    use crate::slots::EpochId;
 
     fn at(counter: u64, seq: u64) -> Position {
-        let eid = Eid { counter, random: 7 };
-        Position { eid, seq }
+        let epoch = EpochId { counter, random: 7 };
+        Position { epoch, seq }
     }
 
     /// What comes of a client that was at 88, in a room that it joined at 80, where a feed is.
-    fn step(feed: Position, rules: Rules) -> Step {
+    fn recover_with_feed_at(feed: Position, rules: Rules) -> RecoveryStep {
         let room = Bytes::from_static(b"trades:u1");
-        let record = Record {
+        let record = RecoveryRecord {
             rooms: BTreeMap::from([(room.clone(), (3, at(6, 80)))]),
-            ..Record::default()
+            ..RecoveryRecord::default()
         };
         let cursor = Cursor::from([(3, at(7, 88))]);
         let text = Bytes::from_static(b"offset");
-        let presented = Presented::Offset(&text, &cursor);
-        let mut way = Recovery::with_rules(&record, presented, rules).unwrap();
-        assert!(matches!(way.joined(3, &room), Step::Read(3)));
-        way.request(3, feed);
-        let (entries, upto) = (Vec::new(), feed);
-        way.read(3, SlotAnswer::Entries { entries, upto })
+        let presented = PresentedOffset::Valid(&text, &cursor);
+        let mut recovery = Recovery::with_rules(&record, presented, rules).unwrap();
+        assert!(matches!(
+            recovery.on_joined(3, &room),
+            RecoveryStep::Read(3)
+        ));
+        recovery.read_request(3, feed);
+        let (entries, up_to) = (Vec::new(), feed);
+        recovery.on_read_response(3, SlotResponse::Entries { entries, up_to })
     }
 
     #[test]
-    fn a_client_is_not_ahead_of_its_feed() {
+    fn client_ahead_of_feed_must_retry() {
         let all = Rules::default();
-        assert!(matches!(step(at(6, 86), all), Step::Failed));
+        assert!(matches!(
+            recover_with_feed_at(at(6, 86), all),
+            RecoveryStep::RetryLater
+        ));
         for feed in [at(7, 88), at(8, 88), at(8, 95)] {
             assert!(
-                matches!(step(feed, all), Step::Recovered { .. }),
+                matches!(
+                    recover_with_feed_at(feed, all),
+                    RecoveryStep::Recovered { .. }
+                ),
                 "{feed:?}"
             );
         }
         // No world is known that misses it since whoever joins is told where the owner is.
         let without = Rules::without(Rule::NotAheadOfFeed);
-        assert!(matches!(step(at(6, 86), without), Step::Recovered { .. }));
+        assert!(matches!(
+            recover_with_feed_at(at(6, 86), without),
+            RecoveryStep::Recovered { .. }
+        ));
     }
 }

@@ -2,119 +2,144 @@
 
 use std::collections::VecDeque;
 
-use super::chunk::Piece;
+use super::chunk::ChunkBudget;
 use super::context::Context;
-use super::replica::{Machine, Role};
-use super::{Eid, Message, NodeId};
+use super::replica::{Role, SlotReplica};
+use super::{EpochId, NodeId, SlotMessage};
 
 /// How often entries that are not acknowledged are sent again.
-const AGAIN_MS: u64 = 250;
+const RETRANSMIT_INTERVAL_MS: u64 = 250;
 /// How many full messages may be under way.
-const UNDER_WAY: usize = 4;
+const MAX_IN_FLIGHT_CHUNKS: usize = 4;
 
 /// What is under way.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Copying {
+pub(super) struct ReplicationWindow {
     /// Up to here it was sent.
-    upto: u64,
+    sent_up_to: u64,
     /// What was sent and is not acknowledged: up to where, and how many bytes.
-    under_way: VecDeque<(u64, usize)>,
-    bytes: usize,
+    in_flight: VecDeque<(u64, usize)>,
+    in_flight_bytes: usize,
     /// When it was last sent again.
-    again_ms: u64,
+    retransmitted_at_ms: u64,
 }
 
-impl Copying {
-    pub(super) fn new(upto: u64) -> Self {
+impl ReplicationWindow {
+    pub(super) fn new(up_to: u64) -> Self {
         Self {
-            upto,
+            sent_up_to: up_to,
             ..Self::default()
         }
     }
 
     /// Up to where it was sent.
-    pub(super) fn upto(&self) -> u64 {
-        self.upto
+    pub(super) fn sent_up_to(&self) -> u64 {
+        self.sent_up_to
     }
 
     /// All up to here is with the follower.
-    fn acknowledged(&mut self, seq: u64) {
-        while let Some((upto, bytes)) = self.under_way.front().copied()
-            && upto <= seq
+    fn on_ack(&mut self, seq: u64) {
+        while let Some((up_to, bytes)) = self.in_flight.front().copied()
+            && up_to <= seq
         {
-            self.under_way.pop_front();
-            self.bytes -= bytes;
+            self.in_flight.pop_front();
+            self.in_flight_bytes -= bytes;
         }
-        self.upto = self.upto.max(seq);
+        self.sent_up_to = self.sent_up_to.max(seq);
     }
 }
 
-impl Machine {
+impl SlotReplica {
     /// Sends the follower what comes next, as far as there is room.
-    pub(super) fn copy(&mut self, context: &mut Context) {
-        let Role::Open(owned) = &mut self.role else {
+    pub(super) fn replicate(&mut self, context: &mut Context) {
+        let Role::Owner(owner_state) = &mut self.role else {
             return;
         };
-        let Some(follower) = owned.follower() else {
+        let Some(follower) = owner_state.follower() else {
             return;
         };
-        let most = UNDER_WAY * context.settings.fetch_bytes;
-        let (eid, copying) = (owned.eid, &mut owned.copying);
-        while copying.upto < owned.sent && (copying.bytes < most || copying.under_way.is_empty()) {
-            let prev = copying.upto;
+        let max_bytes = MAX_IN_FLIGHT_CHUNKS * context.settings.max_chunk_bytes;
+        let (epoch, window) = (owner_state.epoch, &mut owner_state.replication);
+        while window.sent_up_to < owner_state.sendable_seq
+            && (window.in_flight_bytes < max_bytes || window.in_flight.is_empty())
+        {
+            let prev_seq = window.sent_up_to;
             let (mut entries, mut bytes) = (Vec::new(), 0);
-            let mut piece = Piece::new(&context.settings);
-            for entry in self.log.range(prev, owned.sent) {
-                if !piece.fits(entry.size()) {
+            let mut budget = ChunkBudget::new(&context.settings);
+            for entry in self.log.range(prev_seq, owner_state.sendable_seq) {
+                if !budget.try_add(entry.encoded_len()) {
                     break;
                 }
-                bytes += entry.size();
-                copying.upto = entry.position.seq;
+                bytes += entry.encoded_len();
+                window.sent_up_to = entry.position.seq;
                 entries.push(entry.clone());
             }
             if entries.is_empty() {
                 return;
             }
-            copying.under_way.push_back((copying.upto, bytes));
-            copying.bytes += bytes;
-            context.send(follower, self.slot, Message::Copy { eid, prev, entries });
+            window.in_flight.push_back((window.sent_up_to, bytes));
+            window.in_flight_bytes += bytes;
+            context.send(
+                follower,
+                self.slot,
+                SlotMessage::Replicate {
+                    epoch,
+                    prev_seq,
+                    entries,
+                },
+            );
         }
     }
 
     /// Sends again what the follower has not acknowledged.
-    pub(super) fn copy_again(&mut self, context: &mut Context) {
-        let Role::Open(owned) = &mut self.role else {
+    pub(super) fn retransmit(&mut self, context: &mut Context) {
+        let Role::Owner(owner_state) = &mut self.role else {
             return;
         };
-        let since_ms = owned.copied_ms.max(owned.copying.again_ms);
-        if owned.copied < owned.sent && context.now.ms >= since_ms + AGAIN_MS {
-            owned.copying = Copying {
-                again_ms: context.now.ms,
-                ..Copying::new(owned.copied)
-            };
-            self.copy(context);
-            self.tell_ahead_again(context);
-        }
-    }
-
-    pub(super) fn on_copied(&mut self, from: NodeId, eid: Eid, seq: u64, context: &mut Context) {
-        if let Role::Open(owned) = &mut self.role
-            && owned.eid == eid
-            && owned.follower() == Some(from)
-            && owned.copied < seq
+        let since_ms = owner_state
+            .last_ack_at_ms
+            .max(owner_state.replication.retransmitted_at_ms);
+        if owner_state.acked_seq < owner_state.sendable_seq
+            && context.now.monotonic_ms >= since_ms + RETRANSMIT_INTERVAL_MS
         {
-            owned.copied = seq;
-            owned.copied_ms = context.now.ms;
-            owned.copying.acknowledged(seq);
-            owned.ahead.copied(seq);
-            self.commit(context);
-            self.copy(context);
+            owner_state.replication = ReplicationWindow {
+                retransmitted_at_ms: context.now.monotonic_ms,
+                ..ReplicationWindow::new(owner_state.acked_seq)
+            };
+            self.replicate(context);
+            self.resend_early_notify(context);
         }
     }
 
-    pub(super) fn on_copy_refused(&mut self, eid: Eid, promise: Eid, context: &mut Context) {
-        self.see(promise);
-        if self.open_eid() == Some(eid) {
+    pub(super) fn on_replicate_ack(
+        &mut self,
+        from: NodeId,
+        epoch: EpochId,
+        seq: u64,
+        context: &mut Context,
+    ) {
+        if let Role::Owner(owner_state) = &mut self.role
+            && owner_state.epoch == epoch
+            && owner_state.follower() == Some(from)
+            && owner_state.acked_seq < seq
+        {
+            owner_state.acked_seq = seq;
+            owner_state.last_ack_at_ms = context.now.monotonic_ms;
+            owner_state.replication.on_ack(seq);
+            owner_state.notifications.on_acked(seq);
+            self.advance_commit(context);
+            self.replicate(context);
+        }
+    }
+
+    pub(super) fn on_replicate_rejected(
+        &mut self,
+        epoch: EpochId,
+        promise: EpochId,
+        context: &mut Context,
+    ) {
+        self.observe_epoch(promise);
+        if self.owned_epoch() == Some(epoch) {
             self.close(context);
         }
     }

@@ -1,25 +1,27 @@
 //! Requests of this node to the owners of slots, repeated until one has done them.
 
-use super::entry::RENEW;
-use super::subscriber::Listening;
-use super::{Action, Message, NodeId, Position, Request, Room, SlotAnswer, SlotNo, Slots};
+use super::entry::RENEW_AFTER_EPOCHS;
+use super::subscriber::FeedSubscriber;
+use super::{
+    Action, NodeId, Position, Room, SlotMessage, SlotNo, SlotRequest, SlotResponse, Slots,
+};
 
 /// How long an owner is looked for.
-const PATIENCE_MS: u64 = 3000;
+const REQUEST_TIMEOUT_MS: u64 = 3000;
 /// When a request is sent again, to the same owner or another.
-const AGAIN_MS: u64 = 500;
+const RESEND_INTERVAL_MS: u64 = 500;
 /// When one that was turned away is sent again.
-const SOON_MS: u64 = 100;
+const NO_OWNER_RETRY_MS: u64 = 100;
 
 /// A request without an answer yet.
 #[derive(Clone, Debug)]
 pub(super) struct PendingRequest {
     /// The edge's name for it.
-    rid: u64,
+    caller_id: u64,
     slot: SlotNo,
-    request: Request,
-    until_ms: u64,
-    next_ms: u64,
+    request: SlotRequest,
+    deadline_ms: u64,
+    retry_at_ms: u64,
 }
 
 impl Slots {
@@ -28,179 +30,233 @@ impl Slots {
     /// A record that is put may say where rooms were joined long ago: what is stored is the same
     /// place as far as the member is concerned, named so that it can still be proved after many
     /// epochs.
-    pub(crate) fn ask(&mut self, rid: u64, slot: SlotNo, mut request: Request, now: super::Now) {
-        self.context.pass(now);
-        if let Request::Put { record, .. } = &mut request {
+    pub(crate) fn request(
+        &mut self,
+        request_id: u64,
+        slot: SlotNo,
+        mut request: SlotRequest,
+        now: super::ClockReading,
+    ) {
+        self.context.advance_clock(now);
+        if let SlotRequest::PutRecord { record, .. } = &mut request {
             for (room, (slot, start)) in &mut record.rooms {
-                let listening = self.listening.get(slot);
-                let renewed = listening.and_then(|it| it.renewed(room, *start));
+                let subscriber = self.subscribers.get(slot);
+                let renewed = subscriber.and_then(|it| it.renew_position(room, *start));
                 *start = renewed.unwrap_or(*start);
             }
         }
-        let asked = PendingRequest {
-            rid,
+        let pending = PendingRequest {
+            caller_id: request_id,
             slot,
             request,
-            until_ms: now.ms + PATIENCE_MS,
-            next_ms: now.ms,
+            deadline_ms: now.monotonic_ms + REQUEST_TIMEOUT_MS,
+            retry_at_ms: now.monotonic_ms,
         };
         // Never used before: a late answer may be for an earlier boot.
-        let rid = self.numbers.fresh();
-        self.due.insert((asked.next_ms, rid));
-        self.asked.insert(rid, asked);
-        self.ask_now(rid);
+        let request_id = self.ids.next_id();
+        self.retry_schedule
+            .insert((pending.retry_at_ms, request_id));
+        self.pending_requests.insert(request_id, pending);
+        self.send_request(request_id);
     }
 
-    fn ask_now(&mut self, rid: u64) {
-        let Some(asked) = self.asked.get(&rid) else {
+    fn send_request(&mut self, request_id: u64) {
+        let Some(pending) = self.pending_requests.get(&request_id) else {
             return;
         };
-        let slot = asked.slot;
-        let machine = self.machines.get(usize::from(slot));
-        let owner = machine.and_then(|machine| machine.owner(&self.context));
+        let slot = pending.slot;
+        let replica = self.replicas.get(usize::from(slot));
+        let owner = replica.and_then(|replica| replica.owner(&self.context));
         let Some((_, owner)) = owner else {
-            return self.ask_at(rid, self.context.now.ms + SOON_MS);
+            return self.schedule_retry(
+                request_id,
+                self.context.now.monotonic_ms + NO_OWNER_RETRY_MS,
+            );
         };
-        let request = asked.request.clone();
-        self.ask_at(rid, self.context.now.ms + AGAIN_MS);
-        self.context
-            .send(owner, slot, Message::Ask { rid, request });
+        let request = pending.request.clone();
+        self.schedule_retry(
+            request_id,
+            self.context.now.monotonic_ms + RESEND_INTERVAL_MS,
+        );
+        self.context.send(
+            owner,
+            slot,
+            SlotMessage::Request {
+                request_id,
+                request,
+            },
+        );
     }
 
     /// If a slot has another owner, as far as is known, nobody waits for the next tick: not who
     /// listens, nor who has asked for something.
-    pub(super) fn meet(&mut self, slot: SlotNo) {
-        let machine = &self.machines[usize::from(slot)];
-        let owner = machine.owner(&self.context).map(|(eid, _)| eid);
-        let told = &mut self.epochs[usize::from(slot)];
+    pub(super) fn reconcile_owner(&mut self, slot: SlotNo) {
+        let replica = &self.replicas[usize::from(slot)];
+        let owner = replica.owner(&self.context).map(|(epoch, _)| epoch);
+        let announced = &mut self.announced_epochs[usize::from(slot)];
         // Not only a higher one: that of a branch that is dropped may be higher.
-        let Some(eid) = owner.filter(|eid| *told != Some(*eid)) else {
+        let Some(epoch) = owner.filter(|epoch| *announced != Some(*epoch)) else {
             return;
         };
-        *told = Some(eid);
-        self.context.actions.push(Action::Epoch { slot, eid });
-        let renewed = self.renewed[usize::from(slot)].get_or_insert(eid.counter);
-        if eid.counter.abs_diff(*renewed) >= RENEW {
-            *renewed = eid.counter;
-            self.context.actions.push(Action::Renew { slot });
+        *announced = Some(epoch);
+        self.context
+            .actions
+            .push(Action::EpochChanged { slot, epoch });
+        let renewed = self.last_renewal_epochs[usize::from(slot)].get_or_insert(epoch.counter);
+        if epoch.counter.abs_diff(*renewed) >= RENEW_AFTER_EPOCHS {
+            *renewed = epoch.counter;
+            self.context.actions.push(Action::RenewRecords { slot });
         }
-        if let Some(listening) = self.listening.get_mut(&slot) {
-            listening.meet(machine, &mut self.numbers, &mut self.context);
+        if let Some(subscriber) = self.subscribers.get_mut(&slot) {
+            subscriber.switch_owner(replica, &mut self.ids, &mut self.context);
         }
-        let asked = self.asked.iter().filter(|(_, asked)| asked.slot == slot);
-        let rids: Vec<u64> = asked.map(|(rid, _)| *rid).collect();
-        rids.into_iter().for_each(|rid| self.ask_now(rid));
+        let pending = self
+            .pending_requests
+            .iter()
+            .filter(|(_, pending)| pending.slot == slot);
+        let request_ids: Vec<u64> = pending.map(|(request_id, _)| *request_id).collect();
+        request_ids
+            .into_iter()
+            .for_each(|request_id| self.send_request(request_id));
     }
 
     /// When to look at it again.
-    fn ask_at(&mut self, rid: u64, ms: u64) {
-        if let Some(asked) = self.asked.get_mut(&rid) {
-            self.due.remove(&(asked.next_ms, rid));
-            asked.next_ms = ms.min(asked.until_ms);
-            self.due.insert((asked.next_ms, rid));
+    fn schedule_retry(&mut self, request_id: u64, ms: u64) {
+        if let Some(pending) = self.pending_requests.get_mut(&request_id) {
+            self.retry_schedule
+                .remove(&(pending.retry_at_ms, request_id));
+            pending.retry_at_ms = ms.min(pending.deadline_ms);
+            self.retry_schedule
+                .insert((pending.retry_at_ms, request_id));
         }
     }
 
     /// Forgets it, and says by which name the edge knows it.
-    fn asked_for(&mut self, rid: u64) -> Option<u64> {
-        let asked = self.asked.remove(&rid)?;
-        self.due.remove(&(asked.next_ms, rid));
-        Some(asked.rid)
+    fn remove_request(&mut self, request_id: u64) -> Option<u64> {
+        let pending = self.pending_requests.remove(&request_id)?;
+        self.retry_schedule
+            .remove(&(pending.retry_at_ms, request_id));
+        Some(pending.caller_id)
     }
 
     /// Looks at what is due.
-    pub(super) fn ask_again(&mut self) {
-        let now_ms = self.context.now.ms;
+    pub(super) fn retry_due_requests(&mut self) {
+        let now_ms = self.context.now.monotonic_ms;
         let after = (now_ms + 1, 0);
-        let due: Vec<u64> = self.due.range(..after).map(|(_, rid)| *rid).collect();
-        for wire in due {
-            let is_over = |asked: &PendingRequest| now_ms >= asked.until_ms;
-            if !self.asked.get(&wire).is_some_and(is_over) {
-                self.ask_now(wire);
-            } else if let Some(rid) = self.asked_for(wire) {
-                let answer = SlotAnswer::Unavailable;
-                self.context.actions.push(Action::Answer { rid, answer });
+        let due: Vec<u64> = self
+            .retry_schedule
+            .range(..after)
+            .map(|(_, request_id)| *request_id)
+            .collect();
+        for wire_id in due {
+            let is_expired = |pending: &PendingRequest| now_ms >= pending.deadline_ms;
+            if !self.pending_requests.get(&wire_id).is_some_and(is_expired) {
+                self.send_request(wire_id);
+            } else if let Some(request_id) = self.remove_request(wire_id) {
+                let response = SlotResponse::Unavailable;
+                self.context.actions.push(Action::Respond {
+                    request_id,
+                    response,
+                });
             }
         }
     }
 
-    pub(super) fn told(&mut self, rid: u64, answer: SlotAnswer) {
-        let Some(asked) = self.asked.get(&rid) else {
+    pub(super) fn handle_response(&mut self, request_id: u64, response: SlotResponse) {
+        let Some(pending) = self.pending_requests.get(&request_id) else {
             return;
         };
-        if answer == SlotAnswer::NotOwner {
-            let soon_ms = self.context.now.ms + SOON_MS;
-            return self.ask_at(rid, asked.next_ms.min(soon_ms));
+        if response == SlotResponse::NotOwner {
+            let retry_ms = self.context.now.monotonic_ms + NO_OWNER_RETRY_MS;
+            return self.schedule_retry(request_id, pending.retry_at_ms.min(retry_ms));
         }
-        if let Some(rid) = self.asked_for(rid) {
-            self.context.actions.push(Action::Answer { rid, answer });
+        if let Some(request_id) = self.remove_request(request_id) {
+            self.context.actions.push(Action::Respond {
+                request_id,
+                response,
+            });
         }
     }
 
     /// A local socket joins a room; [`Action::Joined`] says from where on it is fed, unless the
     /// room is left or cut before.
-    pub(crate) fn join(&mut self, rid: u64, slot: SlotNo, room: &Room, now: super::Now) {
-        self.context.pass(now);
-        let Some(machine) = self.machines.get(usize::from(slot)) else {
+    pub(crate) fn join(
+        &mut self,
+        request_id: u64,
+        slot: SlotNo,
+        room: &Room,
+        now: super::ClockReading,
+    ) {
+        self.context.advance_clock(now);
+        let Some(replica) = self.replicas.get(usize::from(slot)) else {
             return;
         };
-        let listening = self.listening.entry(slot).or_default();
-        listening.join(slot, room, rid, &mut self.context);
-        listening.meet(machine, &mut self.numbers, &mut self.context);
+        let subscriber = self.subscribers.entry(slot).or_default();
+        subscriber.join(slot, room, request_id, &mut self.context);
+        subscriber.switch_owner(replica, &mut self.ids, &mut self.context);
     }
 
     /// No local socket is in a room any more.
-    pub(crate) fn leave(&mut self, slot: SlotNo, room: &Room, now: super::Now) {
-        self.context.pass(now);
-        if let Some(listening) = self.listening.get_mut(&slot) {
-            listening.leave(slot, room, &mut self.context);
-            self.forget_empty(slot);
+    pub(crate) fn leave(&mut self, slot: SlotNo, room: &Room, now: super::ClockReading) {
+        self.context.advance_clock(now);
+        if let Some(subscriber) = self.subscribers.get_mut(&slot) {
+            subscriber.leave(slot, room, &mut self.context);
+            self.remove_empty_subscriber(slot);
         }
     }
 
-    fn forget_empty(&mut self, slot: SlotNo) {
-        if self.listening.get(&slot).is_some_and(Listening::is_empty) {
-            self.listening.remove(&slot);
+    fn remove_empty_subscriber(&mut self, slot: SlotNo) {
+        if self
+            .subscribers
+            .get(&slot)
+            .is_some_and(FeedSubscriber::is_empty)
+        {
+            self.subscribers.remove(&slot);
         }
     }
 
     /// Up to where everything of a joined room was delivered here; none while it is not fed.
-    pub(crate) fn fed_upto(&self, slot: SlotNo, room: &Room) -> Option<Position> {
-        let listening = self.listening.get(&slot)?;
-        listening.position().filter(|_| listening.is_ready(room))
+    pub(crate) fn feed_position(&self, slot: SlotNo, room: &Room) -> Option<Position> {
+        let subscriber = self.subscribers.get(&slot)?;
+        subscriber.position().filter(|_| subscriber.is_ready(room))
     }
 
-    pub(super) fn fed(&mut self, from: NodeId, slot: SlotNo, fed: Message) {
-        let Message::Fed { stream, .. } = &fed else {
+    pub(super) fn handle_feed_data(&mut self, from: NodeId, slot: SlotNo, data: SlotMessage) {
+        let SlotMessage::FeedData { stream, .. } = &data else {
             return;
         };
         let stream = *stream;
-        let Some(listening) = self.listening.get_mut(&slot) else {
-            return self.context.send(from, slot, Message::FeedEnd { stream });
+        let Some(subscriber) = self.subscribers.get_mut(&slot) else {
+            return self
+                .context
+                .send(from, slot, SlotMessage::FeedClose { stream });
         };
-        let is_gap = listening.fed(slot, fed, &mut self.context);
-        let is_empty = listening.is_empty();
+        let is_gap = subscriber.on_data(slot, data, &mut self.context);
+        let is_empty = subscriber.is_empty();
         if is_gap {
-            self.listen_again(slot);
+            self.reopen_feed(slot);
         } else if is_empty {
-            self.context.send(from, slot, Message::FeedEnd { stream });
-            self.listening.remove(&slot);
+            self.context
+                .send(from, slot, SlotMessage::FeedClose { stream });
+            self.subscribers.remove(&slot);
         }
     }
 
-    fn listen_again(&mut self, slot: SlotNo) {
-        if let Some(listening) = self.listening.get_mut(&slot) {
-            listening.reopen(slot, &mut self.numbers, &mut self.context);
+    fn reopen_feed(&mut self, slot: SlotNo) {
+        if let Some(subscriber) = self.subscribers.get_mut(&slot) {
+            subscriber.reopen(slot, &mut self.ids, &mut self.context);
         }
     }
 
-    pub(super) fn feeding(&mut self, from: NodeId, streams: Vec<(SlotNo, u64, u64)>) {
+    pub(super) fn on_feed_heartbeat(&mut self, from: NodeId, streams: Vec<(SlotNo, u64, u64)>) {
         for (slot, stream, sent) in streams {
-            let listening = self.listening.get_mut(&slot);
-            match listening.and_then(|it| it.told(from, stream, sent)) {
-                Some(true) => self.listen_again(slot),
+            let subscriber = self.subscribers.get_mut(&slot);
+            match subscriber.and_then(|it| it.on_heartbeat(from, stream, sent)) {
+                Some(true) => self.reopen_feed(slot),
                 Some(false) => {}
-                None => self.context.send(from, slot, Message::FeedEnd { stream }),
+                None => self
+                    .context
+                    .send(from, slot, SlotMessage::FeedClose { stream }),
             }
         }
     }

@@ -17,7 +17,7 @@ mod reset;
 use std::collections::BTreeSet;
 
 use super::replica::Role;
-use super::{Action, Eid, NodeId, Slots};
+use super::{Action, EpochId, NodeId, Slots};
 pub(super) use agreement::Proposer;
 pub(super) use policy::Autopilot;
 pub(crate) use reset::ResetCause;
@@ -36,7 +36,7 @@ pub(crate) struct RosterId {
 
 impl RosterId {
     /// Number of possible lineages; limited by the encoding in [`Sealed`](super::Sealed).
-    pub(crate) const LINEAGES: u32 = 1 << 29;
+    pub(crate) const LINEAGE_LIMIT: u32 = 1 << 29;
 
     pub(crate) fn is_agreed(self) -> bool {
         self.version > 0
@@ -70,21 +70,21 @@ pub(crate) struct AgreedRoster {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
     /// Nodes that count towards a quorum, without the forgotten ones.
-    pub(crate) counted: BTreeSet<NodeId>,
+    pub(crate) voters: BTreeSet<NodeId>,
     /// Nodes that an operator has declared gone for good. Their messages are ignored.
     pub(crate) forgotten: BTreeSet<NodeId>,
     /// The latest roster that is known to be agreed.
     pub(crate) agreed: Option<AgreedRoster>,
     /// The highest ballot that this node has promised for the next roster.
-    pub(crate) promised: Eid,
+    pub(crate) promised: EpochId,
     /// The proposal for the next roster that this node accepted last, with its ballot.
-    pub(crate) accepted: Option<(Eid, AgreedRoster)>,
+    pub(crate) accepted: Option<(EpochId, AgreedRoster)>,
 }
 
 impl Membership {
     /// Whether this node has ever been in a cluster with another.
     pub fn has_had_peers(&self) -> bool {
-        self.counted.len() > 1 || self.agreed.is_some() || !self.forgotten.is_empty()
+        self.voters.len() > 1 || self.agreed.is_some() || !self.forgotten.is_empty()
     }
 
     pub(crate) fn roster_id(&self) -> RosterId {
@@ -98,8 +98,8 @@ impl Membership {
 
     fn set_agreed(&mut self, roster: Option<AgreedRoster>) {
         let voters = roster.as_ref().map(|roster| self.voters_of(roster));
-        self.counted = voters.unwrap_or_default();
-        (self.agreed, self.promised, self.accepted) = (roster, Eid::default(), None);
+        self.voters = voters.unwrap_or_default();
+        (self.agreed, self.promised, self.accepted) = (roster, EpochId::default(), None);
     }
 }
 
@@ -107,7 +107,7 @@ impl Slots {
     /// Restores the membership that was stored.
     pub(crate) fn load_membership(&mut self, membership: Membership) {
         self.context.membership = membership;
-        self.context.count();
+        self.context.recompute_placement();
     }
 
     #[cfg(test)]
@@ -119,7 +119,7 @@ impl Slots {
     pub(crate) fn awaits_promotion(&self) -> bool {
         let context = &self.context;
         match &context.membership.agreed {
-            Some(_) => !context.is_counted(context.id) && context.has_live_majority(),
+            Some(_) => !context.is_in_roster(context.id) && context.has_live_majority(),
             None => context.sees_agreed_roster(),
         }
     }
@@ -127,30 +127,30 @@ impl Slots {
     /// Stops counting a node at once, without agreement, and ignores it from now on. The edge
     /// gossips this to all nodes.
     pub(crate) fn forget(&mut self, node: NodeId) {
-        self.context.rests = false;
+        self.context.is_idle = false;
         let membership = &mut self.context.membership;
         if !membership.forgotten.insert(node) {
             return;
         }
-        membership.counted.remove(&node);
-        if membership.counted.is_empty() {
+        membership.voters.remove(&node);
+        if membership.voters.is_empty() {
             // No voter is left to agree on a successor, so the remaining nodes start over.
             membership.set_agreed(None);
         }
-        self.context.count();
+        self.context.recompute_placement();
         self.context.store_membership(None);
     }
 
     /// Adds every ready node to a provisional roster.
-    pub(super) fn count_ready_nodes(&mut self) {
+    pub(super) fn add_ready_to_provisional_roster(&mut self) {
         let context = &mut self.context;
         if context.membership.agreed.is_some() {
             return;
         }
-        let before = context.membership.counted.len();
+        let before = context.membership.voters.len();
         let ready = context.view.ready.difference(&context.membership.forgotten);
-        context.membership.counted.extend(ready);
-        if context.membership.counted.len() != before {
+        context.membership.voters.extend(ready);
+        if context.membership.voters.len() != before {
             context.store_membership(None);
         }
     }
@@ -161,7 +161,7 @@ impl Slots {
         let Some(roster) = &context.membership.agreed else {
             return;
         };
-        if context.now.ms < self.announced_ms + ANNOUNCE_INTERVAL_MS {
+        if context.now.monotonic_ms < self.roster_announced_at_ms + ANNOUNCE_INTERVAL_MS {
             return;
         }
         let needs_it = |id: RosterId| roster.id.supersedes(id) || roster.id.is_foreign_to(id);
@@ -169,7 +169,7 @@ impl Slots {
         let peers = peers.filter(|(node, id)| **node != context.id && needs_it(**id));
         let peers: Vec<NodeId> = peers.map(|(node, _)| *node).collect();
         for peer in peers {
-            self.announced_ms = context.now.ms;
+            self.roster_announced_at_ms = context.now.monotonic_ms;
             context.send_roster(peer);
         }
     }
@@ -189,8 +189,8 @@ impl Slots {
                 self.request_reset(ResetCause::OtherCluster(roster));
             }
         } else if roster.id.supersedes(own) {
-            let has_reigns = self.machines.iter().any(|it| it.record.is_some());
-            if !own.is_agreed() && !voters.contains(&context.id) && has_reigns {
+            let has_assignments = self.replicas.iter().any(|it| it.assignment.is_some());
+            if !own.is_agreed() && !voters.contains(&context.id) && has_assignments {
                 // Its reigns were stored by another quorum, and must not compete with these.
                 return self.request_reset(ResetCause::OtherCluster(roster));
             }
@@ -219,20 +219,20 @@ impl Slots {
     fn adopt_roster(&mut self, roster: AgreedRoster) {
         let context = &mut self.context;
         context.membership.set_agreed(Some(roster));
-        context.count();
+        context.recompute_placement();
         context.store_membership(None);
         self.proposer = Proposer::default();
-        for machine in &mut self.machines {
-            machine.not_before_ms = 0;
+        for replica in &mut self.replicas {
+            replica.backoff_until_ms = 0;
             // Rule *fence*: the promises that it has collected were given under another roster.
-            if matches!(machine.role, Role::Opening(_)) {
-                machine.start_open(context);
+            if matches!(replica.role, Role::Opening(_)) {
+                replica.start_open(context);
             }
         }
     }
 
     fn request_reset(&mut self, cause: ResetCause) {
-        self.context.actions.push(Action::Reset { cause });
+        self.context.actions.push(Action::ResetIdentity { cause });
     }
 
     /// Advances the agreement on the next roster, or starts one if a change is due. Returns whether
@@ -247,13 +247,13 @@ impl Slots {
             self.advance_proposal();
             return true;
         }
-        if let Some(node) = self.autopilot.prunable(&self.context, &self.machines) {
-            self.context.membership.counted.remove(&node);
+        if let Some(node) = self.autopilot.prunable_node(&self.context, &self.replicas) {
+            self.context.membership.voters.remove(&node);
             self.context.store_membership(None);
         }
         if self.autopilot.is_change_due(&self.context) {
             self.start_proposal();
         }
-        self.autopilot.is_waiting(&self.context)
+        self.autopilot.is_change_imminent(&self.context)
     }
 }

@@ -14,59 +14,69 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::ids::MAX_SEQ;
-use super::wire::{Field, Input};
-use super::{Eid, Entry, Membership, Position, Reign, SlotNo, StoredSlot, Write};
+use super::wire::{WireField, WireReader};
+use super::{Entry, EpochAssignment, EpochId, LogWrite, Membership, Position, SlotNo, StoredSlot};
 
 /// The first byte of every value. 1 is what a node wrote before there were clusters.
-const VERSION: u8 = 2;
+const FORMAT_VERSION: u8 = 2;
 
 /// The first byte of a key of state; the second is the slot.
-const CHAIN: u8 = b'c';
-const END: u8 = b'e';
-const FROM: u8 = b'f';
-const MARK: u8 = b'm';
-const RECORD: u8 = b'r';
-const SUSPECT: u8 = b's';
-const UNCONFIRMED: u8 = b'u';
+const KEY_CHAIN: u8 = b'c';
+const KEY_END_SEQ: u8 = b'e';
+const KEY_COMPLETE_ABOVE: u8 = b'f';
+const KEY_WATERMARK: u8 = b'm';
+const KEY_RECORD: u8 = b'r';
+const KEY_SUSPECT: u8 = b's';
+const KEY_UNCONFIRMED: u8 = b'u';
 
 /// As many as a slot's number can name.
-const SLOTS: usize = SlotNo::MAX as usize + 1;
+const SLOT_COUNT: usize = SlotNo::MAX as usize + 1;
 
 /// Rows to store, all of them or none; of several changes of a row the last.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Changes {
+pub struct RowChanges {
     /// Entries by slot and number: what they are now, or that they are removed.
     pub entries: BTreeMap<(SlotNo, u64), Option<Vec<u8>>>,
     /// State by key: what it is now, or that it is removed.
     pub state: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
 }
 
-impl Changes {
+impl RowChanges {
     /// Adds what [`super::Action::Store`] asks for, after all that was added before.
-    pub(crate) fn add(&mut self, slot: SlotNo, writes: &[Write]) {
+    pub(crate) fn add(&mut self, slot: SlotNo, writes: &[LogWrite]) {
         for write in writes {
             match write {
-                Write::Put(entry) => {
-                    let row = (entry.position.eid, (entry.at_ms, entry.body.clone()));
+                LogWrite::PutEntry(entry) => {
+                    let row = (
+                        entry.position.epoch,
+                        (entry.appended_at_ms, entry.body.clone()),
+                    );
                     let key = (slot, entry.position.seq);
                     self.entries.insert(key, Some(encode(&row)));
                 }
-                Write::Remove(seq) => drop(self.entries.insert((slot, *seq), None)),
-                Write::Chain(chain) => self.set(CHAIN, slot, &[], Some(encode(chain))),
-                Write::From(from) => self.set(FROM, slot, &[], Some(encode(from))),
-                Write::End(end) => self.set(END, slot, &[], Some(encode(end))),
-                Write::Mark(room, mark) => {
-                    self.set(MARK, slot, room, (*mark > 0).then(|| encode(mark)));
+                LogWrite::RemoveEntry(seq) => drop(self.entries.insert((slot, *seq), None)),
+                LogWrite::Chain(chain) => self.set(KEY_CHAIN, slot, &[], Some(encode(chain))),
+                LogWrite::CompleteAbove(from) => {
+                    self.set(KEY_COMPLETE_ABOVE, slot, &[], Some(encode(from)))
                 }
-                Write::Record(pid, kept) => {
-                    self.set(RECORD, slot, pid, kept.as_ref().map(encode));
+                LogWrite::EndSeq(end) => self.set(KEY_END_SEQ, slot, &[], Some(encode(end))),
+                LogWrite::Watermark(room, watermark) => {
+                    self.set(
+                        KEY_WATERMARK,
+                        slot,
+                        room,
+                        (*watermark > 0).then(|| encode(watermark)),
+                    );
                 }
-                Write::Suspect(suspect) => {
-                    self.set(SUSPECT, slot, &[], suspect.then(|| encode(suspect)));
+                LogWrite::Record(pid, stored) => {
+                    self.set(KEY_RECORD, slot, pid, stored.as_ref().map(encode));
                 }
-                Write::Unconfirmed(room, eid, seq) => {
-                    let name = encode(&(room.clone(), *eid));
-                    self.set(UNCONFIRMED, slot, &name, seq.as_ref().map(encode));
+                LogWrite::Suspect(suspect) => {
+                    self.set(KEY_SUSPECT, slot, &[], suspect.then(|| encode(suspect)));
+                }
+                LogWrite::Unconfirmed(room, epoch, seq) => {
+                    let name = encode(&(room.clone(), *epoch));
+                    self.set(KEY_UNCONFIRMED, slot, &name, seq.as_ref().map(encode));
                 }
             }
         }
@@ -85,27 +95,32 @@ impl Changes {
 
 /// The promise and the record of every slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Table(Vec<(Eid, Option<Reign>)>);
+pub struct PromiseTable(Vec<(EpochId, Option<EpochAssignment>)>);
 
-impl Default for Table {
+impl Default for PromiseTable {
     fn default() -> Self {
-        Self(vec![(Eid::default(), None); SLOTS])
+        Self(vec![(EpochId::default(), None); SLOT_COUNT])
     }
 }
 
-impl Table {
+impl PromiseTable {
     /// The table of what was loaded.
-    pub(crate) fn of(stored: &[StoredSlot]) -> Self {
+    pub(crate) fn from_stored(stored: &[StoredSlot]) -> Self {
         let mut table = Self::default();
-        for (slot, of) in table.0.iter_mut().zip(stored) {
-            *slot = (of.promise, of.record.clone());
+        for (slot, slot_rows) in table.0.iter_mut().zip(stored) {
+            *slot = (slot_rows.promise, slot_rows.assignment.clone());
         }
         table
     }
 
     /// Makes the change that [`super::Action::Sync`] asks for.
-    pub(crate) fn set(&mut self, slot: SlotNo, promise: Eid, record: Option<Reign>) {
-        self.0[usize::from(slot)] = (promise, record);
+    pub(crate) fn set(
+        &mut self,
+        slot: SlotNo,
+        promise: EpochId,
+        assignment: Option<EpochAssignment>,
+    ) {
+        self.0[usize::from(slot)] = (promise, assignment);
     }
 
     /// The bytes to write.
@@ -114,11 +129,15 @@ impl Table {
     }
 
     /// Reads what was written.
-    pub fn decode(bytes: &[u8]) -> Result<Self, Damaged> {
-        let table = decode(bytes.to_vec()).map_err(|why| Damaged::new(Row::Table, why))?;
+    pub fn decode(bytes: &[u8]) -> Result<Self, CorruptRowError> {
+        let table = decode(bytes.to_vec())
+            .map_err(|cause| CorruptRowError::new(RowId::PromiseTable, cause))?;
         match Self(table) {
-            table if table.0.len() == SLOTS => Ok(table),
-            _ => Err(Damaged::new(Row::Table, Why::Content)),
+            table if table.0.len() == SLOT_COUNT => Ok(table),
+            _ => Err(CorruptRowError::new(
+                RowId::PromiseTable,
+                Corruption::Malformed,
+            )),
         }
     }
 }
@@ -127,22 +146,22 @@ impl Table {
 pub fn encode_membership(membership: &Membership) -> Vec<u8> {
     let it = membership.clone();
     encode(&(
-        it.counted,
+        it.voters,
         it.forgotten,
         (it.agreed, it.promised, it.accepted),
     ))
 }
 
 /// Decodes the membership. Versions without agreed rosters wrote only the two sets of ids.
-pub fn decode_membership(bytes: &[u8]) -> Result<Membership, Damaged> {
+pub fn decode_membership(bytes: &[u8]) -> Result<Membership, CorruptRowError> {
     let decoded = decode(bytes.to_vec()).or_else(|_| {
         let (counted, forgotten) = decode(bytes.to_vec())?;
         Ok((counted, forgotten, Default::default()))
     });
-    let (counted, forgotten, (agreed, promised, accepted)) =
-        decoded.map_err(|why| Damaged::new(Row::Roster, why))?;
+    let (voters, forgotten, (agreed, promised, accepted)) =
+        decoded.map_err(|cause| CorruptRowError::new(RowId::Roster, cause))?;
     Ok(Membership {
-        counted,
+        voters,
         forgotten,
         agreed,
         promised,
@@ -158,108 +177,116 @@ pub fn load(
     entries: impl IntoIterator<Item = (SlotNo, u64, Vec<u8>)>,
     state: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>,
     table: Option<&[u8]>,
-) -> Result<Vec<StoredSlot>, Damaged> {
-    let mut slots = vec![StoredSlot::default(); SLOTS];
+) -> Result<Vec<StoredSlot>, CorruptRowError> {
+    let mut slots = vec![StoredSlot::default(); SLOT_COUNT];
     for (slot, seq, row) in entries {
-        let damaged = |why| Damaged::new(Row::Entry { slot, seq }, why);
-        let entry = entry(seq, row).map_err(damaged)?;
+        let corrupt = |cause| CorruptRowError::new(RowId::Entry { slot, seq }, cause);
+        let entry = decode_entry(seq, row).map_err(corrupt)?;
         let log = &mut slots[usize::from(slot)].log;
         log.entries.insert(seq, Arc::new(entry));
     }
     for (key, value) in state {
-        set_state(&mut slots, &key, value).map_err(|why| Damaged::new(Row::State(key), why))?;
+        load_state_row(&mut slots, &key, value)
+            .map_err(|cause| CorruptRowError::new(RowId::State(key), cause))?;
     }
-    match table.map(Table::decode).transpose()? {
+    match table.map(PromiseTable::decode).transpose()? {
         Some(table) => {
-            for (slot, (promise, record)) in slots.iter_mut().zip(table.0) {
-                (slot.promise, slot.record) = (promise, record);
+            for (slot, (promise, assignment)) in slots.iter_mut().zip(table.0) {
+                (slot.promise, slot.assignment) = (promise, assignment);
             }
         }
         // Nothing is stored before a promise is.
         None if slots.iter().any(|slot| *slot != StoredSlot::default()) => {
-            return Err(Damaged::new(Row::Table, Why::Missing));
+            return Err(CorruptRowError::new(
+                RowId::PromiseTable,
+                Corruption::Missing,
+            ));
         }
         None => {}
     }
     Ok(slots)
 }
 
-fn entry(seq: u64, row: Vec<u8>) -> Result<Entry, Why> {
-    let (eid, (at_ms, body)) = decode(row)?;
+fn decode_entry(seq: u64, row: Vec<u8>) -> Result<Entry, Corruption> {
+    let (epoch, (appended_at_ms, body)) = decode(row)?;
     if seq > MAX_SEQ {
-        return Err(Why::Content);
+        return Err(Corruption::Malformed);
     }
-    let position = Position { eid, seq };
+    let position = Position { epoch, seq };
     Ok(Entry {
         position,
-        at_ms,
+        appended_at_ms,
         body,
     })
 }
 
-fn set_state(slots: &mut [StoredSlot], key: &[u8], value: Vec<u8>) -> Result<(), Why> {
+fn load_state_row(slots: &mut [StoredSlot], key: &[u8], value: Vec<u8>) -> Result<(), Corruption> {
     let [kind, slot, name @ ..] = key else {
-        return Err(Why::Content);
+        return Err(Corruption::Malformed);
     };
     let log = &mut slots[usize::from(*slot)].log;
     let name_bytes = Bytes::copy_from_slice(name);
     match (*kind, name) {
-        (CHAIN, []) => log.chain = decode(value)?,
-        (FROM, []) => log.from = number(value)?,
-        (END, []) => log.end = number(value)?,
-        (SUSPECT, []) => log.suspect = decode(value)?,
-        (MARK, _) => drop(log.marks.insert(name_bytes, number(value)?)),
-        (RECORD, _) => drop(log.records.insert(name_bytes, decode(value)?)),
-        (UNCONFIRMED, _) => {
+        (KEY_CHAIN, []) => log.chain = decode(value)?,
+        (KEY_COMPLETE_ABOVE, []) => log.complete_above = sequence_number(value)?,
+        (KEY_END_SEQ, []) => log.end_seq = sequence_number(value)?,
+        (KEY_SUSPECT, []) => log.suspect = decode(value)?,
+        (KEY_WATERMARK, _) => drop(log.watermarks.insert(name_bytes, sequence_number(value)?)),
+        (KEY_RECORD, _) => drop(log.records.insert(name_bytes, decode(value)?)),
+        (KEY_UNCONFIRMED, _) => {
             let name = decode(name.to_vec())?;
-            log.unconfirmed.insert(name, number(value)?);
+            log.unconfirmed.insert(name, sequence_number(value)?);
         }
-        _ => return Err(Why::Content),
+        _ => return Err(Corruption::Malformed),
     }
     Ok(())
 }
 
-fn number(value: Vec<u8>) -> Result<u64, Why> {
-    decode(value).and_then(|number| (number <= MAX_SEQ).then_some(number).ok_or(Why::Content))
+fn sequence_number(value: Vec<u8>) -> Result<u64, Corruption> {
+    decode(value).and_then(|sequence_number| {
+        (sequence_number <= MAX_SEQ)
+            .then_some(sequence_number)
+            .ok_or(Corruption::Malformed)
+    })
 }
 
-fn encode<T: Field>(value: &T) -> Vec<u8> {
+fn encode<T: WireField>(value: &T) -> Vec<u8> {
     let mut row = BytesMut::with_capacity(64);
-    row.put_u8(VERSION);
-    value.put(&mut row);
+    row.put_u8(FORMAT_VERSION);
+    value.write_to(&mut row);
     row.into()
 }
 
-fn decode<T: Field>(row: Vec<u8>) -> Result<T, Why> {
-    let mut input = Input(row.into());
-    match u8::take(&mut input) {
-        Some(VERSION) => {}
-        Some(other) => return Err(Why::Version(other)),
-        None => return Err(Why::Content),
+fn decode<T: WireField>(row: Vec<u8>) -> Result<T, Corruption> {
+    let mut input = WireReader(row.into());
+    match u8::read_from(&mut input) {
+        Some(FORMAT_VERSION) => {}
+        Some(other) => return Err(Corruption::UnknownVersion(other)),
+        None => return Err(Corruption::Malformed),
     }
-    let value = T::take(&mut input).filter(|_| input.0.is_empty());
-    value.ok_or(Why::Content)
+    let value = T::read_from(&mut input).filter(|_| input.0.is_empty());
+    value.ok_or(Corruption::Malformed)
 }
 
 /// Something that is stored is not what it should be.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{row} {why}")]
-pub struct Damaged {
+#[error("{row} {cause}")]
+pub struct CorruptRowError {
     /// What.
-    pub row: Row,
+    pub row: RowId,
     /// How.
-    pub why: Why,
+    pub cause: Corruption,
 }
 
-impl Damaged {
-    fn new(row: Row, why: Why) -> Self {
-        Self { row, why }
+impl CorruptRowError {
+    fn new(row: RowId, cause: Corruption) -> Self {
+        Self { row, cause }
     }
 }
 
 /// Names something that is stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Row {
+pub enum RowId {
     /// An entry.
     Entry {
         /// Of this slot.
@@ -270,12 +297,12 @@ pub enum Row {
     /// State under this key.
     State(Vec<u8>),
     /// The table of promises.
-    Table,
+    PromiseTable,
     /// The roster.
     Roster,
 }
 
-impl fmt::Display for Row {
+impl fmt::Display for RowId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Entry { slot, seq } => write!(f, "entry {seq} of slot {slot}"),
@@ -284,7 +311,7 @@ impl fmt::Display for Row {
                 [kind, slot, ..] => write!(f, "state {:?} of slot {slot}", char::from(kind)),
                 _ => write!(f, "state with a key of {} bytes", key.len()),
             },
-            Self::Table => write!(f, "the table of promises"),
+            Self::PromiseTable => write!(f, "the table of promises"),
             Self::Roster => write!(f, "the roster"),
         }
     }
@@ -292,13 +319,13 @@ impl fmt::Display for Row {
 
 /// What is wrong with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Why {
+pub enum Corruption {
     /// Another version wrote it.
-    #[error("has format {0}, this version knows {VERSION}")]
-    Version(u8),
+    #[error("has format {0}, this version knows {FORMAT_VERSION}")]
+    UnknownVersion(u8),
     /// Cut short, too long, or not what should be there.
     #[error("is damaged")]
-    Content,
+    Malformed,
     /// Other things are there that it should be with.
     #[error("is missing")]
     Missing,

@@ -9,7 +9,7 @@ use proptest::prelude::{BoxedStrategy, Strategy, any};
 use proptest::{collection, option};
 
 use super::ids::MAX_SEQ;
-use super::{Chain, Eid, Home, NodeId, QuorumBasis, RosterId};
+use super::{EpochChain, EpochId, NodeId, QuorumBasis, RecordOwner, RosterId};
 
 /// What is made of others says in `wire` which they are.
 pub(super) trait Sample: Debug + Sized + 'static {
@@ -34,14 +34,14 @@ samples! {
     u64 = 0..=MAX_SEQ;
     Bytes = collection::vec(any::<u8>(), 0..6).prop_map(Bytes::from);
     NodeId = any::<u64>().prop_map(NodeId);
-    Eid = (u64::sample(), any::<u64>()).prop_map(|(counter, random)| Eid { counter, random });
-    Home = any::<[u64; 3]>().prop_map(|[node, boot, connection]| Home {
+    EpochId = (u64::sample(), any::<u64>()).prop_map(|(counter, random)| EpochId { counter, random });
+    RecordOwner = any::<[u64; 3]>().prop_map(|[node, boot, connection]| RecordOwner {
         node: NodeId(node),
         boot,
         connection,
     });
-    Chain = collection::vec((1..5_u64, any::<u64>(), 0..9_u64), 0..5).prop_map(chain);
-    RosterId = (0..RosterId::LINEAGES, any::<u32>())
+    EpochChain = collection::vec((1..5_u64, any::<u64>(), 0..9_u64), 0..5).prop_map(chain_from_steps);
+    RosterId = (0..RosterId::LINEAGE_LIMIT, any::<u32>())
         .prop_map(|(lineage, version)| RosterId { lineage, version });
     QuorumBasis = (Option::<RosterId>::sample(), 0..100_u64)
         .prop_map(|(id, size)| id.map_or(QuorumBasis::Provisional(size), QuorumBasis::Agreed));
@@ -55,11 +55,11 @@ samples! {
 }
 
 /// Each epoch is so much above the one before, and that one was so long.
-fn chain(steps: Vec<(u64, u64, u64)>) -> Chain {
+fn chain_from_steps(steps: Vec<(u64, u64, u64)>) -> EpochChain {
     let (mut counter, mut start) = (0, 1);
     let epochs = steps.into_iter().map(|(up, random, length)| {
         (counter, start) = (counter + up, start + length);
-        (Eid { counter, random }, start)
+        (EpochId { counter, random }, start)
     });
-    Chain(epochs.collect())
+    EpochChain(epochs.collect())
 }

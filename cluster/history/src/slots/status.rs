@@ -1,26 +1,26 @@
 //! A slot's state for status and metrics.
 
 use super::replica::Role;
-use super::{Eid, NodeId, Position, SlotNo, Slots};
+use super::{EpochId, NodeId, Position, SlotNo, Slots};
 
 /// A slot as this node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SlotView {
     /// Who is taken for its owner, since which epoch.
-    pub owner: Option<(Eid, NodeId)>,
+    pub owner: Option<(EpochId, NodeId)>,
     /// What there is to say if that is this node.
-    pub owned: Option<OwnedStatus>,
+    pub owned: Option<OwnedSlotStatus>,
     /// Bytes of memory that the log takes; [`Limits::memory`](super::Limits::memory) bounds the sum.
-    pub bytes: u64,
+    pub memory_bytes: u64,
 }
 
 /// What an owner knows of a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OwnedStatus {
+pub struct OwnedSlotStatus {
     /// Who holds it: itself, and the follower.
-    pub copies: Vec<NodeId>,
+    pub replica_set: Vec<NodeId>,
     /// Whether a quorum knows that.
-    pub kept: bool,
+    pub quorum_committed: bool,
     /// Up to where it can be read.
     pub commit: Position,
     /// Entries in its log that can be read.
@@ -28,38 +28,38 @@ pub struct OwnedStatus {
     /// Records of connections.
     pub records: usize,
     /// Nodes that are fed.
-    pub listeners: usize,
+    pub subscriber_nodes: usize,
 }
 
 impl Slots {
     /// The number of rooms with events that were accepted here without a quorum and not confirmed.
     pub(crate) fn unconfirmed_rooms(&self) -> usize {
-        self.machines.iter().map(|it| it.unconfirmed.len()).sum()
+        self.replicas.iter().map(|it| it.unconfirmed.len()).sum()
     }
 
     /// How a slot is.
-    pub(crate) fn look(&self, slot: SlotNo) -> SlotView {
-        let Some(machine) = self.machines.get(usize::from(slot)) else {
+    pub(crate) fn slot_view(&self, slot: SlotNo) -> SlotView {
+        let Some(replica) = self.replicas.get(usize::from(slot)) else {
             return SlotView::default();
         };
-        let owned = match &machine.role {
-            Role::Open(owned) => Some(OwnedStatus {
-                copies: owned.copies.clone(),
-                kept: owned.kept,
+        let owned = match &replica.role {
+            Role::Owner(owned) => Some(OwnedSlotStatus {
+                replica_set: owned.replica_set.clone(),
+                quorum_committed: owned.quorum_committed,
                 commit: Position {
-                    eid: owned.eid,
-                    seq: owned.commit,
+                    epoch: owned.epoch,
+                    seq: owned.commit_seq,
                 },
-                entries: machine.log.held().0,
-                records: machine.log.records.len(),
-                listeners: owned.feeder.streams().count(),
+                entries: replica.log.readable_totals().0,
+                records: replica.log.records.len(),
+                subscriber_nodes: owned.feeds.streams().count(),
             }),
             _ => None,
         };
         SlotView {
-            owner: machine.owner(&self.context),
+            owner: replica.owner(&self.context),
             owned,
-            bytes: machine.log.cost(),
+            memory_bytes: replica.log.memory_bytes(),
         }
     }
 }

@@ -7,54 +7,56 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::context::Context;
-use super::replica::Machine;
+use super::replica::SlotReplica;
 use super::rules::Rule;
-use super::{Action, Body, Eid, Entry, Message, NodeId, Numbers, Position, Room, SlotNo};
+use super::{
+    Action, Entry, EntryBody, EpochId, IdGenerator, NodeId, Position, Room, SlotMessage, SlotNo,
+};
 
 /// How long an answer of the owner is waited for.
-const WAIT_MS: u64 = 700;
+const RESPONSE_TIMEOUT_MS: u64 = 700;
 
 #[derive(Clone, Debug, Default)]
-struct Joined {
+struct JoinedRoom {
     /// Everything of it after the position comes on the stream.
     is_ready: bool,
     /// The present stream was asked for it.
-    is_asked: bool,
+    is_requested: bool,
     /// By which of the changes that want a room.
-    wish: u64,
+    add_request_no: u64,
     /// Which of the epochs that were heard of was the first since it is ready.
-    since: usize,
+    first_epoch_index: usize,
     /// Nothing came of it after this.
-    quiet: u64,
+    last_event_seq: u64,
     /// Who waits to be told from where on.
-    waiting: Vec<u64>,
+    pending_joins: Vec<u64>,
 }
 
 /// What a node hears of one slot.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Listening {
-    owner: Option<(Eid, NodeId)>,
+pub(super) struct FeedSubscriber {
+    owner: Option<(EpochId, NodeId)>,
     stream: u64,
     is_open: bool,
-    asked_ms: u64,
+    requested_at_ms: u64,
     /// The next message of the stream, and the next change that is asked for.
-    nth: u64,
-    changes: u64,
+    next_index: u64,
+    change_count: u64,
     /// How many of the changes wanted a room, and how many of those were answered, in order.
-    wishes: u64,
-    granted: u64,
+    adds_requested: u64,
+    adds_confirmed: u64,
     /// How much the owner said that it had sent.
-    told: u64,
+    reported_sent_count: u64,
     /// More was asked for.
     awaits_more: bool,
     position: Option<Position>,
-    rooms: BTreeMap<Room, Joined>,
+    rooms: BTreeMap<Room, JoinedRoom>,
     /// Epochs of the branch that is heard, in the order in which they were. Sixteen bytes for each
     /// owner that the slot has while anybody here listens.
-    epochs: Vec<Eid>,
+    epochs: Vec<EpochId>,
 }
 
-impl Listening {
+impl FeedSubscriber {
     /// Up to where everything of the joined rooms was delivered.
     pub(super) fn position(&self) -> Option<Position> {
         self.position
@@ -76,56 +78,62 @@ impl Listening {
     /// A place in a room, of a member that is here since, so that it does not age: if nothing came
     /// after it, then where the feed is, else on the branch of the present epoch. It was given while
     /// the room was fed here, without a break since: so it is on this branch.
-    pub(super) fn renewed(&self, room: &Room, place: Position) -> Option<Position> {
-        let (joined, present) = (self.rooms.get(room)?, self.position?);
-        let known = self.epochs.get(joined.since..)?;
-        if !joined.is_ready || !known.contains(&place.eid) || place.seq > present.seq {
+    pub(super) fn renew_position(&self, room: &Room, position: Position) -> Option<Position> {
+        let (joined, current) = (self.rooms.get(room)?, self.position?);
+        let known = self.epochs.get(joined.first_epoch_index..)?;
+        if !joined.is_ready || !known.contains(&position.epoch) || position.seq > current.seq {
             return None;
         }
-        let is_quiet = place.seq >= joined.quiet;
+        let is_quiet = position.seq >= joined.last_event_seq;
         Some(Position {
-            eid: present.eid,
-            seq: if is_quiet { present.seq } else { place.seq },
+            epoch: current.epoch,
+            seq: if is_quiet { current.seq } else { position.seq },
         })
     }
 
     /// The owner is asked where it is, though the room is fed: the feed may have stood still for
     /// long, if nothing came of its rooms, and a client that comes from elsewhere be ahead of it.
-    pub(super) fn join(&mut self, slot: SlotNo, room: &Room, rid: u64, context: &mut Context) {
+    pub(super) fn join(
+        &mut self,
+        slot: SlotNo,
+        room: &Room,
+        request_id: u64,
+        context: &mut Context,
+    ) {
         let joined = self.rooms.entry(room.clone()).or_default();
-        joined.is_asked &= !joined.waiting.is_empty();
-        joined.waiting.push(rid);
-        self.ask_rooms(slot, context);
+        joined.is_requested &= !joined.pending_joins.is_empty();
+        joined.pending_joins.push(request_id);
+        self.request_rooms(slot, context);
     }
 
-    fn ask_rooms(&mut self, slot: SlotNo, context: &mut Context) {
+    fn request_rooms(&mut self, slot: SlotNo, context: &mut Context) {
         let Some((_, owner)) = self.owner.filter(|_| self.is_open) else {
             return;
         };
         // Whatever is asked meanwhile, what was asked before is not waited for any longer.
-        if !self.waits() {
-            self.asked_ms = context.now.ms;
+        if !self.awaits_response() {
+            self.requested_at_ms = context.now.monotonic_ms;
         }
         for (room, joined) in &mut self.rooms {
-            if !joined.is_asked {
-                joined.is_asked = true;
-                joined.wish = self.wishes;
-                self.wishes += 1;
-                let message = Message::FeedChange {
+            if !joined.is_requested {
+                joined.is_requested = true;
+                joined.add_request_no = self.adds_requested;
+                self.adds_requested += 1;
+                let message = SlotMessage::FeedChange {
                     stream: self.stream,
-                    nth: self.changes,
+                    index: self.change_count,
                     room: room.clone(),
-                    wanted: true,
+                    subscribe: true,
                 };
-                self.changes += 1;
+                self.change_count += 1;
                 context.send(owner, slot, message);
             }
         }
     }
 
     /// Whether the owner has been asked for something and has not answered.
-    pub(super) fn waits(&self) -> bool {
-        let awaits = |joined: &Joined| joined.is_asked && !joined.waiting.is_empty();
+    pub(super) fn awaits_response(&self) -> bool {
+        let awaits = |joined: &JoinedRoom| joined.is_requested && !joined.pending_joins.is_empty();
         !self.is_open || self.awaits_more || self.rooms.values().any(awaits)
     }
 
@@ -138,52 +146,65 @@ impl Listening {
         };
         if self.rooms.is_empty() {
             let stream = self.stream;
-            context.send(owner, slot, Message::FeedEnd { stream });
-        } else if self.is_open && joined.is_asked {
-            let message = Message::FeedChange {
+            context.send(owner, slot, SlotMessage::FeedClose { stream });
+        } else if self.is_open && joined.is_requested {
+            let message = SlotMessage::FeedChange {
                 stream: self.stream,
-                nth: self.changes,
+                index: self.change_count,
                 room: room.clone(),
-                wanted: false,
+                subscribe: false,
             };
-            self.changes += 1;
+            self.change_count += 1;
             context.send(owner, slot, message);
         }
     }
 
     /// Asks again what was not answered.
-    pub(super) fn tick(&mut self, machine: &Machine, numbers: &mut Numbers, context: &mut Context) {
-        self.meet(machine, numbers, context);
-        if self.waits() && context.now.ms >= self.asked_ms + WAIT_MS {
-            self.reopen(machine.slot, numbers, context);
+    pub(super) fn tick(
+        &mut self,
+        replica: &SlotReplica,
+        ids: &mut IdGenerator,
+        context: &mut Context,
+    ) {
+        self.switch_owner(replica, ids, context);
+        if self.awaits_response()
+            && context.now.monotonic_ms >= self.requested_at_ms + RESPONSE_TIMEOUT_MS
+        {
+            self.reopen(replica.slot, ids, context);
         }
     }
 
     /// Goes to another owner.
-    pub(super) fn meet(&mut self, machine: &Machine, numbers: &mut Numbers, context: &mut Context) {
-        let owner = machine.owner(context);
+    pub(super) fn switch_owner(
+        &mut self,
+        replica: &SlotReplica,
+        ids: &mut IdGenerator,
+        context: &mut Context,
+    ) {
+        let owner = replica.owner(context);
         if owner.is_some() && owner != self.owner {
             self.owner = owner;
-            self.reopen(machine.slot, numbers, context);
+            self.reopen(replica.slot, ids, context);
         }
     }
 
-    pub(super) fn reopen(&mut self, slot: SlotNo, numbers: &mut Numbers, context: &mut Context) {
-        let Some((eid, owner)) = self.owner else {
+    pub(super) fn reopen(&mut self, slot: SlotNo, ids: &mut IdGenerator, context: &mut Context) {
+        let Some((epoch, owner)) = self.owner else {
             return;
         };
-        let stream = numbers.fresh();
-        (self.stream, self.is_open, self.asked_ms) = (stream, false, context.now.ms);
-        (self.nth, self.changes, self.told) = (0, 0, 0);
-        (self.wishes, self.granted) = (0, 0);
+        let stream = ids.next_id();
+        (self.stream, self.is_open, self.requested_at_ms) =
+            (stream, false, context.now.monotonic_ms);
+        (self.next_index, self.change_count, self.reported_sent_count) = (0, 0, 0);
+        (self.adds_requested, self.adds_confirmed) = (0, 0);
         self.awaits_more = false;
         let mut rooms = BTreeMap::new();
         for (room, joined) in &mut self.rooms {
-            joined.is_asked = true;
+            joined.is_requested = true;
             rooms.insert(room.clone(), !joined.is_ready);
         }
-        let message = Message::Feed {
-            eid,
+        let message = SlotMessage::FeedOpen {
+            epoch,
             stream,
             rooms,
             after: self.position,
@@ -192,66 +213,73 @@ impl Listening {
     }
 
     /// What an owner says that it has sent. True if the stream is to be opened again.
-    pub(super) fn told(&mut self, from: NodeId, stream: u64, sent: u64) -> Option<bool> {
+    pub(super) fn on_heartbeat(&mut self, from: NodeId, stream: u64, sent: u64) -> Option<bool> {
         if self.stream != stream || self.owner.map(|it| it.1) != Some(from) {
             return None;
         }
-        let is_behind = self.is_open && self.nth < self.told;
-        self.told = sent;
+        let is_behind = self.is_open && self.next_index < self.reported_sent_count;
+        self.reported_sent_count = sent;
         Some(is_behind)
     }
 
     /// The next of a stream. True if one before it is missing.
-    pub(super) fn fed(&mut self, slot: SlotNo, fed: Message, context: &mut Context) -> bool {
-        let Message::Fed {
+    pub(super) fn on_data(
+        &mut self,
+        slot: SlotNo,
+        data: SlotMessage,
+        context: &mut Context,
+    ) -> bool {
+        let SlotMessage::FeedData {
             stream,
-            nth,
-            cut,
+            index: nth,
+            interrupted,
             entries,
             added,
             position,
-            more,
-        } = fed
+            has_more,
+        } = data
         else {
             return false;
         };
-        if stream != self.stream || nth < self.nth {
+        if stream != self.stream || nth < self.next_index {
             return false;
         }
-        if nth > self.nth && (!self.is_open || context.rules.keep(Rule::FeedInOrder)) {
+        if nth > self.next_index && (!self.is_open || context.rules.is_enabled(Rule::FeedInOrder)) {
             return self.is_open;
         }
-        self.nth = nth + 1;
-        for room in cut {
+        self.next_index = nth + 1;
+        for room in interrupted {
             self.rooms.remove(&room);
-            context.actions.push(Action::Cut { slot, room });
+            context.actions.push(Action::InterruptFeed { slot, room });
         }
         self.deliver(slot, entries, context);
         self.position = Some(position);
-        if !self.epochs.contains(&position.eid) {
-            self.epochs.push(position.eid);
+        if !self.epochs.contains(&position.epoch) {
+            self.epochs.push(position.epoch);
         }
         if nth == 0 {
             self.is_open = true;
-            let asked = self.rooms.iter().filter(|(_, joined)| joined.is_asked);
-            let asked: Vec<Room> = asked.map(|(room, _)| room.clone()).collect();
-            asked
+            let requested = self.rooms.iter().filter(|(_, joined)| joined.is_requested);
+            let requested: Vec<Room> = requested.map(|(room, _)| room.clone()).collect();
+            requested
                 .iter()
-                .for_each(|room| self.ready(slot, room, position, context));
-            self.ask_rooms(slot, context);
+                .for_each(|room| self.mark_ready(slot, room, position, context));
+            self.request_rooms(slot, context);
         }
         if let Some(room) = added {
-            let wish = self.rooms.get(&room).map(|joined| joined.wish);
-            if wish == Some(self.granted) || !context.rules.keep(Rule::FeedOfLastJoin) {
-                self.ready(slot, &room, position, context);
+            let add_request_no = self.rooms.get(&room).map(|joined| joined.add_request_no);
+            if add_request_no == Some(self.adds_confirmed)
+                || !context.rules.is_enabled(Rule::FeedAwaitsLatestJoin)
+            {
+                self.mark_ready(slot, &room, position, context);
             }
-            self.granted += 1;
+            self.adds_confirmed += 1;
         }
-        self.awaits_more = more;
-        if let Some((_, owner)) = self.owner.filter(|_| more && !self.is_empty()) {
-            self.asked_ms = context.now.ms;
-            let (stream, nth) = (self.stream, self.nth);
-            context.send(owner, slot, Message::FeedMore { stream, nth });
+        self.awaits_more = has_more;
+        if let Some((_, owner)) = self.owner.filter(|_| has_more && !self.is_empty()) {
+            self.requested_at_ms = context.now.monotonic_ms;
+            let (stream, nth) = (self.stream, self.next_index);
+            context.send(owner, slot, SlotMessage::FeedMore { stream, index: nth });
         }
         false
     }
@@ -263,41 +291,46 @@ impl Listening {
             let rest = entries.split_off(gap_at.map_or(entries.len(), |at| at + 1));
             let gap = entries.pop_if(|entry| entry.is_gap());
             entries.retain(|entry| match &entry.body {
-                Body::Event { room, .. } => match self.rooms.get_mut(room) {
+                EntryBody::Event { room, .. } => match self.rooms.get_mut(room) {
                     Some(joined) if joined.is_ready => {
-                        joined.quiet = entry.position.seq;
+                        joined.last_event_seq = entry.position.seq;
                         true
                     }
                     _ => false,
                 },
-                Body::Record { .. } => false,
+                EntryBody::Record { .. } => false,
             });
             if !entries.is_empty() {
                 context.actions.push(Action::Deliver { slot, entries });
             }
             // Before any later entry, which would move the clients' cursors past the gap.
-            if let Some(Body::Event { room, .. }) = gap.as_ref().map(|gap| &gap.body)
+            if let Some(EntryBody::Event { room, .. }) = gap.as_ref().map(|gap| &gap.body)
                 && self.is_ready(room)
-                && context.rules.keep(Rule::GapCutsRoom)
+                && context.rules.is_enabled(Rule::GapInterruptsFeed)
             {
                 self.leave(slot, room, context);
                 let room = room.clone();
-                context.actions.push(Action::Cut { slot, room });
+                context.actions.push(Action::InterruptFeed { slot, room });
             }
             entries = rest;
         }
     }
 
-    fn ready(&mut self, slot: SlotNo, room: &Room, at: Position, context: &mut Context) {
+    fn mark_ready(&mut self, slot: SlotNo, room: &Room, start: Position, context: &mut Context) {
         if let Some(joined) = self.rooms.get_mut(room) {
             if !joined.is_ready {
                 let mut epochs = self.epochs.iter();
-                joined.since = epochs.rposition(|eid| *eid == at.eid).unwrap_or(0);
-                joined.quiet = at.seq;
+                joined.first_epoch_index =
+                    epochs.rposition(|epoch| *epoch == start.epoch).unwrap_or(0);
+                joined.last_event_seq = start.seq;
             }
             joined.is_ready = true;
-            for rid in std::mem::take(&mut joined.waiting) {
-                context.actions.push(Action::Joined { slot, rid, at });
+            for request_id in std::mem::take(&mut joined.pending_joins) {
+                context.actions.push(Action::Joined {
+                    slot,
+                    request_id,
+                    start,
+                });
             }
         }
     }

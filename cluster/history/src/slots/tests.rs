@@ -14,73 +14,76 @@ use bytes::Bytes;
 use super::*;
 
 /// So many entries in a message.
-pub(super) fn settings_of(fetch_entries: usize) -> Settings {
-    Settings {
-        fetch_entries,
+pub(super) fn settings_with_chunk_entries(max_chunk_entries: usize) -> SlotSettings {
+    SlotSettings {
+        max_chunk_entries,
         ..settings()
     }
 }
 
-fn settings() -> Settings {
-    Settings {
-        slots: 256,
+fn settings() -> SlotSettings {
+    SlotSettings {
+        slot_count: 256,
         ..cluster::settings()
     }
 }
 
-fn now(ms: u64) -> Now {
-    Now { ms, wall_ms: ms }
+fn now(monotonic_ms: u64) -> ClockReading {
+    ClockReading {
+        monotonic_ms,
+        wall_ms: monotonic_ms,
+    }
 }
 
 /// Does what there is to do on a perfect disk; returns the rest, and how often the disk was asked.
-fn settle(slots: &mut Slots, ms: u64) -> (Vec<Action>, usize, usize) {
-    let (mut rest, mut stores, mut syncs) = (Vec::new(), 0, 0);
+fn run_actions(slots: &mut Slots, ms: u64) -> (Vec<Action>, usize, usize) {
+    let (mut other_actions, mut stores, mut syncs) = (Vec::new(), 0, 0);
     loop {
-        let actions = slots.actions();
+        let actions = slots.take_actions();
         if actions.is_empty() {
-            return (rest, stores, syncs);
+            return (other_actions, stores, syncs);
         }
         for action in actions {
             match action {
-                Action::Store { token, .. } => {
+                Action::StoreLog { token, .. } => {
                     stores += 1;
                     token
                         .into_iter()
-                        .for_each(|token| slots.persisted(token, now(ms)));
+                        .for_each(|token| slots.on_persisted(token, now(ms)));
                 }
-                Action::Sync { token, .. } => {
+                Action::SyncPromise { token, .. } => {
                     syncs += 1;
-                    slots.persisted(token, now(ms));
+                    slots.on_persisted(token, now(ms));
                 }
-                other => rest.push(other),
+                other => other_actions.push(other),
             }
         }
     }
 }
 
-fn alone() -> Slots {
+fn single_node() -> Slots {
     let id = NodeId(7);
     let mut slots = Slots::new(id, 1, settings(), Vec::new(), false, 42, Rules::default());
-    slots.view(View::of([id]), now(0));
+    slots.update_view(ClusterView::all_ready([id]), now(0));
     slots.tick(now(0));
     slots
 }
 
 #[test]
-fn a_node_alone_owns_all_slots_at_once_and_says_nothing() {
-    let mut slots = alone();
-    let (actions, stores, syncs) = settle(&mut slots, 0);
-    let kept = |action: &&Action| {
+fn single_node_owns_all_slots_without_sending_messages() {
+    let mut slots = single_node();
+    let (actions, stores, syncs) = run_actions(&mut slots, 0);
+    let has_quorum = |action: &&Action| {
         matches!(
             action,
             Action::Opened {
-                kept: true,
-                cut: false,
+                quorum_committed: true,
+                history_reset: false,
                 ..
             }
         )
     };
-    assert_eq!(actions.iter().filter(kept).count(), 256);
+    assert_eq!(actions.iter().filter(has_quorum).count(), 256);
     assert!(
         !actions
             .iter()
@@ -91,35 +94,43 @@ fn a_node_alone_owns_all_slots_at_once_and_says_nothing() {
 }
 
 #[test]
-fn an_append_costs_one_store_and_is_fed() {
-    let mut slots = alone();
-    settle(&mut slots, 0);
+fn appends_share_one_store_and_are_delivered() {
+    let mut slots = single_node();
+    run_actions(&mut slots, 0);
     let room = Bytes::from_static(b"trades:u1");
     let slot = slot_of("trades:u1");
     slots.tick(now(100));
     // It is fed at once.
     slots.join(1, slot, &room, now(200));
-    let (actions, ..) = settle(&mut slots, 200);
-    let joined = |action: &Action| matches!(action, Action::Joined { rid: 1, .. });
+    let (actions, ..) = run_actions(&mut slots, 200);
+    let joined = |action: &Action| matches!(action, Action::Joined { request_id: 1, .. });
     assert!(actions.iter().any(joined), "{actions:?}");
-    for (rid, id) in [(2, "a"), (3, "b"), (4, "a")] {
+    for (request_id, id) in [(2, "a"), (3, "b"), (4, "a")] {
         let (id, payload) = (Bytes::from_static(id.as_bytes()), Bytes::from_static(b"!"));
         let room = room.clone();
-        slots.ask(rid, slot, Request::Emit { room, id, payload }, now(200));
+        slots.request(
+            request_id,
+            slot,
+            SlotRequest::Emit { room, id, payload },
+            now(200),
+        );
     }
-    let (actions, stores, syncs) = settle(&mut slots, 200);
+    let (actions, stores, syncs) = run_actions(&mut slots, 200);
     // Those that come together are stored together.
     assert_eq!((stores, syncs), (1, 0));
-    let at = |rid| {
-        let mut answers = actions.iter().filter_map(|action| match action {
-            Action::Answer { rid: of, answer } if *of == rid => Some(answer.clone()),
+    let at = |request_id| {
+        let mut responses = actions.iter().filter_map(|action| match action {
+            Action::Respond {
+                request_id: of,
+                response,
+            } if *of == request_id => Some(response.clone()),
             _ => None,
         });
-        match answers.next() {
-            Some(SlotAnswer::Done {
+        match responses.next() {
+            Some(SlotResponse::Committed {
                 position,
-                copies: 1,
-                kept: true,
+                replica_count: 1,
+                quorum_committed: true,
             }) => position.seq,
             other => panic!("{other:?}"),
         }
@@ -133,32 +144,36 @@ fn an_append_costs_one_store_and_is_fed() {
 }
 
 #[test]
-fn whoever_joins_is_told_where_the_owner_is() {
-    let mut slots = alone();
-    settle(&mut slots, 0);
+fn join_starts_at_owner_commit_position() {
+    let mut slots = single_node();
+    run_actions(&mut slots, 0);
     let (room, slot) = (Bytes::from_static(b"trades:u1"), slot_of("trades:u1"));
     slots.tick(now(100));
     slots.join(1, slot, &room, now(200));
-    settle(&mut slots, 200);
+    run_actions(&mut slots, 200);
     // Nothing comes of the room itself, so the feed stands still.
     let other = Bytes::from_static(b"portfolio:u1");
     let (id, payload) = (Bytes::from_static(b"a"), Bytes::from_static(b"!"));
-    let emit = Request::Emit {
+    let emit = SlotRequest::Emit {
         room: other,
         id,
         payload,
     };
-    slots.ask(2, slot, emit, now(200));
-    settle(&mut slots, 200);
-    assert_eq!(slots.fed_upto(slot, &room).map(|at| at.seq), Some(0));
+    slots.request(2, slot, emit, now(200));
+    run_actions(&mut slots, 200);
+    assert_eq!(slots.feed_position(slot, &room).map(|at| at.seq), Some(0));
     slots.join(3, slot, &room, now(300));
-    let (actions, ..) = settle(&mut slots, 300);
+    let (actions, ..) = run_actions(&mut slots, 300);
     let joined = actions.iter().find_map(|action| match action {
-        Action::Joined { rid: 3, at, .. } => Some(at.seq),
+        Action::Joined {
+            request_id: 3,
+            start,
+            ..
+        } => Some(start.seq),
         _ => None,
     });
     assert_eq!(
-        (joined, slots.fed_upto(slot, &room).map(|at| at.seq)),
+        (joined, slots.feed_position(slot, &room).map(|at| at.seq)),
         (Some(1), Some(1))
     );
 }

@@ -10,31 +10,33 @@ use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::chunk::Piece;
+use super::chunk::ChunkBudget;
 use super::context::Context;
 use super::entry::GAP_PREFIX;
-use super::replica::{Machine, Role};
+use super::replica::{Role, SlotReplica};
 use super::rules::Rule;
-use super::{Action, Body, Chain, Eid, Entry, Message, NodeId, Position, Room, Write};
+use super::{
+    Action, Entry, EntryBody, EpochChain, EpochId, LogWrite, NodeId, Position, Room, SlotMessage,
+};
 
 /// Maximum number of rooms with unconfirmed events in one slot. Emits to further rooms are refused
 /// until the slot has a quorum again.
-const MAX_ROOMS: usize = 4096;
+const MAX_UNCONFIRMED_ROOMS: usize = 4096;
 /// Interval at which confirmation is requested.
 const CONFIRM_INTERVAL_MS: u64 = 250;
 /// Bytes that a position and the length of a room's name take in a message.
-const EVENT_OVERHEAD: usize = 28;
+const EVENT_OVERHEAD_BYTES: usize = 28;
 
 /// The latest unconfirmed event of each room and branch, in one slot.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Unconfirmed {
+pub(super) struct UnconfirmedEvents {
     /// Sequence numbers by room and epoch.
-    latest: BTreeMap<(Room, Eid), u64>,
+    latest: BTreeMap<(Room, EpochId), u64>,
     requested_at_ms: u64,
 }
 
-impl Unconfirmed {
-    pub(super) fn load(latest: BTreeMap<(Room, Eid), u64>) -> Self {
+impl UnconfirmedEvents {
+    pub(super) fn load(latest: BTreeMap<(Room, EpochId), u64>) -> Self {
         Self {
             latest,
             requested_at_ms: 0,
@@ -46,55 +48,60 @@ impl Unconfirmed {
     }
 
     /// Whether another event of this room can be tracked.
-    pub(super) fn has_room_for(&self, room: &Room) -> bool {
-        self.latest.len() < MAX_ROOMS || self.of(room).next().is_some()
+    pub(super) fn can_track(&self, room: &Room) -> bool {
+        self.latest.len() < MAX_UNCONFIRMED_ROOMS || self.positions_of(room).next().is_some()
     }
 
-    fn of<'a>(&'a self, room: &'a Room) -> impl Iterator<Item = Position> + 'a {
-        let from = self.latest.range((room.clone(), Eid::default())..);
-        let of_room = from.take_while(move |((of, _), _)| of == room);
-        of_room.map(|((_, eid), seq)| Position {
-            eid: *eid,
+    fn positions_of<'a>(&'a self, room: &'a Room) -> impl Iterator<Item = Position> + 'a {
+        let from = self.latest.range((room.clone(), EpochId::default())..);
+        let of_room = from.take_while(move |((room_key, _), _)| room_key == room);
+        of_room.map(|((_, epoch), seq)| Position {
+            epoch: *epoch,
             seq: *seq,
         })
     }
 
     /// Tracks an entry of a log with this chain, if it is an event.
-    fn track(&mut self, entry: &Entry, chain: &Chain, writes: &mut Vec<Write>) {
-        let Body::Event { room, .. } = &entry.body else {
+    fn track(&mut self, entry: &Entry, chain: &EpochChain, writes: &mut Vec<LogWrite>) {
+        let EntryBody::Event { room, .. } = &entry.body else {
             return;
         };
-        let Position { eid, seq } = entry.position;
+        let Position { epoch, seq } = entry.position;
         // A branch that has this event has all that preceded it.
-        let is_implied = |it: &Position| it.eid != eid && it.seq < seq && chain.holds(*it, seq);
-        for earlier in self.of(room).filter(is_implied).collect::<Vec<_>>() {
+        let is_implied =
+            |it: &Position| it.epoch != epoch && it.seq < seq && chain.contains_position(*it, seq);
+        for earlier in self
+            .positions_of(room)
+            .filter(is_implied)
+            .collect::<Vec<_>>()
+        {
             self.remove(room, earlier, writes);
         }
-        let latest = self.latest.entry((room.clone(), eid)).or_default();
+        let latest = self.latest.entry((room.clone(), epoch)).or_default();
         if *latest < seq {
             *latest = seq;
-            writes.push(Write::Unconfirmed(room.clone(), eid, Some(seq)));
+            writes.push(LogWrite::Unconfirmed(room.clone(), epoch, Some(seq)));
         }
     }
 
-    fn remove(&mut self, room: &Room, position: Position, writes: &mut Vec<Write>) {
-        let key = (room.clone(), position.eid);
+    fn remove(&mut self, room: &Room, position: Position, writes: &mut Vec<LogWrite>) {
+        let key = (room.clone(), position.epoch);
         if self.latest.get(&key) == Some(&position.seq) {
             self.latest.remove(&key);
-            writes.push(Write::Unconfirmed(key.0, key.1, None));
+            writes.push(LogWrite::Unconfirmed(key.0, key.1, None));
         }
     }
 }
 
-impl Machine {
+impl SlotReplica {
     /// Rule *unconfirmed*: tracks the events of this node's log above `seq`.
     pub(super) fn mark_unconfirmed_after(
         &mut self,
         seq: u64,
-        writes: &mut Vec<Write>,
+        writes: &mut Vec<LogWrite>,
         context: &Context,
     ) {
-        self.mark_unconfirmed(seq, self.log.end, writes, context);
+        self.mark_unconfirmed(seq, self.log.end_seq, writes, context);
     }
 
     /// Rule *unconfirmed*: responds, without a quorum, to a retried emit whose event an earlier epoch
@@ -104,29 +111,31 @@ impl Machine {
         &mut self,
         seq: u64,
         to: NodeId,
-        response: Message,
+        response: SlotMessage,
         context: &mut Context,
     ) {
         let mut writes = Vec::new();
-        if context.rules.keep(Rule::TrackRetried) {
+        if context.rules.is_enabled(Rule::TrackRetried) {
             self.mark_unconfirmed(seq.saturating_sub(1), seq, &mut writes, context);
         }
-        let then = context.send_stored(to, self.slot, response);
-        context.store(self.slot, writes, Some(then));
+        let after_write = context.send_after_write(to, self.slot, response);
+        context.store(self.slot, writes, Some(after_write));
     }
 
     /// Tracks the events in `(after, upto]`.
     fn mark_unconfirmed(
         &mut self,
         after: u64,
-        upto: u64,
-        writes: &mut Vec<Write>,
+        up_to: u64,
+        writes: &mut Vec<LogWrite>,
         context: &Context,
     ) {
-        if !context.supports_rosters(context.id) || !context.rules.keep(Rule::TrackUnconfirmed) {
+        if !context.supports_rosters(context.id)
+            || !context.rules.is_enabled(Rule::TrackUnconfirmed)
+        {
             return;
         }
-        for entry in self.log.range(after, upto) {
+        for entry in self.log.range(after, up_to) {
             self.unconfirmed.track(entry, &self.log.chain, writes);
         }
     }
@@ -136,7 +145,7 @@ impl Machine {
         if self.unconfirmed.latest.is_empty() || !context.has_quorum() {
             return false;
         }
-        if context.now.ms >= self.unconfirmed.requested_at_ms + CONFIRM_INTERVAL_MS {
+        if context.now.monotonic_ms >= self.unconfirmed.requested_at_ms + CONFIRM_INTERVAL_MS {
             self.send_confirm(context);
         }
         true
@@ -146,16 +155,17 @@ impl Machine {
         let Some((_, owner)) = self.owner(context) else {
             return;
         };
-        self.unconfirmed.requested_at_ms = context.now.ms;
-        let mut piece = Piece::new(&context.settings);
+        self.unconfirmed.requested_at_ms = context.now.monotonic_ms;
+        let mut budget = ChunkBudget::new(&context.settings);
         let latest = self.unconfirmed.latest.iter();
-        let latest = latest.take_while(|((room, _), _)| piece.fits(room.len() + EVENT_OVERHEAD));
-        let events = latest.map(|((room, eid), seq)| {
-            let (eid, seq) = (*eid, *seq);
-            (room.clone(), Position { eid, seq })
+        let latest =
+            latest.take_while(|((room, _), _)| budget.try_add(room.len() + EVENT_OVERHEAD_BYTES));
+        let events = latest.map(|((room, epoch), seq)| {
+            let (epoch, seq) = (*epoch, *seq);
+            (room.clone(), Position { epoch, seq })
         });
         let events = events.collect();
-        context.send(owner, self.slot, Message::Confirm { events });
+        context.send(owner, self.slot, SlotMessage::Confirm { events });
     }
 
     /// Rule *gap*: confirms the events that are committed here or whose gap is, and appends a gap
@@ -167,25 +177,33 @@ impl Machine {
         context: &mut Context,
     ) {
         let commit = match &self.role {
-            Role::Open(owned) if owned.kept => owned.commit,
-            Role::Open(owned) if !context.rules.keep(Rule::ConfirmWhenKept) => owned.commit,
+            Role::Owner(owner_state) if owner_state.quorum_committed => owner_state.commit_seq,
+            Role::Owner(owner_state) if !context.rules.is_enabled(Rule::ConfirmOnlyWithQuorum) => {
+                owner_state.commit_seq
+            }
             _ => return,
         };
         events.retain(|(room, position)| {
-            if self.log.chain.holds(*position, self.log.end) {
+            if self
+                .log
+                .chain
+                .contains_position(*position, self.log.end_seq)
+            {
                 return position.seq <= commit;
             }
             let id = gap_id(*position);
-            if let Some(gap) = self.log.known(room, &id) {
+            if let Some(gap) = self.log.find_by_id(room, &id) {
                 return gap.position.seq <= commit;
             }
             let (room, payload) = (room.clone(), Some(Bytes::new()));
-            self.append(Body::Event { room, id, payload }, context);
-            context.actions.push(Action::Gap { slot: self.slot });
+            self.append(EntryBody::Event { room, id, payload }, context);
+            context
+                .actions
+                .push(Action::GapAppended { slot: self.slot });
             false
         });
         if !events.is_empty() {
-            context.send(from, self.slot, Message::Confirmed { events });
+            context.send(from, self.slot, SlotMessage::Confirmed { events });
         }
     }
 
@@ -202,8 +220,8 @@ impl Machine {
 fn gap_id(lost: Position) -> Bytes {
     let mut id = BytesMut::new();
     id.put_u8(GAP_PREFIX);
-    id.put_u64(lost.eid.counter);
-    id.put_u64(lost.eid.random);
+    id.put_u64(lost.epoch.counter);
+    id.put_u64(lost.epoch.random);
     id.put_u64(lost.seq);
     // No suffix of it may be mistaken for `MANY`.
     id.put_u8(0);

@@ -8,95 +8,95 @@ mod fields;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{Message, Request, SlotAnswer, SlotNo};
+use super::{SlotMessage, SlotNo, SlotRequest, SlotResponse};
 use fields::kinds;
-pub(super) use fields::{Field, Input};
+pub(super) use fields::{WireField, WireReader};
 
 /// Bytes that are not a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a message of kind {kind} about a slot is damaged")]
-pub(crate) struct Malformed {
+pub(crate) struct DecodeError {
     /// The kind that it claims to be; 0 if there is none.
     pub kind: u8,
 }
 
 kinds! {
-    Message {
-        1 => Seal { eid },
-        2 => Sealed { eid, sealed },
-        3 => Refused { eid, promise },
-        4 => Fetch { eid, chain, end, rest },
-        5 => Fetched { eid, asked, basis, rest },
-        6 => Follow { eid, sources },
-        7 => Followed { eid },
-        8 => Install { reign },
-        9 => Installed { eid },
-        10 => Copy { eid, prev, entries },
-        11 => Copied { eid, seq },
-        12 => CopyRefused { eid, promise },
-        13 => Holding { slots },
-        14 => Fill { chain, end, below },
-        15 => Filled { eid, low, below, entries, marks },
-        16 => Ask { rid, request },
-        17 => Told { rid, answer },
-        18 => Feed { eid, stream, rooms, after },
-        19 => FeedChange { stream, nth, room, wanted },
-        20 => FeedEnd { stream },
-        21 => Fed { stream, nth, cut, entries, added, position, more },
-        22 => Feeding { streams },
-        23 => Evict { pid, home },
-        24 => FeedMore { stream, nth },
-        25 => Ahead { eid, upto, kept, fed, told },
+    SlotMessage {
+        1 => Seal { epoch },
+        2 => Sealed { epoch, report },
+        3 => EpochRejected { epoch, promise },
+        4 => Fetch { epoch, chain, end_seq, cursor },
+        5 => Fetched { epoch, requested, snapshot, next },
+        6 => Follow { epoch, backfill_sources },
+        7 => Followed { epoch },
+        8 => Install { assignment },
+        9 => Installed { epoch },
+        10 => Replicate { epoch, prev_seq, entries },
+        11 => ReplicateAck { epoch, seq },
+        12 => ReplicateRejected { epoch, promise },
+        13 => OwnerHeartbeat { slots },
+        14 => BackfillRequest { chain, end_seq, below },
+        15 => BackfillResponse { epoch, low, below, entries, watermarks },
+        16 => Request { request_id, request },
+        17 => Response { request_id, response },
+        18 => FeedOpen { epoch, stream, rooms, after },
+        19 => FeedChange { stream, index, room, subscribe },
+        20 => FeedClose { stream },
+        21 => FeedData { stream, index, interrupted, entries, added, position, has_more },
+        22 => FeedHeartbeat { streams },
+        23 => EvictRecordOwner { pid, record_owner },
+        24 => FeedMore { stream, index },
+        25 => EarlyNotify { epoch, up_to, quorum_committed, feed_data, completed },
         26 => Confirm { events },
         27 => Confirmed { events },
         28 => Roster { roster },
         29 => Prepare { current, ballot },
         30 => Promised { ballot, promise },
-        31 => Accept { ballot, proposal, reigns },
+        31 => Accept { ballot, proposal, assignments },
         32 => Accepted { ballot },
-        33 => Rejected { ballot, promised },
+        33 => BallotRejected { ballot, promised },
         34 => HoldingsQuery { is_leaving },
         35 => Holdings { report },
     }
-    Request {
+    SlotRequest {
         1 => Emit { room, id, payload },
-        2 => Put { pid, record, taken, last },
-        3 => Take { pid, home, offset },
-        4 => Leave { pid, home },
-        5 => Delete { pid, home },
-        6 => Read { rooms, known, upto },
-        7 => History { room, after, limit },
+        2 => PutRecord { pid, record, taken_at, last_write },
+        3 => TakeOverRecord { pid, record_owner, offset },
+        4 => ReleaseRecord { pid, record_owner },
+        5 => DeleteRecord { pid, record_owner },
+        6 => ReadMissed { rooms, required_positions, up_to },
+        7 => ReadRoom { room, after, limit },
     }
-    SlotAnswer {
-        1 => Done { position, copies, kept },
-        2 => Taken { record, position, kept },
-        3 => Lost {},
-        4 => Entries { entries, upto },
+    SlotResponse {
+        1 => Committed { position, replica_count, quorum_committed },
+        2 => RecordTaken { record, position, quorum_committed },
+        3 => RecordLost {},
+        4 => Entries { entries, up_to },
         5 => Invalid {},
         6 => NotOwner {},
         7 => Unavailable {},
     }
 }
 
-impl Message {
+impl SlotMessage {
     /// The bytes to send.
     pub(crate) fn encode(&self, slot: SlotNo) -> Bytes {
         let mut out = BytesMut::with_capacity(64);
         out.put_u8(slot);
-        self.put(&mut out);
+        self.write_to(&mut out);
         out.freeze()
     }
 
     /// Reads what a peer sent, and about which slot; none if only a later version knows its kind.
     /// Texts share its memory.
-    pub(crate) fn decode(bytes: Bytes) -> Result<Option<(SlotNo, Self)>, Malformed> {
-        let mut input = Input(bytes);
-        let head = u8::take(&mut input).zip(u8::take(&mut input));
-        let (slot, kind) = head.ok_or(Malformed { kind: 0 })?;
+    pub(crate) fn decode(bytes: Bytes) -> Result<Option<(SlotNo, Self)>, DecodeError> {
+        let mut input = WireReader(bytes);
+        let head = u8::read_from(&mut input).zip(u8::read_from(&mut input));
+        let (slot, kind) = head.ok_or(DecodeError { kind: 0 })?;
         match Self::take_kind(kind, &mut input) {
             None => Ok(None),
             Some(Some(message)) if input.0.is_empty() => Ok(Some((slot, message))),
-            Some(_) => Err(Malformed { kind }),
+            Some(_) => Err(DecodeError { kind }),
         }
     }
 }

@@ -3,121 +3,162 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use super::harness::{Node, Three, bytes, text};
+use super::harness::{Node, ThreeNodeCluster, bytes, payload_text};
 use crate::slots::slot_of;
-use crate::{Done, HistoryEvent};
+use crate::{AppendReceipt, HistoryEvent};
 
 /// What a room's log holds.
-async fn log(node: &Node, room: &str) -> Vec<String> {
-    let read = node.history.history(bytes(room), None, 100).await.unwrap();
-    read.entries.iter().map(|it| text(it)).collect()
+async fn room_log(node: &Node, room: &str) -> Vec<String> {
+    let read = node
+        .history
+        .read_room(bytes(room), None, 100)
+        .await
+        .unwrap();
+    read.entries.iter().map(|it| payload_text(it)).collect()
 }
 
 /// The next so many entries, or those before a cut.
-async fn hear(node: &mut Node, count: usize) -> (Vec<String>, bool) {
-    let mut heard = Vec::new();
-    while heard.len() < count {
-        let told = tokio::time::timeout(Duration::from_secs(10), node.told.recv()).await;
-        match told.expect("in time").expect("the driver runs") {
+async fn recv_until_interrupt(node: &mut Node, count: usize) -> (Vec<String>, bool) {
+    let mut received = Vec::new();
+    while received.len() < count {
+        let event = tokio::time::timeout(Duration::from_secs(10), node.events.recv()).await;
+        match event.expect("in time").expect("the driver runs") {
             HistoryEvent::Deliver { entries, .. } => {
-                heard.extend(entries.iter().map(|it| text(it)))
+                received.extend(entries.iter().map(|it| payload_text(it)))
             }
-            HistoryEvent::Cut { .. } => return (heard, true),
+            HistoryEvent::FeedInterrupted { .. } => return (received, true),
             _ => {}
         }
     }
-    (heard, false)
+    (received, false)
 }
 
 /// Emits again and again until it is as it should be.
-async fn emit_until(node: &Node, id: &str, is_so: impl Fn(&Done) -> bool) -> Done {
-    let began = Instant::now();
+async fn emit_until(
+    node: &Node,
+    id: &str,
+    predicate: impl Fn(&AppendReceipt) -> bool,
+) -> AppendReceipt {
+    let started_at = Instant::now();
     for at in 0.. {
-        let done = node.emit("trades:u1", &format!("{id}{at}")).await;
-        if is_so(&done) {
-            return done;
+        let receipt = node.emit("trades:u1", &format!("{id}{at}")).await;
+        if predicate(&receipt) {
+            return receipt;
         }
-        assert!(began.elapsed() < Duration::from_secs(20), "{done:?}");
+        assert!(
+            started_at.elapsed() < Duration::from_secs(20),
+            "{receipt:?}"
+        );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     unreachable!("it counts for ever")
 }
 
 #[tokio::test]
-async fn one_branch_goes_on_after_a_partition_and_the_listeners_of_the_other_are_told() {
-    let mut three = Three::start_behind_relays(3).await;
-    let at = three.owner(slot_of("trades:u1")).await;
-    let (cut, other) = (at, (at + 1) % 3);
-    let mut guards = Vec::new();
-    for node in &three.nodes {
-        guards.push(node.join("trades:u1").await);
+async fn one_branch_survives_partition_and_other_side_is_interrupted() {
+    let mut cluster = ThreeNodeCluster::start_behind_relays(3).await;
+    let at = cluster.owner(slot_of("trades:u1")).await;
+    let (isolated, other) = (at, (at + 1) % 3);
+    let mut subscriptions = Vec::new();
+    for node in &cluster.nodes {
+        subscriptions.push(node.join("trades:u1").await);
     }
-    assert!(three.nodes[cut].emit("trades:u1", "a").await.kept);
-    three.cut_off(cut);
+    assert!(
+        cluster.nodes[isolated]
+            .emit("trades:u1", "a")
+            .await
+            .quorum_committed
+    );
+    cluster.isolate(isolated);
     // The side of one goes on, and says what that is worth; so does the other.
-    let alone = emit_until(&three.nodes[cut], "alone", |done| !done.kept).await;
-    assert_eq!(alone.copies, 1);
-    let kept = emit_until(&three.nodes[other], "both", |done| done.kept).await;
-    assert_eq!(kept.copies, 2);
-    three.heal();
-    three.settle(3).await;
+    let alone = emit_until(&cluster.nodes[isolated], "alone", |receipt| {
+        !receipt.quorum_committed
+    })
+    .await;
+    assert_eq!(alone.replica_count, 1);
+    let majority = emit_until(&cluster.nodes[other], "both", |receipt| {
+        receipt.quorum_committed
+    })
+    .await;
+    assert_eq!(majority.replica_count, 2);
+    cluster.heal();
+    cluster.wait_until_balanced(3).await;
     let (ours, theirs) = (
-        log(&three.nodes[cut], "trades:u1").await,
-        log(&three.nodes[other], "trades:u1").await,
+        room_log(&cluster.nodes[isolated], "trades:u1").await,
+        room_log(&cluster.nodes[other], "trades:u1").await,
     );
     assert_eq!(ours, theirs);
     assert!(ours.contains(&"a".into()) && ours.iter().all(|id| !id.starts_with("alone")));
-    let (heard, is_cut) = hear(&mut three.nodes[cut], usize::MAX).await;
-    assert!(is_cut && guards[cut].is_cut());
-    assert!(heard.iter().any(|id| id.starts_with("alone")), "{heard:?}");
-    let done = three.nodes[cut].emit("trades:u1", "c").await;
-    assert!(done.kept && done.copies == 2, "{done:?}");
+    let (received, is_interrupted) =
+        recv_until_interrupt(&mut cluster.nodes[isolated], usize::MAX).await;
+    assert!(is_interrupted && subscriptions[isolated].is_interrupted());
+    assert!(
+        received.iter().any(|id| id.starts_with("alone")),
+        "{received:?}"
+    );
+    let receipt = cluster.nodes[isolated].emit("trades:u1", "c").await;
+    assert!(
+        receipt.quorum_committed && receipt.replica_count == 2,
+        "{receipt:?}"
+    );
     // The other side's branch goes on. Its listeners may be cut off as well, if they ask the side
     // of one first; until then they have heard nothing else.
-    let whole = log(&three.nodes[cut], "trades:u1").await;
-    let (heard, is_cut) = hear(&mut three.nodes[other], whole.len()).await;
+    let full_log = room_log(&cluster.nodes[isolated], "trades:u1").await;
+    let (received, is_interrupted) =
+        recv_until_interrupt(&mut cluster.nodes[other], full_log.len()).await;
     assert!(
-        whole.starts_with(&heard) && (is_cut || heard == whole),
-        "{heard:?}"
+        full_log.starts_with(&received) && (is_interrupted || received == full_log),
+        "{received:?}"
     );
-    assert_eq!(guards[other].is_cut(), is_cut);
+    assert_eq!(subscriptions[other].is_interrupted(), is_interrupted);
 }
 
 #[tokio::test]
-async fn a_cluster_that_was_killed_has_all_that_it_kept() {
-    let mut three = Three::start(3).await;
-    let mut places = Vec::new();
+async fn committed_events_survive_killing_all_nodes() {
+    let mut cluster = ThreeNodeCluster::start(3).await;
+    let mut positions = Vec::new();
     for at in 0..20 {
-        let done = three.nodes[at % 3]
+        let receipt = cluster.nodes[at % 3]
             .emit("trades:u1", &format!("e{at}"))
             .await;
-        assert!(done.kept);
-        places.push(done.position);
+        assert!(receipt.quorum_committed);
+        positions.push(receipt.position);
     }
-    let before = log(&three.nodes[0], "trades:u1").await;
-    three.start_again().await;
-    for node in &three.nodes {
-        assert_eq!(log(node, "trades:u1").await, before);
-        assert_eq!(node.emit("trades:u1", "e7").await.position, places[7]);
+    let before = room_log(&cluster.nodes[0], "trades:u1").await;
+    cluster.restart_all().await;
+    for node in &cluster.nodes {
+        assert_eq!(room_log(node, "trades:u1").await, before);
+        assert_eq!(node.emit("trades:u1", "e7").await.position, positions[7]);
     }
 }
 
 #[tokio::test]
-async fn the_slots_of_a_node_whose_disk_fails_go_to_others_for_a_while() {
-    let three = Three::start(3).await;
-    let at = three.owner(slot_of("trades:u1")).await;
-    assert!(three.nodes[at].emit("trades:u1", "a").await.kept);
-    three.hosts[at].disk.fails.store(true, Relaxed);
-    let began = Instant::now();
-    let done = emit_until(&three.nodes[(at + 1) % 3], "b", |done| done.kept).await;
-    println!("others kept an append after {:?}", began.elapsed());
-    assert_eq!(done.copies, 2);
-    assert!(three.nodes[at].try_emit("trades:u1", "c").await.is_err());
-    three.hosts[at].disk.fails.store(false, Relaxed);
-    while three.nodes[at].history.is_failing().is_some() {
+async fn slots_fail_over_while_disk_fails() {
+    let cluster = ThreeNodeCluster::start(3).await;
+    let at = cluster.owner(slot_of("trades:u1")).await;
+    assert!(
+        cluster.nodes[at]
+            .emit("trades:u1", "a")
+            .await
+            .quorum_committed
+    );
+    cluster.hosts[at].disk.is_failing.store(true, Relaxed);
+    let started_at = Instant::now();
+    let receipt = emit_until(&cluster.nodes[(at + 1) % 3], "b", |receipt| {
+        receipt.quorum_committed
+    })
+    .await;
+    println!("others kept an append after {:?}", started_at.elapsed());
+    assert_eq!(receipt.replica_count, 2);
+    assert!(cluster.nodes[at].try_emit("trades:u1", "c").await.is_err());
+    cluster.hosts[at].disk.is_failing.store(false, Relaxed);
+    while cluster.nodes[at].history.storage_failure().is_some() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    three.settle(3).await;
-    let done = three.nodes[at].emit("trades:u1", "d").await;
-    assert!(done.kept && done.copies == 2, "{done:?}");
+    cluster.wait_until_balanced(3).await;
+    let receipt = cluster.nodes[at].emit("trades:u1", "d").await;
+    assert!(
+        receipt.quorum_committed && receipt.replica_count == 2,
+        "{receipt:?}"
+    );
 }

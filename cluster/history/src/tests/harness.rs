@@ -10,21 +10,22 @@ use bytes::Bytes;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 
-use super::relay::Relay;
-use crate::slots::rows::{Changes, decode_membership, memory::Rows};
-use crate::slots::{Body, Entry, Limits, LimitsOf, NodeId, SlotNo};
+use super::relay::UdpRelay;
+use crate::slots::rows::{RowChanges, decode_membership, memory::MemoryRows};
+use crate::slots::{Entry, EntryBody, LogLimits, NodeId, RoomLimitsFn, SlotNo};
 use crate::{
-    Counts, Done, History, HistoryConfig, HistoryEvent, HistoryStore, HistoryStoreError, Listening,
-    Refused, slot_by_name,
+    AppendReceipt, History, HistoryConfig, HistoryError, HistoryEvent, HistoryStats, HistoryStore,
+    HistoryStoreError, RoomSubscription, slot_by_name,
 };
 use tidings_cluster::{
-    Application, BoxFuture, Carried, Change, Cluster, ClusterKey, Config, Peer, StartError,
+    Application, BoxFuture, ClientTunnel, Cluster, ClusterEvent, ClusterKey, Config, Peer,
+    StartError,
 };
 
 /// What a disk holds.
 #[derive(Debug, Default)]
 struct StoredRows {
-    rows: Rows,
+    rows: MemoryRows,
     table: Option<Arc<[u8]>>,
     roster: Option<Arc<[u8]>>,
     node_id: Option<NodeId>,
@@ -32,14 +33,14 @@ struct StoredRows {
 
 /// A disk that can be slow and can fail.
 #[derive(Debug, Default)]
-pub(super) struct Memory {
-    held: Mutex<StoredRows>,
-    pub(super) fails: AtomicBool,
+pub(super) struct MemoryStore {
+    contents: Mutex<StoredRows>,
+    pub(super) is_failing: AtomicBool,
     pub(super) delay_us: AtomicU64,
-    pub(super) stores: AtomicU64,
+    pub(super) store_count: AtomicU64,
 }
 
-impl Memory {
+impl MemoryStore {
     async fn write(
         &self,
         write: impl FnOnce(&mut StoredRows) + Send,
@@ -48,60 +49,60 @@ impl Memory {
         if delay > 0 {
             tokio::time::sleep(Duration::from_micros(delay)).await;
         }
-        if self.fails.load(Relaxed) {
+        if self.is_failing.load(Relaxed) {
             return Err(HistoryStoreError("the disk is full".into()));
         }
-        write(&mut self.held.lock().unwrap());
+        write(&mut self.contents.lock().unwrap());
         Ok(())
     }
 }
 
-impl HistoryStore for Memory {
-    fn store(&self, changes: Arc<Changes>) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
-        self.stores.fetch_add(1, Relaxed);
-        Box::pin(self.write(move |held| held.rows.store(&changes)))
+impl HistoryStore for MemoryStore {
+    fn store(&self, changes: Arc<RowChanges>) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
+        self.store_count.fetch_add(1, Relaxed);
+        Box::pin(self.write(move |contents| contents.rows.store(&changes)))
     }
 
-    fn sync(&self, table: Arc<[u8]>) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
-        Box::pin(self.write(move |held| held.table = Some(table)))
+    fn sync_promises(&self, table: Arc<[u8]>) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
+        Box::pin(self.write(move |contents| contents.table = Some(table)))
     }
 
-    fn roster(&self, roster: Arc<[u8]>) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
-        Box::pin(self.write(move |held| held.roster = Some(roster)))
+    fn sync_membership(&self, roster: Arc<[u8]>) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
+        Box::pin(self.write(move |contents| contents.roster = Some(roster)))
     }
 
-    fn node_id(&self, id: NodeId) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
-        Box::pin(self.write(move |held| held.node_id = Some(id)))
+    fn store_node_id(&self, id: NodeId) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
+        Box::pin(self.write(move |contents| contents.node_id = Some(id)))
     }
 }
 
 /// Takes nothing but what is about recoverable rooms.
-struct Deaf;
+struct NoopApplication;
 
-impl Application for Deaf {
+impl Application for NoopApplication {
     fn deliver<'a>(&'a self, _from: &'a Peer, _frames: Vec<Bytes>) -> BoxFuture<'a, ()> {
         Box::pin(async {})
     }
 
-    fn answer<'a>(&'a self, _from: &'a Peer, _question: Bytes) -> BoxFuture<'a, Bytes> {
+    fn handle_request<'a>(&'a self, _from: &'a Peer, _question: Bytes) -> BoxFuture<'a, Bytes> {
         Box::pin(async { Bytes::new() })
     }
 
-    fn carry<'a>(&'a self, _: &'a Peer, _: Bytes, _: Carried) -> BoxFuture<'a, ()> {
+    fn handle_tunnel<'a>(&'a self, _: &'a Peer, _: Bytes, _: ClientTunnel) -> BoxFuture<'a, ()> {
         Box::pin(async {})
     }
 
-    fn changed(&self, _change: Change) {}
+    fn on_event(&self, _change: ClusterEvent) {}
 }
 
 /// Three nodes that own all slots among them, with two copies of each.
-pub(super) struct Three {
+pub(super) struct ThreeNodeCluster {
     pub(super) key: String,
     pub(super) hosts: Vec<Host>,
     pub(super) nodes: Vec<Node>,
 }
 
-impl Three {
+impl ThreeNodeCluster {
     pub(super) async fn start(size: u64) -> Self {
         let hosts = (1..=3).map(|id| Host::new(id, size));
         Self::start_on(hosts.collect()).await
@@ -119,18 +120,18 @@ impl Three {
     async fn start_on(hosts: Vec<Host>) -> Self {
         let key = ClusterKey::generate().unwrap();
         let nodes = Vec::new();
-        let mut three = Self { key, hosts, nodes };
+        let mut trio = Self { key, hosts, nodes };
         for at in 0..3 {
-            let seeds: Vec<SocketAddr> = three.hosts[..at].iter().map(Host::address).collect();
-            let node = three.hosts[at].join(&three.key, &seeds).await;
-            three.nodes.push(node);
+            let seeds: Vec<SocketAddr> = trio.hosts[..at].iter().map(Host::address).collect();
+            let node = trio.hosts[at].join(&trio.key, &seeds).await;
+            trio.nodes.push(node);
         }
-        three.settle(3).await;
-        three
+        trio.wait_until_balanced(3).await;
+        trio
     }
 
     /// Kills all nodes, and starts them again on their disks.
-    pub(super) async fn start_again(&mut self) {
+    pub(super) async fn restart_all(&mut self) {
         self.nodes.clear();
         let seeds: Vec<SocketAddr> = self.hosts.iter().map(Host::address).collect();
         for host in &mut self.hosts {
@@ -142,22 +143,25 @@ impl Three {
             let node = host.join(&self.key, &others).await;
             self.nodes.push(node);
         }
-        self.settle(3).await;
+        self.wait_until_balanced(3).await;
     }
 
     /// Waits until every slot has an owner of which a quorum knows, and a follower, and so many
     /// nodes have their share.
-    pub(super) async fn settle(&self, share: usize) {
-        let began = Instant::now();
+    pub(super) async fn wait_until_balanced(&self, share: usize) {
+        let started_at = Instant::now();
         loop {
-            let counts: Vec<Counts> = self.nodes.iter().map(|it| it.history.counts()).collect();
-            let owned: u64 = counts.iter().map(|it| it.owned).sum();
+            let stats: Vec<HistoryStats> = self.nodes.iter().map(|it| it.history.stats()).collect();
+            let owned: u64 = stats.iter().map(|it| it.owned_slots).sum();
             // A share may be smaller than another, but none is none.
-            let ready = counts.iter().filter(|it| it.owned > 40).count();
-            if owned == 256 && ready >= share && counts.iter().all(|it| it.under_copied == 0) {
+            let ready = stats.iter().filter(|it| it.owned_slots > 40).count();
+            if owned == 256
+                && ready >= share
+                && stats.iter().all(|it| it.under_replicated_slots == 0)
+            {
                 return;
             }
-            assert!(began.elapsed() < Duration::from_secs(20), "{counts:?}");
+            assert!(started_at.elapsed() < Duration::from_secs(20), "{stats:?}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
@@ -173,11 +177,11 @@ impl Three {
     }
 
     /// Cuts a node off from the others.
-    pub(super) fn cut_off(&self, at: usize) {
+    pub(super) fn isolate(&self, at: usize) {
         let relay = |host: &Host| host.relay.clone().expect("a relay");
         for other in self.hosts.iter().filter(|it| it.id != self.hosts[at].id) {
-            relay(other).cut(self.hosts[at].listens);
-            relay(&self.hosts[at]).cut(other.listens);
+            relay(other).block(self.hosts[at].listen_addr);
+            relay(&self.hosts[at]).block(other.listen_addr);
         }
     }
 
@@ -201,11 +205,11 @@ pub(super) struct Host {
     pub(super) size: u64,
     /// The machine lost power since the last start.
     pub(super) is_unclean: bool,
-    pub(super) disk: Arc<Memory>,
+    pub(super) disk: Arc<MemoryStore>,
     /// Where it listens, once it has.
-    listens: SocketAddr,
+    listen_addr: SocketAddr,
     /// The network in front of it, if that can be cut.
-    relay: Option<Arc<Relay>>,
+    relay: Option<Arc<UdpRelay>>,
 }
 
 impl Host {
@@ -216,7 +220,7 @@ impl Host {
             size,
             is_unclean: false,
             disk: Arc::default(),
-            listens: ([127, 0, 0, 1], 0).into(),
+            listen_addr: ([127, 0, 0, 1], 0).into(),
             relay: None,
         }
     }
@@ -230,17 +234,17 @@ impl Host {
             node: format!("node{}", self.id.0).into(),
             generation: self.boot + 1,
             version: String::new(),
-            listen: self.listens,
+            listen: self.listen_addr,
             advertise: self.address(),
             key: ClusterKey::from_pem(key).unwrap(),
             seeds: seeds.iter().map(SocketAddr::to_string).collect(),
             size: 1,
             has_had_peers: true,
-            linger: Duration::from_secs(1),
-            queue: 1 << 20,
+            room_linger: Duration::from_secs(1),
+            queue_bytes: 1 << 20,
         };
         let cluster = loop {
-            let started = runtime.spawn(Cluster::start(config.clone(), Arc::new(Deaf)));
+            let started = runtime.spawn(Cluster::start(config.clone(), Arc::new(NoopApplication)));
             match started.await.unwrap() {
                 // One that was killed a moment ago may still hold the socket.
                 Err(StartError::Bind { .. }) => {
@@ -250,7 +254,7 @@ impl Host {
             }
         };
         if self.relay.is_none() {
-            self.listens = cluster.address();
+            self.listen_addr = cluster.address();
         }
         let entered = runtime.enter();
         let mut node = self.start(Some(cluster.clone()));
@@ -264,57 +268,57 @@ impl Host {
     /// Where others reach it.
     pub(super) fn address(&self) -> SocketAddr {
         let relay = self.relay.as_ref();
-        relay.map_or(self.listens, |relay| relay.address())
+        relay.map_or(self.listen_addr, |relay| relay.address())
     }
 
     /// Puts a network that can be cut in front of it.
     async fn behind_relay(mut self) -> Self {
-        let free = std::net::UdpSocket::bind(self.listens).unwrap();
-        self.listens = free.local_addr().unwrap();
-        self.relay = Some(Relay::start(self.listens).await);
+        let free = std::net::UdpSocket::bind(self.listen_addr).unwrap();
+        self.listen_addr = free.local_addr().unwrap();
+        self.relay = Some(UdpRelay::start(self.listen_addr).await);
         self
     }
 
     /// The roster and the forgotten ids as they are stored.
     pub(super) fn stored_roster(&self) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
-        let held = self.disk.held.lock().unwrap();
-        let stored = decode_membership(held.roster.as_deref().unwrap_or_default()).unwrap();
-        (stored.counted, stored.forgotten)
+        let contents = self.disk.contents.lock().unwrap();
+        let stored = decode_membership(contents.roster.as_deref().unwrap_or_default()).unwrap();
+        (stored.voters, stored.forgotten)
     }
 
     /// Starts from what the disk has.
     pub(super) fn start(&mut self, cluster: Option<Cluster>) -> Node {
         self.boot += 1;
-        let held = self.disk.held.lock().unwrap();
-        let stored = held.rows.load(held.table.as_deref()).unwrap();
-        let roster = held.roster.as_deref();
+        let contents = self.disk.contents.lock().unwrap();
+        let stored_slots = contents.rows.load(contents.table.as_deref()).unwrap();
+        let roster = contents.roster.as_deref();
         let membership = roster.map_or_else(Default::default, |it| decode_membership(it).unwrap());
-        self.id = held.node_id.unwrap_or(self.id);
-        drop(held);
+        self.id = contents.node_id.unwrap_or(self.id);
+        drop(contents);
         let config = HistoryConfig {
             node: self.id,
             boot: self.boot,
             previous_boot: Some(self.boot - 1),
-            size: self.size,
+            cluster_size: self.size,
             remove_after: Duration::from_secs(300),
             requires_quorum: false,
-            window: Duration::from_secs(60),
-            limits: Limits {
-                known_ms: 60_000,
-                marks: 1000,
-                memory: u64::MAX,
+            recovery_window: Duration::from_secs(60),
+            limits: LogLimits {
+                id_ttl_ms: 60_000,
+                max_watermarks: 1000,
+                max_memory_bytes: u64::MAX,
             },
-            limits_of: LimitsOf::default(),
-            stored,
+            room_limits: RoomLimitsFn::default(),
+            stored_slots,
             membership,
-            unclean: std::mem::take(&mut self.is_unclean),
+            unclean_shutdown: std::mem::take(&mut self.is_unclean),
             seed: self.id.0.wrapping_mul(1000).wrapping_add(self.boot),
             slot_of: slot_by_name(),
         };
-        let (history, told) = History::start(config, self.disk.clone(), cluster);
+        let (history, events) = History::start(config, self.disk.clone(), cluster);
         Node {
             history,
-            told,
+            events,
             boot: self.boot,
             cluster: None,
             runtime: None,
@@ -325,7 +329,7 @@ impl Host {
 /// A process.
 pub(super) struct Node {
     pub(super) history: History,
-    pub(super) told: mpsc::Receiver<HistoryEvent>,
+    pub(super) events: mpsc::Receiver<HistoryEvent>,
     pub(super) boot: u64,
     pub(super) cluster: Option<Cluster>,
     runtime: Option<Runtime>,
@@ -342,56 +346,60 @@ impl Drop for Node {
 
 impl Node {
     /// Waits until it is so.
-    pub(super) async fn until(&self, what: &str, is_so: impl Fn(&Counts) -> bool) {
-        let began = Instant::now();
-        while !is_so(&self.history.counts()) {
+    pub(super) async fn wait_until(&self, what: &str, predicate: impl Fn(&HistoryStats) -> bool) {
+        let started_at = Instant::now();
+        while !predicate(&self.history.stats()) {
             assert!(
-                began.elapsed() < Duration::from_secs(20),
+                started_at.elapsed() < Duration::from_secs(20),
                 "{what}: {:?}",
-                self.history.counts()
+                self.history.stats()
             );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 
-    pub(super) async fn join(&self, room: &str) -> Listening {
-        let joining = self.history.listen(bytes(room));
-        joining.answered().await.unwrap()
+    pub(super) async fn join(&self, room: &str) -> RoomSubscription {
+        let joining = self.history.subscribe(bytes(room));
+        joining.wait().await.unwrap()
     }
 
     /// Emits, again with the same id while nobody is there.
-    pub(super) async fn emit(&self, room: &str, id: &str) -> Done {
+    pub(super) async fn emit(&self, room: &str, id: &str) -> AppendReceipt {
         for _ in 0..5 {
             match self.try_emit(room, id).await {
-                Ok(done) => return done,
-                Err(Refused::Unavailable) => {}
+                Ok(receipt) => return receipt,
+                Err(HistoryError::Unavailable) => {}
                 Err(other) => panic!("{other}"),
             }
         }
-        let (failing, counts) = (self.history.is_failing(), self.history.counts());
-        panic!("no owner: {failing:?} {counts:?}")
+        let (failure, stats) = (self.history.storage_failure(), self.history.stats());
+        panic!("no owner: {failure:?} {stats:?}")
     }
 
-    pub(super) async fn try_emit(&self, room: &str, id: &str) -> Result<Done, Refused> {
+    pub(super) async fn try_emit(
+        &self,
+        room: &str,
+        id: &str,
+    ) -> Result<AppendReceipt, HistoryError> {
         let (room, id) = (bytes(room), bytes(id));
         let submitted = self.history.submit(room, id.clone(), id).await;
-        submitted.await.map_err(|_| Refused::Closed)?
+        submitted.await.map_err(|_| HistoryError::Closed)?
     }
 
     /// The payloads of the next so many entries.
-    pub(super) async fn heard(&mut self, count: usize) -> Vec<String> {
-        let mut heard = Vec::new();
-        while heard.len() < count {
-            let told = tokio::time::timeout(Duration::from_secs(10), self.told.recv());
-            match told.await.expect("in time").expect("the driver runs") {
+    pub(super) async fn next_payloads(&mut self, count: usize) -> Vec<String> {
+        let mut next_payloads = Vec::new();
+        while next_payloads.len() < count {
+            let event = tokio::time::timeout(Duration::from_secs(10), self.events.recv());
+            match event.await.expect("in time").expect("the driver runs") {
                 HistoryEvent::Deliver { entries, .. } => {
-                    heard.extend(entries.iter().map(|it| text(it)))
+                    next_payloads.extend(entries.iter().map(|it| payload_text(it)))
                 }
-                HistoryEvent::Cut { room, .. } => panic!("{room:?} is cut"),
+                HistoryEvent::FeedInterrupted { room, .. } => panic!("{room:?} is cut"),
                 _ => {}
             }
         }
-        heard
+        next_payloads
     }
 }
 
@@ -400,11 +408,11 @@ pub(super) fn bytes(text: &str) -> Bytes {
 }
 
 /// An entry's payload.
-pub(super) fn text(entry: &Entry) -> String {
+pub(super) fn payload_text(entry: &Entry) -> String {
     match &entry.body {
-        Body::Event { payload, .. } => {
+        EntryBody::Event { payload, .. } => {
             String::from_utf8_lossy(payload.as_ref().map_or(b"", |it| &it[..])).into_owned()
         }
-        Body::Record { .. } => String::new(),
+        EntryBody::Record { .. } => String::new(),
     }
 }

@@ -5,40 +5,40 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::parts::{self, Part, Until};
-use super::table::Table;
-use crate::hash::hash;
+use super::parts::{self, ExpiringAmount, TtlAmount};
+use super::table::ExpiringMap;
+use crate::hash::stable_hash;
 
 #[derive(Debug)]
-pub(super) struct Owned {
-    keys: Table<Key>,
+pub(super) struct OwnedCounters {
+    keys: ExpiringMap<OwnedCounter>,
     /// Keys of which somebody must be told.
     changed: VecDeque<Bytes>,
 }
 
 #[derive(Debug, Default)]
-struct Key {
+struct OwnedCounter {
     hash: u64,
-    by: Vec<By>,
+    contributions: Vec<Contribution>,
     is_queued: bool,
 }
 
 /// What one node counts. By its name and not its start: what it counts after a restart takes the
 /// place of what it counted before.
 #[derive(Debug)]
-struct By {
+struct Contribution {
     name: Arc<str>,
-    parts: Vec<Until>,
+    parts: Vec<ExpiringAmount>,
     /// Whether it must be told what the others count.
-    must_tell: bool,
+    needs_answer: bool,
     /// Whether an answer to it waits for its link already, and will say the latest.
-    is_waiting: bool,
+    is_answer_queued: bool,
 }
 
-impl Owned {
-    pub(super) fn new(most: usize) -> Self {
+impl OwnedCounters {
+    pub(super) fn new(max_keys: usize) -> Self {
         Self {
-            keys: Table::new(most),
+            keys: ExpiringMap::new(max_keys),
             changed: VecDeque::new(),
         }
     }
@@ -49,39 +49,54 @@ impl Owned {
 
     /// A node counts this. The others must be told; it itself, if this is the first of it or if it
     /// asks.
-    pub(super) fn report(&mut self, from: &Arc<str>, key: Bytes, parts: Vec<Until>, anew: bool) {
-        let ends_ms = parts::ends_ms(&parts).unwrap_or_default();
-        let ends_ms = ends_ms.max(self.keys.ends_ms(&key).unwrap_or_default());
-        if ends_ms == 0 {
+    pub(super) fn report(
+        &mut self,
+        from: &Arc<str>,
+        key: Bytes,
+        parts: Vec<ExpiringAmount>,
+        needs_answer: bool,
+    ) {
+        let expires_at_ms = parts::last_expiry_ms(&parts).unwrap_or_default();
+        let expires_at_ms = expires_at_ms.max(self.keys.expires_at_ms(&key).unwrap_or_default());
+        if expires_at_ms == 0 {
             // It is withdrawn, and nobody knew of it.
             return;
         }
-        let hash = hash(&key);
-        let row = self.keys.entry(key.clone(), ends_ms, || Key {
-            hash,
-            ..Key::default()
-        });
-        let known = row.by.iter().position(|by| by.name == *from);
-        for by in row.by.iter_mut().filter(|by| by.name != *from) {
-            by.must_tell = true;
+        let hash = stable_hash(&key);
+        let row = self
+            .keys
+            .entry(key.clone(), expires_at_ms, || OwnedCounter {
+                hash,
+                ..OwnedCounter::default()
+            });
+        let known = row
+            .contributions
+            .iter()
+            .position(|contribution| contribution.name == *from);
+        for contribution in row
+            .contributions
+            .iter_mut()
+            .filter(|contribution| contribution.name != *from)
+        {
+            contribution.needs_answer = true;
         }
         match known {
             Some(at) if parts.is_empty() => {
-                row.by.swap_remove(at);
+                row.contributions.swap_remove(at);
             }
             Some(at) => {
-                row.by[at].parts = parts;
-                row.by[at].must_tell |= anew;
+                row.contributions[at].parts = parts;
+                row.contributions[at].needs_answer |= needs_answer;
             }
             None if parts.is_empty() => {}
-            None => row.by.push(By {
+            None => row.contributions.push(Contribution {
                 name: from.clone(),
                 parts,
-                must_tell: true,
-                is_waiting: false,
+                needs_answer: true,
+                is_answer_queued: false,
             }),
         }
-        if row.by.is_empty() {
+        if row.contributions.is_empty() {
             self.keys.remove(&key);
         } else if !row.is_queued {
             row.is_queued = true;
@@ -91,17 +106,17 @@ impl Owned {
 
     /// One node, or every node, must be told of all that it counts. If it is one, what waited for
     /// its link is gone.
-    pub(super) fn tell_all(&mut self, name: Option<&Arc<str>>) {
+    pub(super) fn mark_all_for_answer(&mut self, name: Option<&Arc<str>>) {
         for (key, row) in self.keys.iter_mut() {
-            let mut is_meant = false;
-            for by in &mut row.by {
-                if name.is_none_or(|name| *name == by.name) {
-                    by.must_tell = true;
-                    by.is_waiting &= name.is_none();
-                    is_meant = true;
+            let mut is_affected = false;
+            for contribution in &mut row.contributions {
+                if name.is_none_or(|name| *name == contribution.name) {
+                    contribution.needs_answer = true;
+                    contribution.is_answer_queued &= name.is_none();
+                    is_affected = true;
                 }
             }
-            if is_meant && !row.is_queued {
+            if is_affected && !row.is_queued {
                 row.is_queued = true;
                 self.changed.push_back(key.clone());
             }
@@ -110,12 +125,12 @@ impl Owned {
 
     /// Takes who must be told of which key, if it can be now; of keys that are another's by now,
     /// nobody is.
-    pub(super) fn take_untold(
+    pub(super) fn take_pending_answers(
         &mut self,
         is_own: impl Fn(u64) -> bool,
-        can_tell: impl Fn(&str) -> bool,
+        is_reachable: impl Fn(&str) -> bool,
     ) -> Vec<(Arc<str>, Bytes)> {
-        let mut untold = Vec::new();
+        let mut pending = Vec::new();
         for key in std::mem::take(&mut self.changed) {
             let Some(row) = self.keys.get_mut(&key) else {
                 continue;
@@ -124,25 +139,40 @@ impl Owned {
             if !is_own(row.hash) {
                 continue;
             }
-            for by in row.by.iter_mut().filter(|by| by.must_tell) {
-                by.must_tell = false;
-                if !by.is_waiting && can_tell(&by.name) {
-                    by.is_waiting = true;
-                    untold.push((by.name.clone(), key.clone()));
+            for contribution in row
+                .contributions
+                .iter_mut()
+                .filter(|contribution| contribution.needs_answer)
+            {
+                contribution.needs_answer = false;
+                if !contribution.is_answer_queued && is_reachable(&contribution.name) {
+                    contribution.is_answer_queued = true;
+                    pending.push((contribution.name.clone(), key.clone()));
                 }
             }
         }
-        untold
+        pending
     }
 
     /// Tells one what all the others count; none if it is not known any more that this one counts the key.
-    pub(super) fn tell(&mut self, key: &Bytes, name: &str, now_ms: u64) -> Option<Vec<Part>> {
+    pub(super) fn build_answer(
+        &mut self,
+        key: &Bytes,
+        name: &str,
+        now_ms: u64,
+    ) -> Option<Vec<TtlAmount>> {
         let row = self.keys.get_mut(key)?;
-        row.by.iter_mut().find(|by| *by.name == *name)?.is_waiting = false;
-        let others = row.by.iter().filter(|by| *by.name != *name);
-        let all = others.flat_map(|by| by.parts.iter().copied());
-        let counting = all.filter(|(until_ms, _)| *until_ms > now_ms).collect();
-        Some(parts::left(&parts::few(counting), now_ms))
+        row.contributions
+            .iter_mut()
+            .find(|contribution| *contribution.name == *name)?
+            .is_answer_queued = false;
+        let others = row
+            .contributions
+            .iter()
+            .filter(|contribution| *contribution.name != *name);
+        let all = others.flat_map(|contribution| contribution.parts.iter().copied());
+        let unexpired = all.filter(|(until_ms, _)| *until_ms > now_ms).collect();
+        Some(parts::to_relative(&parts::coalesce(unexpired), now_ms))
     }
 
     /// Drops what has ended.

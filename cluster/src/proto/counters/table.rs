@@ -5,19 +5,19 @@ use std::collections::{BTreeSet, HashMap};
 use bytes::Bytes;
 
 #[derive(Debug)]
-pub(super) struct Table<V> {
-    most: usize,
+pub(super) struct ExpiringMap<V> {
+    max_len: usize,
     rows: HashMap<Bytes, (u64, V)>,
     /// The same keys by their ends.
-    ends: BTreeSet<(u64, Bytes)>,
+    by_expiry: BTreeSet<(u64, Bytes)>,
 }
 
-impl<V> Table<V> {
-    pub(super) fn new(most: usize) -> Self {
+impl<V> ExpiringMap<V> {
+    pub(super) fn new(max_len: usize) -> Self {
         Self {
-            most,
+            max_len,
             rows: HashMap::new(),
-            ends: BTreeSet::new(),
+            by_expiry: BTreeSet::new(),
         }
     }
 
@@ -38,39 +38,48 @@ impl<V> Table<V> {
     }
 
     /// When a key's value ends.
-    pub(super) fn ends_ms(&self, key: &Bytes) -> Option<u64> {
+    pub(super) fn expires_at_ms(&self, key: &Bytes) -> Option<u64> {
         Some(self.rows.get(key)?.0)
     }
 
     /// The value of a key, which is made if there is none, and ends then.
-    pub(super) fn entry(&mut self, key: Bytes, ends_ms: u64, make: impl FnOnce() -> V) -> &mut V {
-        if !self.rows.contains_key(&key) && self.rows.len() >= self.most {
-            self.drop_first();
+    pub(super) fn entry(
+        &mut self,
+        key: Bytes,
+        expires_at_ms: u64,
+        make: impl FnOnce() -> V,
+    ) -> &mut V {
+        if !self.rows.contains_key(&key) && self.rows.len() >= self.max_len {
+            self.evict_earliest();
         }
         let row = self.rows.entry(key.clone()).or_insert_with(|| (0, make()));
-        if row.0 != ends_ms {
-            self.ends.remove(&(row.0, key.clone()));
-            self.ends.insert((ends_ms, key));
-            row.0 = ends_ms;
+        if row.0 != expires_at_ms {
+            self.by_expiry.remove(&(row.0, key.clone()));
+            self.by_expiry.insert((expires_at_ms, key));
+            row.0 = expires_at_ms;
         }
         &mut row.1
     }
 
     pub(super) fn remove(&mut self, key: &Bytes) {
-        if let Some((ends_ms, _)) = self.rows.remove(key) {
-            self.ends.remove(&(ends_ms, key.clone()));
+        if let Some((expires_at_ms, _)) = self.rows.remove(key) {
+            self.by_expiry.remove(&(expires_at_ms, key.clone()));
         }
     }
 
     /// Drops what has ended.
     pub(super) fn expire(&mut self, now_ms: u64) {
-        while self.ends.first().is_some_and(|first| first.0 <= now_ms) {
-            self.drop_first();
+        while self
+            .by_expiry
+            .first()
+            .is_some_and(|first| first.0 <= now_ms)
+        {
+            self.evict_earliest();
         }
     }
 
-    fn drop_first(&mut self) {
-        if let Some((_, key)) = self.ends.pop_first() {
+    fn evict_earliest(&mut self) {
+        if let Some((_, key)) = self.by_expiry.pop_first() {
             self.rows.remove(&key);
         }
     }
@@ -85,8 +94,8 @@ mod tests {
     }
 
     #[test]
-    fn what_ends_first_goes_first() {
-        let mut table = Table::new(2);
+    fn evicts_earliest_expiry_first() {
+        let mut table = ExpiringMap::new(2);
         table.entry(key("a"), 30, || 1);
         table.entry(key("b"), 20, || 2);
         table.entry(key("b"), 40, || 9);
@@ -94,8 +103,8 @@ mod tests {
         assert_eq!(table.get(&key("a")), None);
         assert_eq!(table.get(&key("b")), Some(&2));
         table.expire(40);
-        assert_eq!((table.rows.len(), table.ends.len()), (1, 1));
+        assert_eq!((table.rows.len(), table.by_expiry.len()), (1, 1));
         table.remove(&key("c"));
-        assert_eq!((table.rows.len(), table.ends.len()), (0, 0));
+        assert_eq!((table.rows.len(), table.by_expiry.len()), (0, 0));
     }
 }

@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use super::local::Own;
-use crate::proto::{Frame, RoomKey};
+use super::local::LocalInterest;
+use crate::proto::{ControlFrame, RoomKey};
 
 /// A snapshot, then changes; pulled, so a slow link is told more at once.
 #[derive(Debug)]
-pub(crate) struct Feed(State);
+pub(crate) struct InterestFeed(FeedState);
 
 #[derive(Debug)]
-enum State {
+enum FeedState {
     /// A snapshot is to be sent.
-    Due,
+    SnapshotDue,
     /// A snapshot is being sent.
     Snapshot {
         rooms: Arc<[RoomKey]>,
@@ -20,61 +20,61 @@ enum State {
         seq: u64,
     },
     /// Everything up to this change has been sent.
-    Told(u64),
+    SentUpTo(u64),
 }
 
-impl Feed {
+impl InterestFeed {
     /// Of a link that has been told nothing.
     pub(crate) fn new() -> Self {
-        Self(State::Due)
+        Self(FeedState::SnapshotDue)
     }
 
     /// Starts again with a snapshot.
     pub(crate) fn restart(&mut self) {
-        self.0 = State::Due;
+        self.0 = FeedState::SnapshotDue;
     }
 
     /// Whether there is something to send.
-    pub(crate) fn is_pending(&self, own: &Own) -> bool {
-        !matches!(self.0, State::Told(seq) if seq == own.mark().seq)
+    pub(crate) fn has_pending(&self, local: &LocalInterest) -> bool {
+        !matches!(self.0, FeedState::SentUpTo(seq) if seq == local.summary().seq)
     }
 
     /// Up to which change the link does not need the log.
-    pub(crate) fn told(&self, own: &Own) -> u64 {
+    pub(crate) fn sent_seq(&self, local: &LocalInterest) -> u64 {
         match self.0 {
-            State::Due => own.mark().seq,
-            State::Snapshot { seq, .. } | State::Told(seq) => seq,
+            FeedState::SnapshotDue => local.summary().seq,
+            FeedState::Snapshot { seq, .. } | FeedState::SentUpTo(seq) => seq,
         }
     }
 
     /// The next frame.
-    pub(crate) fn next(&mut self, own: &mut Own) -> Option<Frame> {
-        if let State::Told(from) = self.0 {
-            if from == own.mark().seq {
+    pub(crate) fn next_frame(&mut self, local: &mut LocalInterest) -> Option<ControlFrame> {
+        if let FeedState::SentUpTo(from) = self.0 {
+            if from == local.summary().seq {
                 return None;
             }
-            if let Some(changes) = own.changes_after(from, own.sizes().changes) {
-                self.0 = State::Told(from + changes.len() as u64);
-                return Some(Frame::Delta { from, changes });
+            if let Some(changes) = local.changes_after(from, local.limits().changes_per_frame) {
+                self.0 = FeedState::SentUpTo(from + changes.len() as u64);
+                return Some(ControlFrame::Delta { from, changes });
             }
-            self.0 = State::Due;
+            self.0 = FeedState::SnapshotDue;
         }
-        if let State::Due = self.0 {
-            self.0 = State::Snapshot {
-                rooms: own.snapshot(),
+        if let FeedState::SnapshotDue = self.0 {
+            self.0 = FeedState::Snapshot {
+                rooms: local.snapshot(),
                 sent: 0,
-                seq: own.mark().seq,
+                seq: local.summary().seq,
             };
         }
-        let State::Snapshot { rooms, sent, seq } = &mut self.0 else {
+        let FeedState::Snapshot { rooms, sent, seq } = &mut self.0 else {
             return None;
         };
         let seq = *seq;
-        let part = &rooms[*sent..rooms.len().min(*sent + own.sizes().rooms)];
+        let part = &rooms[*sent..rooms.len().min(*sent + local.limits().rooms_per_frame)];
         let first = *sent == 0;
         *sent += part.len();
         let last = *sent == rooms.len();
-        let frame = Frame::Snapshot {
+        let frame = ControlFrame::Snapshot {
             seq,
             total: u32::try_from(rooms.len()).unwrap_or(u32::MAX),
             first,
@@ -82,7 +82,7 @@ impl Feed {
             rooms: part.to_vec(),
         };
         if last {
-            self.0 = State::Told(seq);
+            self.0 = FeedState::SentUpTo(seq);
         }
         Some(frame)
     }
@@ -91,23 +91,23 @@ impl Feed {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::Change;
-    use crate::proto::interest::local::Sizes;
+    use crate::proto::InterestChange;
+    use crate::proto::interest::local::InterestLimits;
     use crate::proto::rules::Rules;
 
-    fn own(rooms: u64) -> Own {
-        let mut own = Own::new(10, Sizes::SMALL, Rules::default());
+    fn local_interest(rooms: u64) -> LocalInterest {
+        let mut local = LocalInterest::new(10, InterestLimits::SMALL, Rules::default());
         (0..rooms).for_each(|room| {
-            own.join(RoomKey(room));
+            local.join(RoomKey(room));
         });
-        own
+        local
     }
 
     #[test]
-    fn an_empty_snapshot_is_one_frame() {
-        let (mut own, mut feed) = (own(0), Feed::new());
-        let frame = feed.next(&mut own);
-        let expected = Frame::Snapshot {
+    fn empty_snapshot_is_one_frame() {
+        let (mut local, mut feed) = (local_interest(0), InterestFeed::new());
+        let frame = feed.next_frame(&mut local);
+        let expected = ControlFrame::Snapshot {
             seq: 0,
             total: 0,
             first: true,
@@ -115,17 +115,20 @@ mod tests {
             rooms: Vec::new(),
         };
         assert_eq!(frame, Some(expected));
-        assert_eq!(feed.next(&mut own), None);
+        assert_eq!(feed.next_frame(&mut local), None);
     }
 
     #[test]
-    fn a_snapshot_stays_as_it_was_when_it_began() {
-        let (mut own, mut feed) = (own(Sizes::SMALL.rooms as u64 + 1), Feed::new());
-        let first = feed.next(&mut own);
-        own.join(RoomKey(u64::MAX));
-        let last = feed.next(&mut own);
+    fn snapshot_ignores_concurrent_changes() {
+        let (mut local, mut feed) = (
+            local_interest(InterestLimits::SMALL.rooms_per_frame as u64 + 1),
+            InterestFeed::new(),
+        );
+        let first = feed.next_frame(&mut local);
+        local.join(RoomKey(u64::MAX));
+        let last = feed.next_frame(&mut local);
         let part = |frame| match frame {
-            Some(Frame::Snapshot {
+            Some(ControlFrame::Snapshot {
                 seq,
                 first,
                 last,
@@ -134,27 +137,30 @@ mod tests {
             }) => (seq, first, last, rooms.len()),
             other => panic!("{other:?}"),
         };
-        let seq = Sizes::SMALL.rooms as u64 + 1;
-        assert_eq!(part(first), (seq, true, false, Sizes::SMALL.rooms));
-        assert_eq!(part(last), (seq, false, true, 1));
-        let changes = vec![Change::Join(RoomKey(u64::MAX))];
+        let seq = InterestLimits::SMALL.rooms_per_frame as u64 + 1;
         assert_eq!(
-            feed.next(&mut own),
-            Some(Frame::Delta { from: seq, changes })
+            part(first),
+            (seq, true, false, InterestLimits::SMALL.rooms_per_frame)
         );
-        assert!(!feed.is_pending(&own));
+        assert_eq!(part(last), (seq, false, true, 1));
+        let changes = vec![InterestChange::Join(RoomKey(u64::MAX))];
+        assert_eq!(
+            feed.next_frame(&mut local),
+            Some(ControlFrame::Delta { from: seq, changes })
+        );
+        assert!(!feed.has_pending(&local));
     }
 
     #[test]
-    fn a_link_far_behind_gets_a_snapshot() {
-        let (mut own, mut feed) = (own(0), Feed::new());
-        feed.next(&mut own);
-        for room in 0..=Sizes::SMALL.log as u64 {
-            own.join(RoomKey(room));
+    fn lagging_link_gets_a_snapshot() {
+        let (mut local, mut feed) = (local_interest(0), InterestFeed::new());
+        feed.next_frame(&mut local);
+        for room in 0..=InterestLimits::SMALL.max_log_len as u64 {
+            local.join(RoomKey(room));
         }
-        let frame = feed.next(&mut own);
+        let frame = feed.next_frame(&mut local);
         assert!(
-            matches!(frame, Some(Frame::Snapshot { first: true, .. })),
+            matches!(frame, Some(ControlFrame::Snapshot { first: true, .. })),
             "{frame:?}"
         );
     }

@@ -3,23 +3,23 @@
 use std::net::SocketAddr;
 
 use super::Node;
-use crate::proto::interest::feed::Feed;
-use crate::proto::interest::view::View;
+use crate::proto::interest::feed::InterestFeed;
+use crate::proto::interest::view::PeerInterest;
 use crate::proto::rules::Rule;
-use crate::proto::{Action, Hello, LinkId, PROTOCOL, Refused};
+use crate::proto::{Action, Hello, LinkId, PROTOCOL_VERSION, Rejection};
 
 /// How long a refusal counts. Who refused is dialled again sooner.
-const CONFLICT_MS: u64 = 10_000;
+const CONFLICT_TTL_MS: u64 = 10_000;
 
 /// A link that this node speaks on.
 #[derive(Debug)]
-pub(super) struct Outbound {
+pub(super) struct OutboundState {
     pub(super) link: LinkId,
     /// The address that was dialled, which is not always the one that the peer gives.
-    pub(super) dialled: SocketAddr,
+    pub(super) dialed_address: SocketAddr,
     pub(super) hello: Hello,
     /// What it has been told of this node's rooms.
-    pub(super) feed: Feed,
+    pub(super) feed: InterestFeed,
     /// Up to where the peer has acknowledged this node's rooms.
     pub(super) acked: Option<u64>,
     /// Up to where the peer was told that its rooms are applied, and from which of its links: it
@@ -35,25 +35,25 @@ pub(super) struct Outbound {
 
 /// A link that a peer speaks on.
 #[derive(Debug)]
-pub(super) struct Inbound {
+pub(super) struct InboundState {
     pub(super) link: LinkId,
     pub(super) hello: Hello,
     /// What it says of the peer's rooms.
-    pub(super) view: View,
+    pub(super) view: PeerInterest,
     /// The peer's slot, once it has one.
     pub(super) slot: Option<u8>,
     /// Whether the peer has lost a slot while this link was up.
     pub(super) was_peer: bool,
     /// The slot as a bit if the view is in step, else 0.
-    pub(super) bit: u64,
+    pub(super) route_bit: u64,
     /// Whether it is lost, and kept against the rules.
     pub(super) is_lost: bool,
 }
 
-impl Inbound {
+impl InboundState {
     /// What can be acknowledged of it.
     pub(super) fn ack(&self) -> Option<(LinkId, u64)> {
-        Some((self.link, self.view.acknowledgeable()?))
+        Some((self.link, self.view.ackable_seq()?))
     }
 }
 
@@ -61,71 +61,71 @@ impl Inbound {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Conflict {
     pub(super) address: SocketAddr,
-    pub(super) refused: Refused,
+    pub(super) refused: Rejection,
     /// Until when it counts, if it is not said again.
     pub(super) until_ms: u64,
 }
 
 impl Node {
     /// Gossip wants to reach an address that there is no link to.
-    pub(crate) fn wanted(&mut self, address: SocketAddr, now_ms: u64) {
-        self.dialer.wanted(address, now_ms);
-        self.settle(now_ms);
+    pub(crate) fn request_dial(&mut self, address: SocketAddr, now_ms: u64) {
+        self.dialer.request_dial(address, now_ms);
+        self.reconcile(now_ms);
     }
 
     /// Nobody answered at an address. True for the first time in a row, which is worth a word.
-    pub(crate) fn dial_failed(&mut self, address: SocketAddr, now_ms: u64, random: u64) -> bool {
+    pub(crate) fn on_dial_failed(&mut self, address: SocketAddr, now_ms: u64, random: u64) -> bool {
         self.random = random;
-        let is_first = self.fail(address, now_ms);
-        self.settle(now_ms);
+        let is_first = self.record_dial_failure(address, now_ms);
+        self.reconcile(now_ms);
         is_first
     }
 
     /// The node at an address does not link with this one. True for the first time in a row.
-    pub(crate) fn dial_refused(
+    pub(crate) fn on_dial_rejected(
         &mut self,
         address: SocketAddr,
-        refused: Refused,
+        refused: Rejection,
         now_ms: u64,
         random: u64,
     ) -> bool {
         self.random = random;
         let is_first = self.refused(address, refused, now_ms);
-        self.settle(now_ms);
+        self.reconcile(now_ms);
         is_first
     }
 
     /// A dialled node has said who it is, and takes what this one sends.
-    pub(crate) fn link_out_up(
+    pub(crate) fn on_outbound_up(
         &mut self,
         link: LinkId,
         address: SocketAddr,
         hello: Hello,
         now_ms: u64,
     ) {
-        if let Err(refused) = self.admit(&hello) {
-            self.actions.push(Action::Hangup(link));
+        if let Err(refused) = self.validate_hello(&hello) {
+            self.actions.push(Action::CloseLink(link));
             match refused {
-                Refused::Myself => self.dialer.is_own(address),
-                _ => _ = self.fail(address, now_ms),
+                Rejection::SelfDial => self.dialer.mark_own_address(address),
+                _ => _ = self.record_dial_failure(address, now_ms),
             }
         } else {
-            self.notice(&hello, now_ms);
-            self.dialer.linked(address, &hello.name, now_ms);
+            self.detect_restart(&hello, now_ms);
+            self.dialer.on_link_up(address, &hello.name, now_ms);
             // Whatever that node had against this one is over.
             self.conflicts.retain(|it| it.address != address);
             if self.is_linked(&hello.name) {
                 // By another of its addresses.
-                self.actions.push(Action::Hangup(link));
-                self.fail_linked(address, now_ms);
+                self.actions.push(Action::CloseLink(link));
+                self.record_link_loss(address, now_ms);
             } else {
-                self.appeared_ms = now_ms;
+                self.peer_appeared_at_ms = now_ms;
                 self.counters.link_up(&hello.name);
-                self.outbound.push(Outbound {
+                self.outbound.push(OutboundState {
                     link,
-                    dialled: address,
+                    dialed_address: address,
                     hello,
-                    feed: Feed::new(),
+                    feed: InterestFeed::new(),
                     acked: None,
                     ack_sent: None,
                     is_awake: false,
@@ -134,91 +134,91 @@ impl Node {
                 });
             }
         }
-        self.settle(now_ms);
+        self.reconcile(now_ms);
     }
 
     /// An outbound link is lost.
-    pub(crate) fn link_out_down(&mut self, link: LinkId, now_ms: u64, random: u64) {
+    pub(crate) fn on_outbound_down(&mut self, link: LinkId, now_ms: u64, random: u64) {
         self.random = random;
         self.drop_outbound(now_ms, |outbound| outbound.link == link);
-        self.settle(now_ms);
+        self.reconcile(now_ms);
     }
 
     /// A node that dialled this one said who it is. If it is let in, its frames may follow.
-    pub(crate) fn hello_in(
+    pub(crate) fn on_inbound_hello(
         &mut self,
         link: LinkId,
         hello: Hello,
         now_ms: u64,
-    ) -> Result<(), Refused> {
-        self.admit(&hello)?;
-        self.notice(&hello, now_ms);
+    ) -> Result<(), Rejection> {
+        self.validate_hello(&hello)?;
+        self.detect_restart(&hello, now_ms);
         let actions = &mut self.actions;
         self.inbound.retain(|inbound| {
             let is_replaced = inbound.hello.name == hello.name;
             if is_replaced {
-                actions.push(Action::Hangup(inbound.link));
+                actions.push(Action::CloseLink(inbound.link));
             }
             !is_replaced
         });
-        self.inbound.push(Inbound {
+        self.inbound.push(InboundState {
             link,
             hello,
-            view: View::new(now_ms, self.rules),
+            view: PeerInterest::new(now_ms, self.rules),
             slot: None,
             was_peer: false,
-            bit: 0,
+            route_bit: 0,
             is_lost: false,
         });
-        self.settle(now_ms);
+        self.reconcile(now_ms);
         Ok(())
     }
 
     /// An inbound link is lost.
-    pub(crate) fn link_in_down(&mut self, link: LinkId, now_ms: u64) {
-        if self.rules.keep(Rule::OpenWhenLost) {
+    pub(crate) fn on_inbound_down(&mut self, link: LinkId, now_ms: u64) {
+        if self.rules.is_enabled(Rule::InvalidateOnLinkLoss) {
             self.inbound.retain(|inbound| inbound.link != link);
         } else if let Some(lost) = self.inbound.iter_mut().find(|it| it.link == link) {
             lost.is_lost = true;
         }
-        self.settle(now_ms);
+        self.reconcile(now_ms);
     }
 
     /// Whether a node may be linked with, in either direction.
-    fn admit(&self, hello: &Hello) -> Result<(), Refused> {
+    fn validate_hello(&self, hello: &Hello) -> Result<(), Rejection> {
         let own = &self.settings;
         if hello.cluster != own.cluster {
-            return Err(Refused::Cluster);
+            return Err(Rejection::WrongCluster);
         }
-        if hello.protocol != PROTOCOL {
-            let (ours, theirs) = (PROTOCOL, hello.protocol);
-            return Err(Refused::Protocol { ours, theirs });
+        if hello.protocol != PROTOCOL_VERSION {
+            let (ours, theirs) = (PROTOCOL_VERSION, hello.protocol);
+            return Err(Rejection::VersionMismatch { ours, theirs });
         }
         if hello.name == own.name {
             let address = own.address;
             let is_own = hello.generation == own.generation && hello.address == address;
             return Err(if is_own {
-                Refused::Myself
+                Rejection::SelfDial
             } else {
-                Refused::NameTaken { address }
+                Rejection::NameTaken { address }
             });
         }
         let peers = self.members.peers().map(|(_, it)| it);
         let peers = peers.map(|it| (&it.name, it.generation, it.address));
-        let heard = self
+        let inbound = self
             .inbound
             .iter()
             .filter(|it| !it.is_lost)
             // The link of a dead peer lingers until it times out, and must not hold the name.
             .filter(|it| !it.was_peer || it.hello.generation >= hello.generation)
             .map(|it| &it.hello);
-        let heard = heard.map(|it| (&it.name, it.generation, it.address));
-        for (_, generation, address) in peers.chain(heard).filter(|it| *it.0 == hello.name) {
+        let inbound = inbound.map(|it| (&it.name, it.generation, it.address));
+        for (_, generation, address) in peers.chain(inbound).filter(|it| *it.0 == hello.name) {
             if address != hello.address {
-                return Err(Refused::NameTaken { address });
+                return Err(Rejection::NameTaken { address });
             }
             if generation > hello.generation {
-                return Err(Refused::Stale { known: generation });
+                return Err(Rejection::StaleGeneration { known: generation });
             }
         }
         Ok(())
@@ -226,36 +226,36 @@ impl Node {
 
     /// Acts on what a hello says before gossip does: a node that has started again is not what it
     /// was.
-    fn notice(&mut self, hello: &Hello, now_ms: u64) {
-        let is_over = |generation| generation < hello.generation;
+    fn detect_restart(&mut self, hello: &Hello, now_ms: u64) {
+        let is_older = |generation| generation < hello.generation;
         if self
             .members
             .alive(&hello.name)
-            .any(|it| is_over(it.generation))
+            .any(|it| is_older(it.generation))
         {
-            self.members.restarted(&hello.name, hello.generation);
-            self.settle_members(now_ms);
+            self.members.on_restart(&hello.name, hello.generation);
+            self.reconcile_members(now_ms);
         }
         let earlier: Vec<LinkId> = self
             .outbound
             .iter()
-            .filter(|it| it.hello.name == hello.name && is_over(it.hello.generation))
+            .filter(|it| it.hello.name == hello.name && is_older(it.hello.generation))
             .map(|it| it.link)
             .collect();
-        self.hang_up(&earlier, now_ms);
+        self.close_outbound(&earlier, now_ms);
     }
 
     /// Closes outbound links.
-    pub(super) fn hang_up(&mut self, links: &[LinkId], now_ms: u64) {
+    pub(super) fn close_outbound(&mut self, links: &[LinkId], now_ms: u64) {
         for link in links {
             self.drop_outbound(now_ms, |outbound| outbound.link == *link);
-            self.actions.push(Action::Hangup(*link));
+            self.actions.push(Action::CloseLink(*link));
         }
     }
 
     /// Forgets an outbound link, whoever closed it.
-    fn drop_outbound(&mut self, now_ms: u64, is_it: impl Fn(&Outbound) -> bool) {
-        let Some(at) = self.outbound.iter().position(is_it) else {
+    fn drop_outbound(&mut self, now_ms: u64, is_match: impl Fn(&OutboundState) -> bool) {
+        let Some(at) = self.outbound.iter().position(is_match) else {
             return;
         };
         let lost = self.outbound.swap_remove(at);
@@ -263,46 +263,46 @@ impl Node {
             self.actions.push(Action::Unlinked { slot });
         }
         self.counters.link_down(&lost.hello.name);
-        self.fail_linked(lost.dialled, now_ms);
+        self.record_link_loss(lost.dialed_address, now_ms);
     }
 
-    fn refused(&mut self, address: SocketAddr, refused: Refused, now_ms: u64) -> bool {
+    fn refused(&mut self, address: SocketAddr, refused: Rejection, now_ms: u64) -> bool {
         let is_first = match refused {
-            Refused::Myself => {
-                self.dialer.is_own(address);
+            Rejection::SelfDial => {
+                self.dialer.mark_own_address(address);
                 false
             }
-            _ => self.fail(address, now_ms),
+            _ => self.record_dial_failure(address, now_ms),
         };
         if refused.is_conflict() {
-            self.conflict(address, refused, now_ms);
+            self.record_conflict(address, refused, now_ms);
         }
         is_first
     }
 
     /// Notes that another node turned this one away, and says so if that is new.
-    pub(super) fn conflict(&mut self, address: SocketAddr, refused: Refused, now_ms: u64) {
-        let is_it = |it: &Conflict| it.address == address && it.refused == refused;
-        let is_told = self.conflicts.iter().any(is_it);
+    pub(super) fn record_conflict(&mut self, address: SocketAddr, refused: Rejection, now_ms: u64) {
+        let is_match = |it: &Conflict| it.address == address && it.refused == refused;
+        let is_reported = self.conflicts.iter().any(is_match);
         self.conflicts.retain(|it| it.address != address);
         self.conflicts.push(Conflict {
             address,
             refused,
-            until_ms: now_ms + CONFLICT_MS,
+            until_ms: now_ms + CONFLICT_TTL_MS,
         });
-        if !is_told {
+        if !is_reported {
             self.actions.push(Action::Conflict { address, refused });
         }
     }
 
-    fn fail(&mut self, address: SocketAddr, now_ms: u64) -> bool {
+    fn record_dial_failure(&mut self, address: SocketAddr, now_ms: u64) -> bool {
         let random = self.jitter();
-        self.dialer.failed(address, now_ms, random)
+        self.dialer.on_dial_failed(address, now_ms, random)
     }
 
-    fn fail_linked(&mut self, address: SocketAddr, now_ms: u64) {
+    fn record_link_loss(&mut self, address: SocketAddr, now_ms: u64) {
         let random = self.jitter();
-        self.dialer.lost(address, now_ms, random);
+        self.dialer.on_link_down(address, now_ms, random);
     }
 
     pub(super) fn is_linked(&self, name: &str) -> bool {

@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use super::Node;
 #[cfg(test)]
-use super::links::Inbound;
+use super::links::InboundState;
 use crate::proto::{Hello, Lifecycle};
 #[cfg(test)]
 use crate::proto::{LinkId, RoomKey};
 
 /// A node that gossip or a link knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct PeerStatus {
+pub(crate) struct PeerSnapshot {
     pub name: Arc<str>,
     pub generation: u64,
     pub address: SocketAddr,
@@ -23,31 +23,31 @@ pub(crate) struct PeerStatus {
     pub lifecycle: Lifecycle,
     /// Whether it counts as a peer: gossip takes it for alive, and it is its node's latest start.
     pub alive: bool,
-    pub linked_out: bool,
-    pub linked_in: bool,
+    pub has_outbound_link: bool,
+    pub has_inbound_link: bool,
     /// Whether its rooms are known exactly. If not, it is sent everything.
-    pub in_step: bool,
+    pub is_synced: bool,
     /// How many of its rooms are known.
     pub rooms: usize,
     /// Its last change that was applied here.
-    pub applied: u64,
+    pub applied_seq: u64,
     /// This node's last change that it acknowledged.
-    pub acked: u64,
+    pub acked_seq: u64,
 }
 
 impl Node {
     /// Every other node that gossip or a link knows, by name. Of each the start that is a peer; if none
     /// is, the latest.
-    pub(crate) fn peers(&self) -> Vec<PeerStatus> {
-        let mut nodes: Vec<PeerStatus> = Vec::new();
-        for start in self.starts() {
+    pub(crate) fn peers(&self) -> Vec<PeerSnapshot> {
+        let mut nodes: Vec<PeerSnapshot> = Vec::new();
+        for incarnation in self.incarnations() {
             match nodes.last_mut() {
-                Some(known) if known.name == start.name => {
+                Some(known) if known.name == incarnation.name => {
                     if !known.alive {
-                        *known = start;
+                        *known = incarnation;
                     }
                 }
-                _ => nodes.push(start),
+                _ => nodes.push(incarnation),
             }
         }
         nodes
@@ -59,7 +59,7 @@ impl Node {
     }
 
     /// Whether a start of a node has a link to this one, on which it has not been found dead.
-    pub(crate) fn is_arriving(&self, name: &str, generation: u64) -> bool {
+    pub(crate) fn is_connecting(&self, name: &str, generation: u64) -> bool {
         let mut links = self
             .inbound
             .iter()
@@ -68,17 +68,17 @@ impl Node {
     }
 
     /// All starts of other nodes, by name and generation.
-    fn starts(&self) -> Vec<PeerStatus> {
+    fn incarnations(&self) -> Vec<PeerSnapshot> {
         let known = self.members.known().iter();
         let mut found: Vec<_> = known
             .map(|it| (it.name.clone(), it.generation, it.address, it.lifecycle))
             .collect();
-        let heard = self.inbound.iter().map(|it| &it.hello);
-        let reached = self.outbound.iter().map(|it| &it.hello);
-        for hello in heard.chain(reached) {
-            let is_it =
+        let inbound_hellos = self.inbound.iter().map(|it| &it.hello);
+        let outbound_hellos = self.outbound.iter().map(|it| &it.hello);
+        for hello in inbound_hellos.chain(outbound_hellos) {
+            let is_match =
                 |it: &(Arc<str>, u64, _, _)| (&it.0, it.1) == (&hello.name, hello.generation);
-            if !found.iter().any(is_it) {
+            if !found.iter().any(is_match) {
                 let (name, generation) = (hello.name.clone(), hello.generation);
                 found.push((name, generation, hello.address, Lifecycle::Joining));
             }
@@ -88,20 +88,20 @@ impl Node {
         let found = found.into_iter();
         found
             .map(|(name, generation, address, lifecycle)| {
-                let is_it = |it: &Hello| it.name == name && it.generation == generation;
-                let inbound = self.inbound.iter().find(|it| is_it(&it.hello));
-                let outbound = self.outbound.iter().find(|it| is_it(&it.hello));
+                let is_match = |it: &Hello| it.name == name && it.generation == generation;
+                let inbound = self.inbound.iter().find(|it| is_match(&it.hello));
+                let outbound = self.outbound.iter().find(|it| is_match(&it.hello));
                 let view = inbound.map(|it| &it.view);
                 let slot = self.members.slot(&name, generation);
-                PeerStatus {
+                PeerSnapshot {
                     slot,
                     alive: slot.is_some(),
-                    linked_out: outbound.is_some(),
-                    linked_in: inbound.is_some(),
-                    in_step: view.is_some_and(|view| view.is_in_step()),
+                    has_outbound_link: outbound.is_some(),
+                    has_inbound_link: inbound.is_some(),
+                    is_synced: view.is_some_and(|view| view.is_synced()),
                     rooms: view.map_or(0, |view| view.len()),
-                    applied: view.map_or(0, |view| view.applied()),
-                    acked: outbound.and_then(|it| it.acked).unwrap_or_default(),
+                    applied_seq: view.map_or(0, |view| view.applied_seq()),
+                    acked_seq: outbound.and_then(|it| it.acked).unwrap_or_default(),
                     name,
                     generation,
                     address,
@@ -120,8 +120,8 @@ impl Node {
     }
 
     /// The slots of all peers, as bits.
-    pub(crate) fn everyone(&self) -> u64 {
-        self.everyone
+    pub(crate) fn peer_mask(&self) -> u64 {
+        self.peer_mask
     }
 
     pub(crate) fn slot_of(&self, name: &str, generation: u64) -> Option<u8> {
@@ -135,17 +135,18 @@ impl Node {
 
     pub(crate) fn link_from(&self, name: &str, generation: u64) -> Option<LinkId> {
         let mut links = self.inbound.iter().filter(|it| !it.is_lost);
-        let is_it = |it: &&Inbound| *it.hello.name == *name && it.hello.generation == generation;
-        Some(links.find(is_it)?.link)
+        let is_match =
+            |it: &&InboundState| *it.hello.name == *name && it.hello.generation == generation;
+        Some(links.find(is_match)?.link)
     }
 
     /// The rooms of a peer, if they are known exactly.
     pub(crate) fn rooms_of(&self, name: &str) -> Option<BTreeSet<RoomKey>> {
-        let mut links = self.inbound.iter().filter(|it| it.bit != 0);
+        let mut links = self.inbound.iter().filter(|it| it.route_bit != 0);
         Some(links.find(|it| *it.hello.name == *name)?.view.rooms())
     }
 
     pub(crate) fn own_rooms(&self) -> BTreeSet<RoomKey> {
-        self.own.rooms()
+        self.interest.rooms()
     }
 }

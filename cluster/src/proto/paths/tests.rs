@@ -15,18 +15,18 @@ use super::{
 const NAMES: [&str; 3] = ["b", "c", "d"];
 
 /// Node `a` with its peers `b`, `c` and `d`. All links are busy.
-struct World {
+struct TestNetwork {
     paths: Paths,
     peers: Vec<PeerSample>,
     /// Peers that `a` does not reach directly.
-    cut: BTreeSet<&'static str>,
+    unreachable: BTreeSet<&'static str>,
     /// Peers that pass nothing on.
     no_relay: BTreeSet<&'static str>,
     /// The probes of the latest round.
     probes: Vec<(Arc<str>, PathAction)>,
 }
 
-impl World {
+impl TestNetwork {
     fn new() -> Self {
         let peer = |(name, port): (&str, u16)| PeerSample {
             name: name.into(),
@@ -41,7 +41,7 @@ impl World {
         let mut world = Self {
             paths: Paths::default(),
             peers: NAMES.into_iter().zip(1..).map(peer).collect(),
-            cut: BTreeSet::new(),
+            unreachable: BTreeSet::new(),
             no_relay: BTreeSet::new(),
             probes: Vec::new(),
         };
@@ -52,7 +52,7 @@ impl World {
     /// Returns a world in which `b` is relayed through `c`.
     fn relayed() -> Self {
         let mut world = Self::new();
-        world.cut.insert("b");
+        world.unreachable.insert("b");
         assert_eq!(world.run(20), [(4, PathAction::Relayed("c".into()))]);
         world
     }
@@ -84,7 +84,7 @@ impl World {
                 PathAction::ProbeVia(via) if self.relays(&via) => {
                     self.paths.on_relayed_reply(&peer, &via);
                 }
-                PathAction::ProbeDirect(_) if !self.cut.contains(&*peer) => {
+                PathAction::ProbeDirect(_) if !self.unreachable.contains(&*peer) => {
                     self.paths.on_direct_reply(&peer);
                 }
                 _ => {}
@@ -97,7 +97,7 @@ impl World {
             let name = &self.peers[at].name;
             let arrives = match self.relay_of(name) {
                 Some(via) => self.relays(via),
-                None => !self.cut.contains(&**name),
+                None => !self.unreachable.contains(&**name),
             };
             if let Some(link) = &mut self.peers[at].link {
                 link.sent += 1;
@@ -107,7 +107,7 @@ impl World {
     }
 
     fn relays(&self, via: &str) -> bool {
-        !self.cut.contains(via) && !self.no_relay.contains(via)
+        !self.unreachable.contains(via) && !self.no_relay.contains(via)
     }
 
     fn relay_of(&self, peer: &str) -> Option<&str> {
@@ -117,7 +117,7 @@ impl World {
 
 #[test]
 fn working_and_idle_links_are_not_probed() {
-    let mut world = World::new();
+    let mut world = TestNetwork::new();
     for _ in 0..10 {
         assert_eq!((world.run(1), &world.probes), (vec![], &vec![]));
         assert_eq!((world.tick(), &world.probes), (vec![], &vec![]));
@@ -126,28 +126,28 @@ fn working_and_idle_links_are_not_probed() {
 }
 
 #[test]
-fn a_cut_link_is_relayed_until_it_has_healed() {
-    let mut world = World::relayed();
+fn broken_path_is_relayed_until_it_heals() {
+    let mut world = TestNetwork::relayed();
     assert_eq!(world.relay_of("b"), Some("c"));
     assert_eq!(world.probes.len(), 2, "one relay, and the direct path");
-    world.cut.clear();
+    world.unreachable.clear();
     assert_eq!(world.run(20), [(ROUNDS_TO_HEAL, Healed)]);
     assert_eq!((world.relay_of("b"), &world.probes), (None, &vec![]));
 }
 
 #[test]
 fn a_peer_that_was_never_linked_is_relayed() {
-    let mut world = World::new();
+    let mut world = TestNetwork::new();
     world.peers[0].link = None;
     assert_eq!(world.run(20), [], "it replies directly");
-    world.cut.insert("b");
+    world.unreachable.insert("b");
     assert_eq!(world.run(20), [(3, PathAction::Relayed("c".into()))]);
 }
 
 #[test]
 fn a_peer_that_relays_is_followed_although_its_acks_arrive() {
-    let mut world = World::new();
-    world.cut.insert("b");
+    let mut world = TestNetwork::new();
+    world.unreachable.insert("b");
     for _ in 0..4 {
         world.peers[0].link.as_mut().unwrap().acks += 1;
         assert_eq!(world.relay_of("b"), None);
@@ -159,18 +159,18 @@ fn a_peer_that_relays_is_followed_although_its_acks_arrive() {
 
 #[test]
 fn a_stopped_peer_is_not_relayed_even_if_it_replies_through_a_relay_first() {
-    let mut world = World::new();
-    (world.cut, world.no_relay) = (["b"].into(), NAMES.into());
+    let mut world = TestNetwork::new();
+    (world.unreachable, world.no_relay) = (["b"].into(), NAMES.into());
     assert_eq!(world.run(20), []);
     world.no_relay.clear();
     assert_eq!(world.run(1), []);
-    world.cut.clear();
+    world.unreachable.clear();
     assert_eq!(world.run(20), []);
 }
 
 #[test]
 fn acks_keep_a_path_whose_probes_are_lost() {
-    for mut world in [World::new(), World::relayed()] {
+    for mut world in [TestNetwork::new(), TestNetwork::relayed()] {
         for _ in 0..20 {
             world.transfer();
             world.paths.on_relayed_reply("b", &"d".into());
@@ -181,24 +181,24 @@ fn acks_keep_a_path_whose_probes_are_lost() {
 
 #[test]
 fn a_flapping_link_stays_relayed() {
-    let mut world = World::relayed();
+    let mut world = TestNetwork::relayed();
     for _ in 0..5 {
-        world.cut.clear();
+        world.unreachable.clear();
         assert_eq!(world.run(ROUNDS_TO_HEAL - 1), []);
-        world.cut.insert("b");
+        world.unreachable.insert("b");
         assert_eq!(world.run(1), []);
     }
 }
 
 #[test]
 fn a_relay_that_fails_dies_or_drains_is_replaced() {
-    let faults: [fn(&mut World); 3] = [
+    let faults: [fn(&mut TestNetwork); 3] = [
         |world| _ = world.no_relay.insert("c"),
         |world| _ = world.peers.remove(1),
         |world| world.peers[1].is_draining = true,
     ];
     for fault in faults {
-        let mut world = World::relayed();
+        let mut world = TestNetwork::relayed();
         fault(&mut world);
         assert_eq!(world.run(20), [(2, PathAction::Switched("d".into()))]);
     }
@@ -206,21 +206,21 @@ fn a_relay_that_fails_dies_or_drains_is_replaced() {
 
 #[test]
 fn a_draining_relay_is_better_than_none() {
-    let mut world = World::relayed();
+    let mut world = TestNetwork::relayed();
     world.peers.iter_mut().for_each(|it| it.is_draining = true);
     assert_eq!((world.run(20), world.relay_of("b")), (vec![], Some("c")));
 }
 
 #[test]
 fn without_a_relay_the_first_direct_reply_is_enough() {
-    let mut world = World::relayed();
-    (world.cut, world.no_relay) = ([].into(), NAMES.into());
+    let mut world = TestNetwork::relayed();
+    (world.unreachable, world.no_relay) = ([].into(), NAMES.into());
     assert_eq!(world.run(20), [(ROUNDS_TO_FAIL_OVER, Healed)]);
 }
 
 #[test]
 fn a_relayed_peer_is_forgotten_only_when_it_stops_replying() {
-    let mut world = World::relayed();
+    let mut world = TestNetwork::relayed();
     world.peers.remove(0);
     assert_eq!((world.run(20), world.relay_of("b")), (vec![], Some("c")));
     world.no_relay = NAMES.into();
@@ -237,9 +237,9 @@ proptest! {
             let names = NAMES.into_iter().zip(flags);
             names.filter_map(|(name, is_set)| is_set.then_some(name)).collect()
         };
-        let mut world = World::new();
-        for (cut, no_relay, rounds) in phases {
-            (world.cut, world.no_relay) = (chosen(cut), chosen(no_relay));
+        let mut world = TestNetwork::new();
+        for (unreachable, no_relay, rounds) in phases {
+            (world.unreachable, world.no_relay) = (chosen(unreachable), chosen(no_relay));
             for _ in 0..rounds {
                 world.run(1);
                 let mut relays = NAMES.iter().filter_map(|name| world.relay_of(name));
@@ -250,7 +250,7 @@ proptest! {
         let has_relay = NAMES.iter().any(|name| world.relays(name));
         for name in NAMES {
             let via = world.relay_of(name);
-            prop_assert!(via.is_some() == (has_relay && world.cut.contains(name)));
+            prop_assert!(via.is_some() == (has_relay && world.unreachable.contains(name)));
             prop_assert!(via.is_none_or(|via| world.relays(via)));
         }
     }

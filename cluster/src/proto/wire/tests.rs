@@ -1,29 +1,33 @@
 use proptest::prelude::{ProptestConfig, Strategy, any, prop_oneof, proptest};
 use proptest::{collection, prop_assert, prop_assert_eq};
-use tidings_bounds::{spoilt, within};
+use tidings_bounds::{assert_memory_bound, mutated};
 
 use super::*;
 
-fn parts() -> impl Strategy<Value = Vec<Part>> {
-    collection::vec(any::<Part>(), 0..=MAX_PARTS)
+fn parts() -> impl Strategy<Value = Vec<TtlAmount>> {
+    collection::vec(any::<TtlAmount>(), 0..=MAX_PARTS)
 }
 
 fn keys() -> impl Strategy<Value = Bytes> {
     collection::vec(any::<u8>(), 0..40).prop_map(Bytes::from)
 }
 
-fn frames() -> impl Strategy<Value = Frame> {
+fn frames() -> impl Strategy<Value = ControlFrame> {
     let rooms = || collection::vec(any::<u64>().prop_map(RoomKey), 0..50);
     let change = (any::<bool>(), any::<u64>()).prop_map(|(is_join, room)| match is_join {
-        true => Change::Join(RoomKey(room)),
-        false => Change::Leave(RoomKey(room)),
+        true => InterestChange::Join(RoomKey(room)),
+        false => InterestChange::Leave(RoomKey(room)),
     });
     let reported = (keys(), any::<bool>(), parts());
-    let reported = reported.prop_map(|(key, anew, parts)| Reported { key, anew, parts });
+    let reported = reported.prop_map(|(key, needs_answer, parts)| ReportEntry {
+        key,
+        needs_answer,
+        parts,
+    });
     prop_oneof![
         (any::<(u64, u32, bool, bool)>(), rooms()).prop_map(
             |((seq, total, first, last), rooms)| {
-                Frame::Snapshot {
+                ControlFrame::Snapshot {
                     seq,
                     total,
                     first,
@@ -33,11 +37,13 @@ fn frames() -> impl Strategy<Value = Frame> {
             }
         ),
         (0..u64::MAX / 2, collection::vec(change, 0..50))
-            .prop_map(|(from, changes)| Frame::Delta { from, changes }),
-        any::<(u64, u64)>().prop_map(|(generation, seq)| Frame::Ack { generation, seq }),
-        proptest::strategy::Just(Frame::Resync),
-        collection::vec(reported, 0..20).prop_map(|entries| Frame::Report { entries }),
-        collection::vec((keys(), parts()), 0..20).prop_map(|entries| Frame::Answer { entries }),
+            .prop_map(|(from, changes)| ControlFrame::Delta { from, changes }),
+        any::<(u64, u64)>().prop_map(|(generation, seq)| ControlFrame::Ack { generation, seq }),
+        proptest::strategy::Just(ControlFrame::Resync),
+        collection::vec(reported, 0..20)
+            .prop_map(|entries| ControlFrame::CounterReport { entries }),
+        collection::vec((keys(), parts()), 0..20)
+            .prop_map(|entries| ControlFrame::CounterAnswer { entries }),
     ]
 }
 
@@ -45,46 +51,49 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn frames_come_back(frame in frames()) {
+    fn frames_round_trip(frame in frames()) {
         let bytes = frame.encode();
-        prop_assert_eq!(Frame::decode(bytes), Ok(Some(frame)));
+        prop_assert_eq!(ControlFrame::decode(bytes), Ok(Some(frame)));
     }
 
     #[test]
-    fn a_cut_frame_is_refused_or_another(frame in frames(), cut in 1..60_usize) {
+    fn truncated_frame_is_rejected_or_decodes_differently(frame in frames(), truncated in 1..60_usize) {
         let bytes = frame.encode();
-        let cut = bytes.slice(..bytes.len().saturating_sub(cut));
-        if let Ok(Some(other)) = Frame::decode(cut.clone()) {
+        let truncated = bytes.slice(..bytes.len().saturating_sub(truncated));
+        if let Ok(Some(other)) = ControlFrame::decode(truncated.clone()) {
             prop_assert!(other != frame);
-            prop_assert_eq!(other.encode(), cut);
+            prop_assert_eq!(other.encode(), truncated);
         }
     }
 
     #[test]
-    fn no_bytes_make_it_panic_or_take_much(
+    fn decoding_never_panics_and_uses_bounded_memory(
         kind in 0..8_u8, bytes in collection::vec(any::<u8>(), 0..400), zeros in 0..2000_usize,
-        spoilt in spoilt(frames().prop_map(|frame| frame.encode().into())),
+        mutated_frame in mutated(frames().prop_map(|frame| frame.encode().into())),
     ) {
         let bytes = [&[kind], &bytes[..], &vec![0; zeros]].concat();
-        for bytes in [bytes, spoilt] {
+        for bytes in [bytes, mutated_frame] {
             // Entries of three bytes take the most.
-            within(70, &bytes, || Frame::decode(Bytes::copy_from_slice(&bytes)).is_ok());
+            assert_memory_bound(70, &bytes, || ControlFrame::decode(Bytes::copy_from_slice(&bytes)).is_ok());
         }
     }
 }
 
 #[test]
-fn the_bytes_are_stable() {
-    let delta = Frame::Delta {
+fn encoding_is_stable() {
+    let delta = ControlFrame::Delta {
         from: 258,
-        changes: vec![Change::Join(RoomKey(1)), Change::Leave(RoomKey(2))],
+        changes: vec![
+            InterestChange::Join(RoomKey(1)),
+            InterestChange::Leave(RoomKey(2)),
+        ],
     };
     let bytes = b"\x02\0\0\0\0\0\0\x01\x02\x01\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\0\x02";
     assert_eq!(&delta.encode()[..], bytes);
-    let report = Frame::Report {
-        entries: vec![Reported {
+    let report = ControlFrame::CounterReport {
+        entries: vec![ReportEntry {
             key: Bytes::from_static(b"k"),
-            anew: true,
+            needs_answer: true,
             parts: vec![(3, 4)],
         }],
     };
@@ -95,15 +104,21 @@ fn the_bytes_are_stable() {
 }
 
 #[test]
-fn an_unknown_kind_is_skipped() {
-    assert_eq!(Frame::decode(Bytes::from_static(&[77, 1, 2])), Ok(None));
-    assert_eq!(Frame::decode(Bytes::new()), Err(Malformed { kind: 0 }));
+fn unknown_kind_is_skipped() {
+    assert_eq!(
+        ControlFrame::decode(Bytes::from_static(&[77, 1, 2])),
+        Ok(None)
+    );
+    assert_eq!(
+        ControlFrame::decode(Bytes::new()),
+        Err(MalformedFrame { kind: 0 })
+    );
 }
 
 #[test]
-fn too_much_is_refused() {
-    let rooms = vec![RoomKey(1); MAX_ROOMS + 1];
-    let snapshot = Frame::Snapshot {
+fn oversized_frames_are_rejected() {
+    let rooms = vec![RoomKey(1); MAX_ROOMS_PER_FRAME + 1];
+    let snapshot = ControlFrame::Snapshot {
         seq: 1,
         total: 1,
         first: true,
@@ -111,22 +126,24 @@ fn too_much_is_refused() {
         rooms,
     };
     assert_eq!(
-        Frame::decode(snapshot.encode()),
-        Err(Malformed { kind: SNAPSHOT })
+        ControlFrame::decode(snapshot.encode()),
+        Err(MalformedFrame {
+            kind: KIND_SNAPSHOT
+        })
     );
-    let entries = vec![(Bytes::new(), Vec::new()); MAX_ENTRIES + 1];
-    let answer = Frame::Answer { entries };
+    let entries = vec![(Bytes::new(), Vec::new()); MAX_ENTRIES_PER_FRAME + 1];
+    let answer = ControlFrame::CounterAnswer { entries };
     assert_eq!(
-        Frame::decode(answer.encode()),
-        Err(Malformed { kind: ANSWER })
+        ControlFrame::decode(answer.encode()),
+        Err(MalformedFrame { kind: KIND_ANSWER })
     );
     // The last of these changes would have no number.
-    let delta = Frame::Delta {
+    let delta = ControlFrame::Delta {
         from: u64::MAX,
-        changes: vec![Change::Join(RoomKey(1))],
+        changes: vec![InterestChange::Join(RoomKey(1))],
     };
     assert_eq!(
-        Frame::decode(delta.encode()),
-        Err(Malformed { kind: DELTA })
+        ControlFrame::decode(delta.encode()),
+        Err(MalformedFrame { kind: KIND_DELTA })
     );
 }

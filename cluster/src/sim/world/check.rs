@@ -1,12 +1,12 @@
 //! What must hold at every step.
 
-use super::{Checked, Kind, World};
+use super::{CheckResult, FaultMode, World};
 use crate::proto::{Lifecycle, RoomKey};
 
 impl World {
     /// Checks a host against all others.
-    pub(super) fn check(&mut self, host: usize) -> Checked {
-        self.check_own(host)
+    pub(super) fn check(&mut self, host: usize) -> CheckResult {
+        self.check_local_state(host)
             .map_err(|why| format!("host{host} at {}: {why}", self.now_ms))?;
         for other in (0..self.hosts.len()).filter(|other| *other != host) {
             self.check_forwards(host, other)?;
@@ -16,25 +16,25 @@ impl World {
     }
 
     /// A node's own promises, and what its edge was told.
-    fn check_own(&mut self, host: usize) -> Checked {
+    fn check_local_state(&mut self, host: usize) -> CheckResult {
         let Some((process, _)) = self.any_process(host) else {
             return Ok(());
         };
         let node = &process.node;
-        let covered = node.floor().min(node.seq());
-        if covered < process.covered {
+        let covered = node.ack_watermark().min(node.seq());
+        if covered < process.watermark {
             return Err(format!(
                 "the floor fell from {} to {covered}",
-                process.covered
+                process.watermark
             ));
         }
-        process.covered = covered;
-        let told = process
+        process.watermark = covered;
+        let slot_mask = process
             .slots
             .keys()
             .fold(0, |mask, slot| mask | 1_u64 << slot);
-        if told != node.everyone() {
-            return Err(format!("the edge has slots {told:b}"));
+        if slot_mask != node.peer_mask() {
+            return Err(format!("the edge has slots {slot_mask:b}"));
         }
         if process.lifecycle != node.lifecycle() {
             return Err("its lifecycle was not told".into());
@@ -43,8 +43,8 @@ impl World {
     }
 
     /// What `from` accepts for a room that `to` was promised goes there.
-    fn check_forwards(&mut self, from: usize, to: usize) -> Checked {
-        if self.kind == Kind::Corrupting || self.hosts[from].is_stopped {
+    fn check_forwards(&mut self, from: usize, to: usize) -> CheckResult {
+        if self.kind == FaultMode::Corrupting || self.hosts[from].is_stopped {
             return Ok(());
         }
         let (sender, receiver) = (&self.hosts[from].process, &self.hosts[to].process);
@@ -64,18 +64,22 @@ impl World {
         if inbound.is_some() && inbound != receiver.node.link_to(from_name) {
             return Ok(());
         }
-        self.seen.checks += 1;
+        self.stats.checks += 1;
         if sender.node.route(&[]) & (1 << slot) != 0 {
             // Everything goes there.
             return Ok(());
         }
-        for (room, seq) in receiver.rooms.iter().filter(|it| *it.1 <= receiver.covered) {
-            self.seen.promises += 1;
+        for (room, seq) in receiver
+            .rooms
+            .iter()
+            .filter(|it| *it.1 <= receiver.watermark)
+        {
+            self.stats.promises += 1;
             if sender.node.route(&[RoomKey(*room)]) & (1 << slot) == 0 {
                 return Err(format!(
                     "host{from} at {} does not forward room {room} to host{to}, which joined it \
                      as {seq} and has floor {}",
-                    self.now_ms, receiver.covered,
+                    self.now_ms, receiver.watermark,
                 ));
             }
         }

@@ -5,27 +5,27 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::host::Process;
-use super::{Checked, World};
+use super::{CheckResult, World};
 use crate::proto::{Lifecycle, RoomKey};
 
 /// Longer than any telling takes.
-const SLACK_MS: u64 = 4000;
+const PROPAGATION_SLACK_MS: u64 = 4000;
 
 impl World {
     /// Nothing goes wrong from now on: ways are healed, processes run, nobody drains.
-    pub(super) fn calm(&mut self) -> Checked {
-        self.is_quiet = true;
-        self.cut.clear();
-        self.trust_all();
+    pub(super) fn stop_faults(&mut self) -> CheckResult {
+        self.faults_stopped = true;
+        self.partitions.clear();
+        self.clear_suspicions();
         // Unlucky dice alone must not make a node dead.
-        self.patience_ms = 8000;
+        self.failure_timeout_ms = 8000;
         for host in 0..self.hosts.len() {
             if let Some(boot) = self.any_process(host).map(|it| it.0.boot) {
                 self.resume(host, boot)?;
             }
             let process = self.hosts[host].process.as_ref();
             if process.is_some_and(|it| it.lifecycle == Lifecycle::Draining) {
-                self.end(host);
+                self.terminate(host);
             }
             self.start(host)?;
         }
@@ -33,9 +33,9 @@ impl World {
     }
 
     /// Whether everybody knows everything.
-    pub(super) fn is_well(&self) -> Checked {
+    pub(super) fn check_converged(&self) -> CheckResult {
         for host in 0..self.hosts.len() {
-            let process = self.running(host)?;
+            let process = self.running_process(host)?;
             let node = &process.node;
             if node.lifecycle() != Lifecycle::Ready {
                 return Err(format!("host{host} is {:?}", node.lifecycle()));
@@ -44,10 +44,10 @@ impl World {
             if node.own_rooms() != rooms {
                 return Err(format!("host{host} announces {:?}", node.own_rooms()));
             }
-            if node.floor() != node.seq() {
+            if node.ack_watermark() != node.seq() {
                 return Err(format!(
                     "host{host}: floor {} of {}",
-                    node.floor(),
+                    node.ack_watermark(),
                     node.seq()
                 ));
             }
@@ -55,30 +55,30 @@ impl World {
                 return Err(format!("host{host} knows {:?}", process.slots));
             }
             for other in (0..self.hosts.len()).filter(|other| *other != host) {
-                self.knows(host, other)?;
+                self.check_peer_view(host, other)?;
             }
-            self.counts_right(host)?;
+            self.check_counters(host)?;
         }
         Ok(())
     }
 
-    fn running(&self, host: usize) -> Result<&Process, String> {
+    fn running_process(&self, host: usize) -> Result<&Process, String> {
         let process = self.hosts[host].process.as_ref();
         process.ok_or_else(|| format!("host{host} does not run"))
     }
 
     /// Whether a host has another's rooms exactly, and is linked with it.
-    fn knows(&self, host: usize, other: usize) -> Checked {
-        let (here, there) = (self.running(host)?, self.running(other)?);
+    fn check_peer_view(&self, host: usize, other: usize) -> CheckResult {
+        let (here, there) = (self.running_process(host)?, self.running_process(other)?);
         let name = &self.hosts[other].name;
         let slot = here.node.slot_of(name, there.generation);
         let slot = slot.ok_or_else(|| format!("host{host} does not see host{other}"))?;
-        let seen = here
+        let peer = here
             .node
             .peers()
             .into_iter()
             .find(|peer| peer.slot == Some(slot));
-        if seen.is_none_or(|peer| peer.lifecycle != Lifecycle::Ready) {
+        if peer.is_none_or(|peer| peer.lifecycle != Lifecycle::Ready) {
             return Err(format!("host{host} does not see that host{other} is ready"));
         }
         let link = here.node.link_to(name);
@@ -103,30 +103,32 @@ impl World {
     ///
     /// What ends by time ends later where it was told, by as long as the telling took; so that is
     /// looked at only when all that ends soon has ended for some time.
-    fn counts_right(&self, host: usize) -> Checked {
+    fn check_counters(&self, host: usize) -> CheckResult {
         let mut parts = self
             .hosts
             .iter()
             .flat_map(|host| host.counts.values().flatten());
-        let is_ending = |until_ms| until_ms + SLACK_MS > self.now_ms && until_ms < self.long_ms();
+        let is_ending = |until_ms| {
+            until_ms + PROPAGATION_SLACK_MS > self.now_ms && until_ms < self.long_lived_after_ms()
+        };
         if parts.any(|part| is_ending(part.0)) {
             return Err("some counts are still ending".into());
         }
-        let process = self.running(host)?;
+        let process = self.running_process(host)?;
         for key in self.hosts[host].counts.keys() {
-            if self.counted(host, key) == 0 {
+            if self.local_count(host, key) == 0 {
                 continue;
             }
             let others = (0..self.hosts.len()).filter(|other| *other != host);
-            let truth: u32 = others.map(|other| self.counted(other, key)).sum();
-            let told = process.others.get(key).map_or(0, |(at_ms, parts)| {
+            let expected: u32 = others.map(|other| self.local_count(other, key)).sum();
+            let actual = process.remote_counts.get(key).map_or(0, |(at_ms, parts)| {
                 let is_live = |ttl_ms| at_ms + u64::from(ttl_ms) > self.now_ms;
                 let live = parts.iter().filter(|part| is_live(part.0));
                 live.map(|part| part.1).sum()
             });
-            if told != truth {
+            if actual != expected {
                 return Err(format!(
-                    "host{host} takes {key:?} for {told}, it is {truth}"
+                    "host{host} takes {key:?} for {actual}, it is {expected}"
                 ));
             }
         }
@@ -134,11 +136,11 @@ impl World {
     }
 
     /// What ends after this outlives the world.
-    fn long_ms(&self) -> u64 {
+    fn long_lived_after_ms(&self) -> u64 {
         self.now_ms + 600_000
     }
 
-    fn counted(&self, host: usize, key: &Bytes) -> u32 {
+    fn local_count(&self, host: usize, key: &Bytes) -> u32 {
         let parts = self.hosts[host].counts.get(key).into_iter().flatten();
         let live = parts.filter(|part| part.0 > self.now_ms);
         live.map(|part| part.1).sum()

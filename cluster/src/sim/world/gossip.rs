@@ -3,163 +3,169 @@
 use std::sync::Arc;
 
 use super::host::address;
-use super::{Checked, Event, World};
-use crate::proto::{Gossiped, Lifecycle, Mark};
+use super::{CheckResult, Event, World};
+use crate::proto::{GossipMember, InterestSummary, Lifecycle};
 
 /// How often a process gossips.
-const ROUND_MS: u64 = 250;
+const GOSSIP_INTERVAL_MS: u64 = 250;
 
 /// What is known of one start of a node.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Heard {
+pub(super) struct GossipEntry {
     pub(super) lifecycle: Lifecycle,
-    pub(super) interest: Option<Mark>,
+    pub(super) interest: Option<InterestSummary>,
     /// Rises with each change of the two.
     pub(super) version: u64,
     heartbeat: u64,
     /// Heartbeats that came here, and when the last did.
-    beats: u64,
-    beat_ms: u64,
+    heartbeats_received: u64,
+    heartbeat_at_ms: u64,
     /// Until when it is taken for dead whatever is heard of it.
-    distrusted_ms: u64,
+    suspected_until_ms: u64,
 }
 
 /// All that a process knows, as it is sent.
-pub(super) type News = Arc<Vec<((usize, u64), Heard)>>;
+pub(super) type GossipMessage = Arc<Vec<((usize, u64), GossipEntry)>>;
 
-impl Heard {
+impl GossipEntry {
     pub(super) fn new(now_ms: u64) -> Self {
         Self {
-            beat_ms: now_ms,
+            heartbeat_at_ms: now_ms,
             ..Self::default()
         }
     }
 
-    fn take(&mut self, news: &Self, now_ms: u64) {
-        if news.version > self.version {
-            self.lifecycle = news.lifecycle;
-            self.interest = news.interest;
-            self.version = news.version;
+    fn merge(&mut self, message: &Self, now_ms: u64) {
+        if message.version > self.version {
+            self.lifecycle = message.lifecycle;
+            self.interest = message.interest;
+            self.version = message.version;
         }
-        if news.heartbeat > self.heartbeat {
-            self.heartbeat = news.heartbeat;
-            self.beats += 1;
-            self.beat_ms = now_ms;
+        if message.heartbeat > self.heartbeat {
+            self.heartbeat = message.heartbeat;
+            self.heartbeats_received += 1;
+            self.heartbeat_at_ms = now_ms;
         }
     }
 }
 
 impl World {
-    pub(super) fn gossip(&mut self, host: usize, boot: u64) -> Checked {
+    pub(super) fn gossip_round(&mut self, host: usize, boot: u64) -> CheckResult {
         let hosts = self.hosts.len() as u64;
-        let any = [self.random.below(hosts), self.random.below(hosts)];
-        let seed = self.random.below(2) as usize;
+        let any = [self.rng.below(hosts), self.rng.below(hosts)];
+        let seed = self.rng.below(2) as usize;
         let Some((process, _)) = self.process(host, boot) else {
             return Ok(());
         };
-        if let Some(own) = process.heard.get_mut(&(host, process.generation)) {
+        if let Some(own) = process.gossip.get_mut(&(host, process.generation)) {
             own.heartbeat += 1;
         }
-        let news = process
-            .heard
+        let message = process
+            .gossip
             .iter()
-            .map(|(who, heard)| (*who, heard.clone()));
-        let news: News = Arc::new(news.collect());
+            .map(|(who, entry)| (*who, entry.clone()));
+        let message: GossipMessage = Arc::new(message.collect());
         // Two of those that are known, dead or alive, and one of the seeds: the first two hosts.
-        let is_known = |to: &usize| *to != host && news.iter().any(|(who, _)| who.0 == *to);
+        let is_known = |to: &usize| *to != host && message.iter().any(|(who, _)| who.0 == *to);
         let known = any.map(|to| to as usize).into_iter().filter(is_known);
         for to in known.chain([seed]) {
-            self.send_gossip(host, to, &news)?;
+            self.send_gossip(host, to, &message)?;
         }
-        self.after(ROUND_MS, Event::Gossip(host, boot));
-        self.give_view(host)
+        self.schedule(GOSSIP_INTERVAL_MS, Event::Gossip(host, boot));
+        self.update_view(host)
     }
 
-    fn send_gossip(&mut self, host: usize, to: usize, news: &News) -> Checked {
-        let mut links = self.wires.values();
+    fn send_gossip(&mut self, host: usize, to: usize, message: &GossipMessage) -> CheckResult {
+        let mut links = self.links.values();
         let wire = links.find(|it| it.from.0 == host && it.to.0 == to && it.is_out_up);
         let Some(wire) = wire else {
             if let Some((process, now_ms)) = self.any_process(host) {
-                process.node.wanted(address(to), now_ms);
+                process.node.request_dial(address(to), now_ms);
             }
-            return self.act_on(host);
+            return self.run_actions(host);
         };
-        let (is_whole, boot) = (wire.is_in_up && !wire.is_lost, wire.to.1);
-        if is_whole && self.passes(host, to) {
-            let (delay, news) = (self.delay(), news.clone());
+        let (is_up, boot) = (wire.is_in_up && !wire.is_lost, wire.to.1);
+        if is_up && self.can_reach(host, to) {
+            let (delay, message) = (self.random_delay(), message.clone());
             let host = to;
-            self.after(delay, Event::Heard(host, boot, news));
+            self.schedule(delay, Event::GossipArrived(host, boot, message));
         }
         Ok(())
     }
 
-    pub(super) fn heard(&mut self, host: usize, boot: u64, news: &News) -> Checked {
+    pub(super) fn on_gossip(
+        &mut self,
+        host: usize,
+        boot: u64,
+        message: &GossipMessage,
+    ) -> CheckResult {
         let world_ms = self.now_ms;
         let Some((process, _)) = self.process(host, boot) else {
             return Ok(());
         };
         let own = (host, process.generation);
-        for (who, heard) in news.iter().filter(|(who, _)| *who != own) {
-            let known = process.heard.entry(*who);
+        for (who, gossip_update) in message.iter().filter(|(who, _)| *who != own) {
+            let known = process.gossip.entry(*who);
             known
-                .or_insert_with(|| Heard::new(world_ms))
-                .take(heard, world_ms);
+                .or_insert_with(|| GossipEntry::new(world_ms))
+                .merge(gossip_update, world_ms);
         }
-        self.give_view(host)
+        self.update_view(host)
     }
 
     /// Tells the node what gossip knows, if that has changed.
-    fn give_view(&mut self, host: usize) -> Checked {
-        let (world_ms, patience_ms, random) = (self.now_ms, self.patience_ms, self.random.next());
+    fn update_view(&mut self, host: usize) -> CheckResult {
+        let (world_ms, timeout_ms, random) =
+            (self.now_ms, self.failure_timeout_ms, self.rng.next());
         let names: Vec<Arc<str>> = self.hosts.iter().map(|host| host.name.clone()).collect();
         let Some((process, now_ms)) = self.any_process(host) else {
             return Ok(());
         };
         let own = (host, process.generation);
-        let others = process.heard.iter().filter(|(who, _)| **who != own);
-        let view = others.map(|(who, heard)| Gossiped {
+        let others = process.gossip.iter().filter(|(who, _)| **who != own);
+        let view = others.map(|(who, entry)| GossipMember {
             name: names[who.0].clone(),
             generation: who.1,
             address: address(who.0),
-            lifecycle: heard.lifecycle,
-            alive: heard.beats >= 2
-                && world_ms < heard.beat_ms + patience_ms
-                && world_ms >= heard.distrusted_ms,
-            interest: heard.interest,
+            lifecycle: entry.lifecycle,
+            alive: entry.heartbeats_received >= 2
+                && world_ms < entry.heartbeat_at_ms + timeout_ms
+                && world_ms >= entry.suspected_until_ms,
+            interest: entry.interest,
         });
-        let view: Vec<Gossiped> = view.collect();
-        if view != process.given {
-            process.given.clone_from(&view);
-            process.node.gossip(view, now_ms, random);
+        let view: Vec<GossipMember> = view.collect();
+        if view != process.last_view {
+            process.last_view.clone_from(&view);
+            process.node.on_gossip(view, now_ms, random);
         }
-        self.act_on(host)
+        self.run_actions(host)
     }
 
     /// A process takes a node for dead that is not.
-    pub(super) fn distrust(&mut self, host: usize) {
-        let until_ms = self.now_ms + 200 + self.random.below(3000);
-        let at = self.random.next();
+    pub(super) fn falsely_suspect_peer(&mut self, host: usize) {
+        let until_ms = self.now_ms + 200 + self.rng.below(3000);
+        let at = self.rng.next();
         let Some((process, _)) = self.any_process(host) else {
             return;
         };
         let own = (host, process.generation);
-        let others = process.heard.iter_mut().filter(|(who, _)| **who != own);
-        let mut others: Vec<_> = others.map(|(_, heard)| heard).collect();
+        let others = process.gossip.iter_mut().filter(|(who, _)| **who != own);
+        let mut others: Vec<_> = others.map(|(_, entry)| entry).collect();
         if !others.is_empty() {
             let at = (at % others.len() as u64) as usize;
-            others[at].distrusted_ms = until_ms;
-            self.seen.distrusts += 1;
+            others[at].suspected_until_ms = until_ms;
+            self.stats.distrusts += 1;
         }
     }
 
     /// Nobody is taken for dead any more but for silence.
-    pub(super) fn trust_all(&mut self) {
+    pub(super) fn clear_suspicions(&mut self) {
         let processes = self
             .hosts
             .iter_mut()
             .filter_map(|host| host.process.as_mut());
-        for heard in processes.flat_map(|process| process.heard.values_mut()) {
-            heard.distrusted_ms = 0;
+        for entry in processes.flat_map(|process| process.gossip.values_mut()) {
+            entry.suspected_until_ms = 0;
         }
     }
 }

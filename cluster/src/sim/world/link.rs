@@ -4,129 +4,135 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 
 use super::host::address;
-use super::{Checked, Event, Kind, World};
-use crate::proto::{Change, Frame, Hello, LinkId, Refused, RoomKey};
+use super::{CheckResult, Event, FaultMode, World};
+use crate::proto::{ControlFrame, Hello, InterestChange, LinkId, Rejection, RoomKey};
 
 /// How often a link is looked at.
-const BEAT_MS: u64 = 500;
+const LINK_CHECK_INTERVAL_MS: u64 = 500;
 /// How long the edge waits for an answer to a dial.
-const DIAL_MS: u64 = 2000;
+const DIAL_TIMEOUT_MS: u64 = 2000;
 
 #[derive(Default)]
-pub(super) struct Wire {
+pub(super) struct SimLink {
     /// Who dialled, host and boot.
     pub(super) from: (usize, u64),
     /// Who was reached; the boot is 0 until then.
     pub(super) to: (usize, u64),
-    frames: VecDeque<Frame>,
+    frames: VecDeque<ControlFrame>,
     /// When the last frame under way arrives.
-    arrives_ms: u64,
+    last_arrival_ms: u64,
     /// Whether the dialler has it.
     pub(super) is_out_up: bool,
     /// Whether the one that was dialled has it.
     pub(super) is_in_up: bool,
     /// Whether the dialler has heard what came of its dial, as it always does.
-    is_answered: bool,
+    is_dial_complete: bool,
     /// Whether nothing passes on it any more, noticed or not.
     pub(super) is_lost: bool,
     /// Since when the ends do not hear each other, and how long they bear that.
     silent_since_ms: Option<u64>,
-    patience_ms: u64,
+    idle_timeout_ms: u64,
 }
 
 /// What a dialler hears.
 #[derive(Clone, Debug)]
-pub(super) enum Answer {
+pub(super) enum DialResult {
     Up(Hello),
-    Refused(Refused),
-    Nothing,
+    Refused(Rejection),
+    Timeout,
 }
 
 impl World {
     pub(super) fn begin_dial(&mut self, host: usize, to: SocketAddr) {
-        let goal = (0..self.hosts.len()).find(|host| address(*host) == to);
-        let Some((goal, boot)) = goal.zip(self.any_process(host).map(|it| it.0.boot)) else {
+        let target = (0..self.hosts.len()).find(|host| address(*host) == to);
+        let Some((target, boot)) = target.zip(self.any_process(host).map(|it| it.0.boot)) else {
             return;
         };
-        self.count += 1;
-        let link = LinkId(self.count);
-        let wire = Wire {
+        self.next_id += 1;
+        let link = LinkId(self.next_id);
+        let wire = SimLink {
             from: (host, boot),
-            to: (goal, 0),
-            patience_ms: 1000 + self.random.below(5000),
-            ..Wire::default()
+            to: (target, 0),
+            idle_timeout_ms: 1000 + self.rng.below(5000),
+            ..SimLink::default()
         };
-        self.wires.insert(link, wire);
-        let slow = if self.random.percent(15) { 1500 } else { 1 };
-        let delay = self.delay() + self.random.below(slow);
-        if self.passes(host, goal) && self.passes(goal, host) && !self.hosts[goal].is_stopped {
-            self.after(delay, Event::Dialled(link));
+        self.links.insert(link, wire);
+        let slow = if self.rng.percent(15) { 1500 } else { 1 };
+        let delay = self.random_delay() + self.rng.below(slow);
+        if self.can_reach(host, target)
+            && self.can_reach(target, host)
+            && !self.hosts[target].is_stopped
+        {
+            self.schedule(delay, Event::DialArrived(link));
         } else {
-            self.after(DIAL_MS, Event::Answered(link, Answer::Nothing));
+            self.schedule(
+                DIAL_TIMEOUT_MS,
+                Event::DialCompleted(link, DialResult::Timeout),
+            );
         }
     }
 
-    pub(super) fn dialled(&mut self, link: LinkId) -> Checked {
-        let Some(wire) = self.wires.get(&link) else {
+    pub(super) fn on_dial_arrived(&mut self, link: LinkId) -> CheckResult {
+        let Some(wire) = self.links.get(&link) else {
             return Ok(());
         };
-        let (from, goal) = (wire.from, wire.to.0);
-        let delay = self.delay();
+        let (from, target) = (wire.from, wire.to.0);
+        let delay = self.random_delay();
         let hello = self.process(from.0, from.1).map(|it| it.0.node.hello());
-        let Some((hello, (process, now_ms))) = hello.zip(self.any_process(goal)) else {
-            self.after(delay, Event::Answered(link, Answer::Nothing));
+        let Some((hello, (process, now_ms))) = hello.zip(self.any_process(target)) else {
+            self.schedule(delay, Event::DialCompleted(link, DialResult::Timeout));
             return Ok(());
         };
         let boot = process.boot;
-        let answer = match process.node.hello_in(link, hello, now_ms) {
-            Ok(()) => Answer::Up(process.node.hello()),
-            Err(refused) => Answer::Refused(refused),
+        let answer = match process.node.on_inbound_hello(link, hello, now_ms) {
+            Ok(()) => DialResult::Up(process.node.hello()),
+            Err(refused) => DialResult::Refused(refused),
         };
-        if let (Answer::Up(_), Some(wire)) = (&answer, self.wires.get_mut(&link)) {
+        if let (DialResult::Up(_), Some(wire)) = (&answer, self.links.get_mut(&link)) {
             wire.to.1 = boot;
             wire.is_in_up = true;
-            self.after(BEAT_MS, Event::Beat(link));
+            self.schedule(LINK_CHECK_INTERVAL_MS, Event::LinkCheck(link));
         }
-        self.after(delay, Event::Answered(link, answer));
-        self.act_on(goal)
+        self.schedule(delay, Event::DialCompleted(link, answer));
+        self.run_actions(target)
     }
 
-    pub(super) fn answered(&mut self, link: LinkId, answer: Answer) -> Checked {
-        let random = self.random.next();
-        let Some(wire) = self.wires.get_mut(&link) else {
+    pub(super) fn on_dial_completed(&mut self, link: LinkId, answer: DialResult) -> CheckResult {
+        let random = self.rng.next();
+        let Some(wire) = self.links.get_mut(&link) else {
             return Ok(());
         };
         // The way may have been cut, or the other end gone, before the answer came.
         let answer = if wire.is_lost {
-            Answer::Nothing
+            DialResult::Timeout
         } else {
             answer
         };
-        wire.is_answered = true;
-        wire.is_out_up = matches!(answer, Answer::Up(_));
+        wire.is_dial_complete = true;
+        wire.is_out_up = matches!(answer, DialResult::Up(_));
         let ((host, boot), to) = (wire.from, address(wire.to.0));
         let is_up = wire.is_out_up;
         if let Some((process, now_ms)) = self.process(host, boot) {
             match answer {
-                Answer::Up(hello) => process.node.link_out_up(link, to, hello, now_ms),
-                Answer::Refused(refused) => {
-                    process.node.dial_refused(to, refused, now_ms, random);
+                DialResult::Up(hello) => process.node.on_outbound_up(link, to, hello, now_ms),
+                DialResult::Refused(refused) => {
+                    process.node.on_dial_rejected(to, refused, now_ms, random);
                 }
-                Answer::Nothing => {
-                    process.node.dial_failed(to, now_ms, random);
+                DialResult::Timeout => {
+                    process.node.on_dial_failed(to, now_ms, random);
                 }
             }
         }
         if !is_up {
-            self.lose(link);
+            self.break_link(link);
         }
-        self.act_on(host)
+        self.run_actions(host)
     }
 
     /// A link can write a few frames.
-    pub(super) fn write(&mut self, link: LinkId) -> Checked {
-        for _ in 0..1 + self.random.below(3) {
-            let Some(wire) = self.wires.get(&link).filter(|wire| wire.is_out_up) else {
+    pub(super) fn write_frames(&mut self, link: LinkId) -> CheckResult {
+        for _ in 0..1 + self.rng.below(3) {
+            let Some(wire) = self.links.get(&link).filter(|wire| wire.is_out_up) else {
                 return Ok(());
             };
             let (host, boot) = wire.from;
@@ -134,79 +140,82 @@ impl World {
                 return Ok(());
             };
             let Some(frame) = process.node.next_frame(link, now_ms) else {
-                return self.act_on(host);
+                return self.run_actions(host);
             };
-            let read = Frame::decode(frame.encode());
+            let read = ControlFrame::decode(frame.encode());
             if read.as_ref() != Ok(&Some(frame)) {
                 return Err(format!("a frame is read as {read:?}"));
             }
             if let Ok(Some(frame)) = read {
                 self.send(link, frame);
             }
-            self.act_on(host)?;
+            self.run_actions(host)?;
         }
-        let after = self.random.below(20);
-        self.after(after, Event::Write(link));
+        let after = self.rng.below(20);
+        self.schedule(after, Event::LinkWritable(link));
         Ok(())
     }
 
-    fn send(&mut self, link: LinkId, frame: Frame) {
-        let (delay, world_ms) = (self.delay(), self.now_ms);
-        if let Some(wire) = self.wires.get_mut(&link).filter(|wire| !wire.is_lost) {
+    fn send(&mut self, link: LinkId, frame: ControlFrame) {
+        let (delay, world_ms) = (self.random_delay(), self.now_ms);
+        if let Some(wire) = self.links.get_mut(&link).filter(|wire| !wire.is_lost) {
             wire.frames.push_back(frame);
-            wire.arrives_ms = wire.arrives_ms.max(world_ms + delay);
-            let after = wire.arrives_ms - world_ms;
-            self.after(after, Event::Arrive(link));
+            wire.last_arrival_ms = wire.last_arrival_ms.max(world_ms + delay);
+            let after = wire.last_arrival_ms - world_ms;
+            self.schedule(after, Event::FrameArrived(link));
         }
     }
 
-    pub(super) fn arrive(&mut self, link: LinkId) -> Checked {
-        let Some(wire) = self.wires.get(&link).filter(|wire| wire.is_in_up) else {
+    pub(super) fn deliver_frame(&mut self, link: LinkId) -> CheckResult {
+        let Some(wire) = self.links.get(&link).filter(|wire| wire.is_in_up) else {
             return Ok(());
         };
         let (from, (host, boot)) = (wire.from.0, wire.to);
-        if !self.passes(from, host) {
+        if !self.can_reach(from, host) {
             // Sent again, until the link is given up.
-            self.after(100, Event::Arrive(link));
+            self.schedule(100, Event::FrameArrived(link));
             return Ok(());
         }
         let frame = self
-            .wires
+            .links
             .get_mut(&link)
             .and_then(|wire| wire.frames.pop_front());
-        let Some(frame) = frame.and_then(|frame| self.spoil(frame)) else {
+        let Some(frame) = frame.and_then(|frame| self.inject_frame_fault(frame)) else {
             return Ok(());
         };
-        self.seen.frame(&frame);
+        self.stats.count_frame(&frame);
         let Some((process, now_ms)) = self.process(host, boot) else {
             return Ok(());
         };
-        let read = process.node.frame(link, frame, now_ms);
+        let read = process.node.on_frame(link, frame, now_ms);
         read.map_err(|why| format!("host{host} at {}: {why}", self.now_ms))?;
-        self.act_on(host)
+        self.run_actions(host)
     }
 
     /// Loses or changes frames, in worlds that do.
-    fn spoil(&mut self, mut frame: Frame) -> Option<Frame> {
-        if self.is_quiet || self.kind == Kind::Plain || !self.random.percent(8) {
+    fn inject_frame_fault(&mut self, mut frame: ControlFrame) -> Option<ControlFrame> {
+        if self.faults_stopped || self.kind == FaultMode::Reliable || !self.rng.percent(8) {
             return Some(frame);
         }
-        let bit = 1 << self.random.below(64);
+        let bit = 1 << self.rng.below(64);
         match (&mut frame, self.kind) {
-            (Frame::Snapshot { .. } | Frame::Delta { .. } | Frame::Resync, Kind::Dropping) => {
-                self.seen.spoiled += 1;
+            (
+                ControlFrame::Snapshot { .. } | ControlFrame::Delta { .. } | ControlFrame::Resync,
+                FaultMode::Dropping,
+            ) => {
+                self.stats.spoiled += 1;
                 return None;
             }
-            (Frame::Snapshot { rooms, .. }, Kind::Corrupting) => {
+            (ControlFrame::Snapshot { rooms, .. }, FaultMode::Corrupting) => {
                 if let Some(room) = rooms.first_mut() {
-                    self.seen.spoiled += 1;
+                    self.stats.spoiled += 1;
                     room.0 ^= bit;
                 }
             }
-            (Frame::Delta { changes, .. }, Kind::Corrupting) => {
+            (ControlFrame::Delta { changes, .. }, FaultMode::Corrupting) => {
                 if let Some(change) = changes.first_mut() {
-                    self.seen.spoiled += 1;
-                    *change = Change::Join(RoomKey(change.room().0 ^ bit));
+                    self.stats.spoiled += 1;
+                    *change = InterestChange::Join(RoomKey(change.room().0 ^ bit));
                 }
             }
             _ => {}
@@ -215,15 +224,15 @@ impl World {
     }
 
     /// A link is given up when its ends have not heard each other for a while.
-    pub(super) fn beat(&mut self, link: LinkId) {
-        let Some(wire) = self.wires.get(&link).filter(|wire| !wire.is_lost) else {
+    pub(super) fn check_idle_timeout(&mut self, link: LinkId) {
+        let Some(wire) = self.links.get(&link).filter(|wire| !wire.is_lost) else {
             return;
         };
         let (from, to) = (wire.from.0, wire.to.0);
-        let hears = self.passes(from, to) && self.passes(to, from);
-        let is_silent = !hears || self.hosts[from].is_stopped || self.hosts[to].is_stopped;
+        let is_connected = self.can_reach(from, to) && self.can_reach(to, from);
+        let is_silent = !is_connected || self.hosts[from].is_stopped || self.hosts[to].is_stopped;
         let world_ms = self.now_ms;
-        let Some(wire) = self.wires.get_mut(&link) else {
+        let Some(wire) = self.links.get_mut(&link) else {
             return;
         };
         let since_ms = wire
@@ -231,61 +240,61 @@ impl World {
             .filter(|_| is_silent)
             .unwrap_or(world_ms);
         wire.silent_since_ms = is_silent.then_some(since_ms);
-        if world_ms >= since_ms + wire.patience_ms {
-            self.seen.timeouts += 1;
-            self.lose(link);
+        if world_ms >= since_ms + wire.idle_timeout_ms {
+            self.stats.timeouts += 1;
+            self.break_link(link);
         } else {
-            self.after(BEAT_MS, Event::Beat(link));
+            self.schedule(LINK_CHECK_INTERVAL_MS, Event::LinkCheck(link));
         }
     }
 
     /// Nothing passes any more; some of what is under way still arrives. Each end notices later.
-    pub(super) fn lose(&mut self, link: LinkId) {
-        let spread = if self.is_quiet { 200 } else { 3000 };
-        let (out_after, in_after) = (self.random.below(spread), self.random.below(spread));
-        let keep = self.random.next();
-        if let Some(wire) = self.wires.get_mut(&link).filter(|wire| !wire.is_lost) {
+    pub(super) fn break_link(&mut self, link: LinkId) {
+        let spread = if self.faults_stopped { 200 } else { 3000 };
+        let (out_after, in_after) = (self.rng.below(spread), self.rng.below(spread));
+        let keep = self.rng.next();
+        if let Some(wire) = self.links.get_mut(&link).filter(|wire| !wire.is_lost) {
             wire.is_lost = true;
             let kept = keep % (wire.frames.len() as u64 + 1);
             wire.frames.truncate(kept as usize);
-            self.after(out_after, Event::OutLost(link));
-            self.after(in_after, Event::InLost(link));
+            self.schedule(out_after, Event::OutboundLost(link));
+            self.schedule(in_after, Event::InboundLost(link));
         }
     }
 
-    pub(super) fn out_lost(&mut self, link: LinkId) -> Checked {
-        let random = self.random.next();
-        let Some(wire) = self.wires.get_mut(&link) else {
+    pub(super) fn on_outbound_lost(&mut self, link: LinkId) -> CheckResult {
+        let random = self.rng.next();
+        let Some(wire) = self.links.get_mut(&link) else {
             return Ok(());
         };
         let ((host, boot), was_up) = (wire.from, wire.is_out_up);
         wire.is_out_up = false;
         if let Some((process, now_ms)) = self.process(host, boot).filter(|_| was_up) {
-            process.node.link_out_down(link, now_ms, random);
+            process.node.on_outbound_down(link, now_ms, random);
         }
-        self.forget(link);
-        self.act_on(host)
+        self.remove_if_closed(link);
+        self.run_actions(host)
     }
 
-    pub(super) fn in_lost(&mut self, link: LinkId) -> Checked {
-        let Some(wire) = self.wires.get_mut(&link) else {
+    pub(super) fn on_inbound_lost(&mut self, link: LinkId) -> CheckResult {
+        let Some(wire) = self.links.get_mut(&link) else {
             return Ok(());
         };
         let ((host, boot), was_up) = (wire.to, wire.is_in_up);
         wire.is_in_up = false;
         if let Some((process, now_ms)) = self.process(host, boot).filter(|_| was_up) {
-            process.node.link_in_down(link, now_ms);
+            process.node.on_inbound_down(link, now_ms);
         }
-        self.forget(link);
-        self.act_on(host)
+        self.remove_if_closed(link);
+        self.run_actions(host)
     }
 
     /// A process closes a link; sometimes its edge says so again.
-    pub(super) fn hang_up(&mut self, host: usize, link: LinkId) {
-        self.seen.hangups += 1;
-        self.lose(link);
-        let (says_again, random) = (self.random.percent(50), self.random.next());
-        let Some(wire) = self.wires.get_mut(&link) else {
+    pub(super) fn close_link(&mut self, host: usize, link: LinkId) {
+        self.stats.hangups += 1;
+        self.break_link(link);
+        let (reports_down, random) = (self.rng.percent(50), self.rng.next());
+        let Some(wire) = self.links.get_mut(&link) else {
             return;
         };
         let is_out = wire.from.0 == host;
@@ -295,38 +304,39 @@ impl World {
             &mut wire.is_in_up
         };
         *end = false;
-        if let Some((process, now_ms)) = self.any_process(host).filter(|_| says_again) {
+        if let Some((process, now_ms)) = self.any_process(host).filter(|_| reports_down) {
             if is_out {
-                process.node.link_out_down(link, now_ms, random);
+                process.node.on_outbound_down(link, now_ms, random);
             } else {
-                process.node.link_in_down(link, now_ms);
+                process.node.on_inbound_down(link, now_ms);
             }
         }
     }
 
     /// A host's own end of a link is gone, and nobody there is told.
     pub(super) fn drop_end(&mut self, host: usize, link: LinkId) {
-        if let Some(wire) = self.wires.get_mut(&link) {
+        if let Some(wire) = self.links.get_mut(&link) {
             wire.is_out_up &= wire.from.0 != host;
             wire.is_in_up &= wire.to.0 != host;
         }
-        self.forget(link);
+        self.remove_if_closed(link);
     }
 
     /// A link that neither end has is forgotten.
-    fn forget(&mut self, link: LinkId) {
-        let is_over = |it: &Wire| it.is_answered && it.is_lost && !it.is_out_up && !it.is_in_up;
-        if self.wires.get(&link).is_some_and(is_over) {
-            self.wires.remove(&link);
+    fn remove_if_closed(&mut self, link: LinkId) {
+        let is_over =
+            |it: &SimLink| it.is_dial_complete && it.is_lost && !it.is_out_up && !it.is_in_up;
+        if self.links.get(&link).is_some_and(is_over) {
+            self.links.remove(&link);
         }
     }
 
     /// All links that start or end at a host.
     pub(super) fn links_of(&self, host: usize) -> Vec<LinkId> {
-        let its = self
-            .wires
+        let links = self
+            .links
             .iter()
             .filter(|(_, it)| it.from.0 == host || it.to.0 == host);
-        its.map(|(link, _)| *link).collect()
+        links.map(|(link, _)| *link).collect()
     }
 }

@@ -1,9 +1,9 @@
 //! How often what happened, over all worlds.
 
-use crate::proto::Frame;
-use tidings_bounds::seen;
+use crate::proto::ControlFrame;
+use tidings_bounds::sim_stats;
 
-seen! { pub(in crate::sim), more than 50:
+sim_stats! { pub(in crate::sim), more than 50:
     starts kills stops drains cuts losses timeouts hangups distrusts downs joins
     snapshots deltas resyncs others spoiled
     // Pairs of nodes that were looked at, and the promises between them.
@@ -11,11 +11,11 @@ seen! { pub(in crate::sim), more than 50:
 }
 
 impl Seen {
-    pub(super) fn frame(&mut self, frame: &Frame) {
+    pub(super) fn count_frame(&mut self, frame: &ControlFrame) {
         match frame {
-            Frame::Snapshot { .. } => self.snapshots += 1,
-            Frame::Delta { .. } => self.deltas += 1,
-            Frame::Resync => self.resyncs += 1,
+            ControlFrame::Snapshot { .. } => self.snapshots += 1,
+            ControlFrame::Delta { .. } => self.deltas += 1,
+            ControlFrame::Resync => self.resyncs += 1,
             _ => {}
         }
     }

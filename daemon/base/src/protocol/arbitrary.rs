@@ -32,7 +32,7 @@ pub(super) fn placeholders() -> impl Strategy<Value = Value> {
 
 /// Text that begins like a packet and goes on in the characters that packets are made of, or
 /// like one in every way but for a character here and there.
-pub(super) fn nearly_a_packet() -> impl Strategy<Value = String> {
+pub(super) fn packet_like_text() -> impl Strategy<Value = String> {
     let head = "[0-6b]?[0-6]([0-9]{0,3}-)?(/[a-z?€\u{1e}]{0,4},?)?[0-9]{0,20}";
     let tail = r#"[\[\]{}"ab\\,: 1\u{1e}]{0,24}"#;
     let event = r#"(2|5[0-9]-)(/[a-z]{1,3},)?[0-9]{0,3}\["[a-z\\\u{1e}]{0,6}""#;

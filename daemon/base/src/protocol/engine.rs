@@ -17,7 +17,7 @@ use super::frame::Frame;
 
 /// A message without Socket.IO around it.
 #[derive(Clone, Debug)]
-pub enum Raw {
+pub enum RawMessage {
     /// Text.
     Text(String),
     /// Bytes.
@@ -218,12 +218,12 @@ mod tests {
     use super::super::arbitrary;
     use super::*;
 
-    fn all(body: &str) -> Vec<Result<Packet<'_>, DecodeError>> {
+    fn decode_all(body: &str) -> Vec<Result<Packet<'_>, DecodeError>> {
         decode_payload(body).collect()
     }
 
     #[test]
-    fn reads_every_type() {
+    fn decodes_every_packet_type() {
         assert_eq!(decode_text("0{}"), Ok(Packet::Open("{}")));
         assert_eq!(decode_text("1"), Ok(Packet::Close));
         assert_eq!(decode_text("2probe"), Ok(Packet::Ping("probe")));
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_no_packet() {
+    fn rejects_empty_or_unknown_packet() {
         assert_eq!(decode_text(""), Err(DecodeError::Empty));
         for text in ["abc", "7", "€", "-1", " 4", "\u{1e}"] {
             assert_eq!(decode_text(text), Err(DecodeError::EngineType), "{text}");
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_binary_with_or_without_padding() {
+    fn decodes_binary_with_or_without_padding() {
         let bytes = Bytes::from_static(&[1, 2, 3, 4]);
         assert_eq!(decode_text("bAQIDBA=="), Ok(Packet::Binary(bytes.clone())));
         assert_eq!(decode_text("bAQIDBA"), Ok(Packet::Binary(bytes)));
@@ -254,9 +254,9 @@ mod tests {
     }
 
     #[test]
-    fn reads_a_batch_in_order() {
+    fn decodes_payload_in_order() {
         assert_eq!(
-            all("4hello\u{1e}2\u{1e}bAQIDBA==\u{1e}4world"),
+            decode_all("4hello\u{1e}2\u{1e}bAQIDBA==\u{1e}4world"),
             [
                 Ok(Packet::Message("hello")),
                 Ok(Packet::Ping("")),
@@ -267,21 +267,21 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_ends_at_its_first_error() {
-        assert_eq!(all(""), [Err(DecodeError::Empty)]);
-        assert_eq!(all("abc"), [Err(DecodeError::EngineType)]);
+    fn payload_decoding_stops_at_first_error() {
+        assert_eq!(decode_all(""), [Err(DecodeError::Empty)]);
+        assert_eq!(decode_all("abc"), [Err(DecodeError::EngineType)]);
         assert_eq!(
-            all("2\u{1e}x\u{1e}4a"),
+            decode_all("2\u{1e}x\u{1e}4a"),
             [Ok(Packet::Ping("")), Err(DecodeError::EngineType),]
         );
         assert_eq!(
-            all("4a\u{1e}"),
+            decode_all("4a\u{1e}"),
             [Ok(Packet::Message("a")), Err(DecodeError::Empty)]
         );
     }
 
     #[test]
-    fn writes_a_batch_in_order() {
+    fn encodes_payload_in_order() {
         let frames = [
             message("hello"),
             Frame::binary(&[1, 2, 3, 4]),
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn ready_packets_are_exact() {
+    fn encodes_control_packets() {
         assert_eq!(ping(), Frame::text("2"));
         assert_eq!(pong("probe"), Frame::text("3probe"));
         assert_eq!(close(), Frame::text("1"));
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn handshake_is_exact() {
+    fn encodes_handshake() {
         let handshake = Handshake {
             sid: "lv_VI97HAXpY6yYWAAAC",
             upgrades: &["websocket"],
@@ -344,7 +344,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn batches_survive(frames in frames()) {
+        fn payload_round_trips(frames in frames()) {
             let body = encode_payload(&frames);
             let lens = frames.iter().map(poll_len).sum::<usize>();
             prop_assert_eq!(body.len(), lens + frames.len() - 1);
@@ -360,8 +360,8 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_read_or_refused(text in arbitrary::nearly_a_packet()) {
-            let packets = all(&text);
+        fn any_text_decodes_or_ends_in_one_error(text in arbitrary::packet_like_text()) {
+            let packets = decode_all(&text);
             let errors = packets.iter().filter(|packet| packet.is_err()).count();
             prop_assert!(errors == 0 || (errors == 1 && packets.last().unwrap().is_err()));
             prop_assert!(errors == 1 || packets.len() == text.split(SEPARATOR).count());

@@ -13,11 +13,11 @@ const BINARY: u8 = 0x82;
 const CLOSE: u8 = 0x88;
 
 /// The most that fits behind the two-byte head, and into any control frame.
-const SMALL: usize = 125;
+const MAX_SHORT_LEN: usize = 125;
 /// Marks in the second byte that the length follows in two bytes.
-const IN_TWO_BYTES: u8 = 126;
+const LEN_U16_MARKER: u8 = 126;
 /// Marks in the second byte that the length follows in eight bytes.
-const IN_EIGHT_BYTES: u8 = 127;
+const LEN_U64_MARKER: u8 = 127;
 
 /// One Engine.IO packet ready to send: WebSocket head and payload in one shared buffer.
 ///
@@ -34,14 +34,14 @@ impl Frame {
 
     /// A binary packet, which on a WebSocket has no type in front of its bytes.
     pub fn binary(payload: &[u8]) -> Self {
-        let mut buffer = with_head(BINARY, payload.len());
+        let mut buffer = buffer_with_header(BINARY, payload.len());
         buffer.put_slice(payload);
         Self(buffer.freeze())
     }
 
     /// A text packet made of `parts` in order, each copied once.
     pub fn from_parts(parts: &[&str]) -> Self {
-        let mut buffer = with_head(TEXT, parts.iter().map(|part| part.len()).sum());
+        let mut buffer = buffer_with_header(TEXT, parts.iter().map(|part| part.len()).sum());
         for part in parts {
             buffer.put_slice(part.as_bytes());
         }
@@ -65,7 +65,7 @@ impl Frame {
 
     /// The packet without the WebSocket head.
     pub fn payload(&self) -> &[u8] {
-        &self.0[self.head_len()..]
+        &self.0[self.header_len()..]
     }
 
     /// Whether the payload is an attachment rather than text.
@@ -79,10 +79,10 @@ impl Frame {
         self.ws_len()
     }
 
-    fn head_len(&self) -> usize {
+    fn header_len(&self) -> usize {
         match self.0[1] {
-            IN_TWO_BYTES => 4,
-            IN_EIGHT_BYTES => 10,
+            LEN_U16_MARKER => 4,
+            LEN_U64_MARKER => 10,
             _ => 2,
         }
     }
@@ -99,26 +99,26 @@ impl fmt::Debug for Frame {
 }
 
 /// What a WebSocket connection writes of several.
-pub fn bytes_of(frames: &[Frame]) -> usize {
+pub fn total_ws_len(frames: &[Frame]) -> usize {
     frames.iter().map(Frame::ws_len).sum()
 }
 
 /// Bytes of a close frame's reason: the frame has room for 125, two of which are the code.
-pub const MAX_REASON: usize = SMALL - size_of::<u16>();
+pub const MAX_CLOSE_REASON_BYTES: usize = MAX_SHORT_LEN - size_of::<u16>();
 
 /// A ready WebSocket close frame. A `reason` longer than `MAX_REASON` is cut between characters.
 ///
 /// RFC 6455 (7.4) keeps 1005, 1006 and 1015 for codes that never go on the wire.
 pub fn close_frame(code: u16, reason: &str) -> Bytes {
-    let reason = cut(reason, MAX_REASON);
-    let mut buffer = with_head(CLOSE, size_of::<u16>() + reason.len());
+    let reason = truncate_utf8(reason, MAX_CLOSE_REASON_BYTES);
+    let mut buffer = buffer_with_header(CLOSE, size_of::<u16>() + reason.len());
     buffer.put_u16(code);
     buffer.put_slice(reason.as_bytes());
     buffer.freeze()
 }
 
 /// The longest beginning of `text` that has at most `max` bytes and ends between characters.
-pub fn cut(text: &str, max: usize) -> &str {
+pub fn truncate_utf8(text: &str, max: usize) -> &str {
     let mut end = text.len().min(max);
     while !text.is_char_boundary(end) {
         end -= 1;
@@ -127,11 +127,11 @@ pub fn cut(text: &str, max: usize) -> &str {
 }
 
 /// A buffer that holds the head and has room for exactly `len` bytes more.
-fn with_head(opcode: u8, len: usize) -> BytesMut {
+fn buffer_with_header(opcode: u8, len: usize) -> BytesMut {
     let (mark, extra) = match len {
-        0..=SMALL => (len as u8, 0),
-        126..=0xffff => (IN_TWO_BYTES, 2),
-        _ => (IN_EIGHT_BYTES, 8),
+        0..=MAX_SHORT_LEN => (len as u8, 0),
+        126..=0xffff => (LEN_U16_MARKER, 2),
+        _ => (LEN_U64_MARKER, 8),
     };
     let mut buffer = BytesMut::with_capacity(2 + extra + len);
     buffer.put_u8(opcode);
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn small_frames_are_exact() {
+    fn encodes_small_frames() {
         assert_eq!(Frame::text("4hello").ws()[..], *b"\x81\x064hello");
         assert_eq!(
             Frame::binary(&[1, 2, 3, 4]).ws()[..],
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn head_grows_where_the_standard_says() {
+    fn header_length_follows_rfc_6455() {
         for (len, head) in [(0, 2), (125, 2), (126, 4), (65_535, 4), (65_536, 10)] {
             let payload = vec![7; len];
             let frame = Frame::binary(&payload);
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn close_reason_is_cut_between_characters() {
+    fn close_reason_is_truncated_at_char_boundary() {
         assert_eq!(close_frame(1000, "")[..], *b"\x88\x02\x03\xe8");
         assert_eq!(
             close_frame(1009, "too big")[..],
@@ -211,23 +211,23 @@ mod tests {
 
     #[test]
     fn debug_output_hides_the_payload() {
-        let shown = format!("{:?}", Frame::text("42[\"secret\"]"));
-        assert_eq!(shown, "Frame { binary: false, payload_len: 12 }");
+        let debug = format!("{:?}", Frame::text("42[\"secret\"]"));
+        assert_eq!(debug, "Frame { binary: false, payload_len: 12 }");
     }
 
     proptest! {
         #[test]
-        fn text_survives(parts in prop::collection::vec(".{0,200}", 0..8)) {
+        fn text_frame_round_trips(parts in prop::collection::vec(".{0,200}", 0..8)) {
             let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
             let frame = Frame::from_parts(&parts);
-            let whole = parts.concat();
-            prop_assert_eq!(frame.payload(), whole.as_bytes());
-            prop_assert_eq!(parse(frame.ws()), (OpCode::Data(Data::Text), whole.as_bytes()));
+            let joined = parts.concat();
+            prop_assert_eq!(frame.payload(), joined.as_bytes());
+            prop_assert_eq!(parse(frame.ws()), (OpCode::Data(Data::Text), joined.as_bytes()));
             prop_assert!(!frame.is_binary());
         }
 
         #[test]
-        fn any_close_reason_is_legal(code: u16, reason in ".{0,200}") {
+        fn any_close_reason_yields_valid_frame(code: u16, reason in ".{0,200}") {
             let ws = close_frame(code, &reason);
             let (_, payload) = parse(&ws);
             prop_assert!(payload.len() <= 125);

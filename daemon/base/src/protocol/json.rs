@@ -15,24 +15,27 @@ use super::DecodeError;
 pub const MAX_DEPTH: usize = 1000;
 
 /// What JSON calls white space.
-const SPACE: [char; 4] = [' ', '\t', '\n', '\r'];
+const WHITESPACE: [char; 4] = [' ', '\t', '\n', '\r'];
 
 /// The text without white space around it.
 pub(super) fn trim(text: &str) -> &str {
-    text.trim_matches(SPACE)
+    text.trim_matches(WHITESPACE)
 }
 
 /// Fails unless `text` is one JSON value, not too deep.
-pub(super) fn check(text: &str) -> Result<(), DecodeError> {
+pub(super) fn validate(text: &str) -> Result<(), DecodeError> {
     serde_json::from_str::<IgnoredAny>(text).map_err(|_| DecodeError::Json)?;
     check_depth(text)
 }
 
 /// The items of an array, as they were written. `not_an_array` is the error for any other value.
-pub(super) fn items(text: &str, not_an_array: DecodeError) -> Result<Vec<&RawValue>, DecodeError> {
+pub(super) fn array_items(
+    text: &str,
+    not_an_array: DecodeError,
+) -> Result<Vec<&RawValue>, DecodeError> {
     match serde_json::from_str(text) {
-        Ok(items) => check_depth(text).map(|()| items),
-        Err(_) => Err(check(text).err().unwrap_or(not_an_array)),
+        Ok(array_items) => check_depth(text).map(|()| array_items),
+        Err(_) => Err(validate(text).err().unwrap_or(not_an_array)),
     }
 }
 
@@ -119,7 +122,7 @@ impl<'a> Iterator for Tokens<'a> {
     type Item = Token<'a>;
 
     fn next(&mut self) -> Option<Token<'a>> {
-        self.rest = self.rest.trim_start_matches(SPACE);
+        self.rest = self.rest.trim_start_matches(WHITESPACE);
         let single = match self.rest.as_bytes().first()? {
             b'{' => Token::Open(Container::Object),
             b'[' => Token::Open(Container::Array),
@@ -168,31 +171,31 @@ mod tests {
 
     #[test]
     fn depth_is_bounded() {
-        assert_eq!(check(&nest(MAX_DEPTH)), Ok(()));
-        assert_eq!(check(&nest(MAX_DEPTH + 1)), Err(DecodeError::Depth));
+        assert_eq!(validate(&nest(MAX_DEPTH)), Ok(()));
+        assert_eq!(validate(&nest(MAX_DEPTH + 1)), Err(DecodeError::Depth));
     }
 
     #[test]
-    fn brackets_in_strings_are_not_levels() {
+    fn brackets_in_strings_do_not_count_as_depth() {
         let text = format!(r#"["{}\"{}"]"#, "[".repeat(500), "{".repeat(500));
-        assert_eq!(check(&text), Ok(()));
-        assert_eq!(check(&format!("[{}]", ["[]"; 500].join(","))), Ok(()));
+        assert_eq!(validate(&text), Ok(()));
+        assert_eq!(validate(&format!("[{}]", ["[]"; 500].join(","))), Ok(()));
     }
 
     #[test]
-    fn hostile_nesting_costs_no_stack() {
+    fn deep_nesting_does_not_overflow_stack() {
         let levels = 1_000_000;
-        assert_eq!(check(&nest(levels)), Err(DecodeError::Depth));
-        assert_eq!(check(&"[".repeat(levels)), Err(DecodeError::Json));
-        assert_eq!(check(&"{\"a\":".repeat(levels)), Err(DecodeError::Json));
+        assert_eq!(validate(&nest(levels)), Err(DecodeError::Depth));
+        assert_eq!(validate(&"[".repeat(levels)), Err(DecodeError::Json));
+        assert_eq!(validate(&"{\"a\":".repeat(levels)), Err(DecodeError::Json));
         assert_eq!(
-            items(&nest(levels), DecodeError::AckData).err(),
+            array_items(&nest(levels), DecodeError::AckData).err(),
             Some(DecodeError::Depth)
         );
     }
 
     #[test]
-    fn only_json_passes() {
+    fn rejects_invalid_json() {
         let wrong = [
             "",
             " ",
@@ -214,17 +217,17 @@ mod tests {
             "[\u{a0}1]",
         ];
         for text in wrong {
-            assert_eq!(check(text), Err(DecodeError::Json), "{text}");
+            assert_eq!(validate(text), Err(DecodeError::Json), "{text}");
         }
         for byte in 0..0x20_u8 {
             let text = format!("[\"{}\"]", char::from(byte));
-            assert_eq!(check(&text), Err(DecodeError::Json), "{byte:#x}");
+            assert_eq!(validate(&text), Err(DecodeError::Json), "{byte:#x}");
         }
     }
 
     #[test]
-    fn what_only_javascript_reads_passes_too() {
-        assert_eq!(check(r#"["\ud800",1e999,-0]"#), Ok(()));
+    fn accepts_lone_surrogates_and_huge_numbers() {
+        assert_eq!(validate(r#"["\ud800",1e999,-0]"#), Ok(()));
     }
 
     #[test]
@@ -236,20 +239,20 @@ mod tests {
     }
 
     #[test]
-    fn items_tell_bad_json_from_other_json() {
+    fn array_items_distinguishes_invalid_json_from_non_array() {
         assert_eq!(
-            items("{}", DecodeError::AckData).err(),
+            array_items("{}", DecodeError::AckData).err(),
             Some(DecodeError::AckData)
         );
         assert_eq!(
-            items("[", DecodeError::AckData).err(),
+            array_items("[", DecodeError::AckData).err(),
             Some(DecodeError::Json)
         );
     }
 
     proptest! {
         #[test]
-        fn tokens_make_up_the_text(value in arbitrary::json()) {
+        fn tokens_cover_the_whole_input(value in arbitrary::json()) {
             let text = value.to_string();
             let spelled: String = Tokens::new(&text)
                 .map(|token| match token {
@@ -266,10 +269,10 @@ mod tests {
         }
 
         #[test]
-        fn items_are_the_very_text(values in prop::collection::vec(arbitrary::json(), 0..6)) {
+        fn array_items_preserve_source_text(values in prop::collection::vec(arbitrary::json(), 0..6)) {
             let written: Vec<String> = values.iter().map(Value::to_string).collect();
             let text = format!("[ {} ]", written.join(" ,\n"));
-            let read = items(&text, DecodeError::AckData).unwrap();
+            let read = array_items(&text, DecodeError::AckData).unwrap();
             let read: Vec<&str> = read.into_iter().map(RawValue::get).collect();
             prop_assert_eq!(read, written);
         }
@@ -285,17 +288,17 @@ mod tests {
             let at = at.index(chars.len());
             chars.splice(at..=at, put.chars());
             let text: String = chars.into_iter().collect();
-            prop_assert_eq!(check(&text).is_ok(), serde_json::from_str::<Value>(&text).is_ok());
+            prop_assert_eq!(validate(&text).is_ok(), serde_json::from_str::<Value>(&text).is_ok());
         }
 
         #[test]
-        fn tokens_end_on_any_text(text: String, nearly in arbitrary::nearly_a_packet()) {
+        fn tokenizer_terminates_on_any_input(text: String, nearly in arbitrary::packet_like_text()) {
             prop_assert!(Tokens::new(&text).count() <= text.len());
             prop_assert!(Tokens::new(&nearly).count() <= nearly.len());
         }
 
         #[test]
-        fn quoted_text_is_unquoted(text: String) {
+        fn quote_round_trips(text: String) {
             let quoted = quote(&text);
             prop_assert_eq!(unquote(&quoted).unwrap(), text);
             prop_assert!(!quoted.contains('\x1e'));

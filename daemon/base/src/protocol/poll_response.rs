@@ -8,16 +8,16 @@ use tokio::sync::oneshot;
 
 /// The answer to a poll.
 #[derive(Debug)]
-pub enum PollAnswer {
+pub enum PollResponse {
     /// An encoded payload, and the answer to a POST that it must not overtake, if there is one.
-    Packets(Bytes, Option<Unwritten>),
+    Packets(Bytes, Option<PostWrittenRx>),
     /// There is nothing to poll.
     Rejected(Rejection),
 }
 
 /// The answer to packets sent by POST.
 #[derive(Debug)]
-pub enum PostAnswer {
+pub enum PostResponse {
     /// All were handled. The HTTP server drops the text once it is written.
     Ok(Bytes),
     /// There is nobody to handle them, or they could not be read.
@@ -25,21 +25,21 @@ pub enum PostAnswer {
 }
 
 /// Ends when the answer to a POST is written.
-pub type Unwritten = oneshot::Receiver<()>;
+pub type PostWrittenRx = oneshot::Receiver<()>;
 
-impl PostAnswer {
+impl PostResponse {
     /// Says that all were handled. Until that is written, the client sends nothing else, and drops
     /// what it may drop: it should not hear of anything before. If a peer carries both, only the order in
     /// which they leave this node is sure.
-    pub fn ok() -> (Self, Unwritten) {
-        let (writing, unwritten) = oneshot::channel();
-        (Self::Ok(Bytes::from_owner(Said(writing))), unwritten)
+    pub fn ok() -> (Self, PostWrittenRx) {
+        let (written_tx, written_rx) = oneshot::channel();
+        (Self::Ok(Bytes::from_owner(OkBody(written_tx))), written_rx)
     }
 }
 
-struct Said(#[expect(dead_code, reason = "its end is what tells")] oneshot::Sender<()>);
+struct OkBody(#[expect(dead_code, reason = "its end is what tells")] oneshot::Sender<()>);
 
-impl AsRef<[u8]> for Said {
+impl AsRef<[u8]> for OkBody {
     fn as_ref(&self) -> &[u8] {
         b"ok"
     }

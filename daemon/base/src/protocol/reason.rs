@@ -73,7 +73,7 @@ impl Reason {
     }
 
     /// Whether the client is to come again, here or at another node.
-    pub fn is_passing(self) -> bool {
+    pub fn is_transient(self) -> bool {
         self.close_code().0 == 1013
     }
 

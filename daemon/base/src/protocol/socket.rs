@@ -25,16 +25,16 @@ mod placeholder;
 
 pub use decode::{Envelope, Kind, Packet, decode, envelope};
 pub use encode::{
-    EventTemplate, connect, connect_error, disconnect, encode_ack, text_of_ack, text_of_event,
+    EventTemplate, ack_text, connect, connect_error, disconnect, encode_ack, event_text,
 };
 pub use event::{Event, args, event};
-pub use placeholder::{check_placeholders, fill_in};
+pub use placeholder::{check_placeholders, replace_placeholders};
 
 /// The most attachments that one packet may announce; the reference's default.
 pub const MAX_ATTACHMENTS: usize = 10;
 
 /// The largest acknowledgement id: beyond it JavaScript numbers skip integers.
-pub const MAX_ID: u64 = (1 << 53) - 1;
+pub const MAX_ACK_ID: u64 = (1 << 53) - 1;
 
 /// Event names that mean something to the client libraries themselves.
 pub const RESERVED_NAMES: [&str; 6] = [

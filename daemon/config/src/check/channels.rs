@@ -7,32 +7,32 @@ use crate::{
 
 pub(super) fn check(config: &Config, problems: &mut Problems) {
     for (at, (name, channel)) in config.channels.iter().enumerate() {
-        check_offered(config, name, channel, problems);
+        check_namespace_exists(config, name, channel, problems);
         check_private_rooms(config, name, channel, problems);
         for (earlier, other) in config.channels.iter().take(at) {
-            check_one_class(name, channel, earlier, other, problems);
+            check_consistent_class(name, channel, earlier, other, problems);
         }
     }
 }
 
-fn check_offered(config: &Config, name: &str, channel: &Channel, problems: &mut Problems) {
+fn check_namespace_exists(config: &Config, name: &str, channel: &Channel, problems: &mut Problems) {
     let names: Vec<_> = config
         .namespaces
         .iter()
         .map(|namespace| &*namespace.name)
         .collect();
     if !names.contains(&channel.namespace.as_str()) {
-        let what = format!("is not among [[namespaces]]: {}", names.join(", "));
+        let message = format!("is not among [[namespaces]]: {}", names.join(", "));
         let key = format!("channels.{name}.namespace");
         let others = ["namespaces", "namespaces.name"];
-        problems.conflict(&key, quoted(&channel.namespace), &others, what);
+        problems.add_conflict(&key, quoted(&channel.namespace), &others, message);
     }
 }
 
 /// A room without `{user}` must not be able to be a room with it: anyone could join there.
 fn check_private_rooms(config: &Config, name: &str, channel: &Channel, problems: &mut Problems) {
-    let own = RoomTemplate::parse(&format!("user:{{{USER_VARIABLE}}}"));
-    let own = own.expect("the template of users' own rooms is legal");
+    let user_room = RoomTemplate::parse(&format!("user:{{{USER_VARIABLE}}}"));
+    let user_room = user_room.expect("the template of users' own rooms is legal");
     let same_namespace = |other: &&Channel| other.namespace == channel.namespace;
     let rooms = config
         .channels
@@ -41,20 +41,25 @@ fn check_private_rooms(config: &Config, name: &str, channel: &Channel, problems:
         .flat_map(|other| &other.rooms);
     let private: Vec<_> = rooms
         .filter(|room| room.is_per_user())
-        .chain([&own])
+        .chain([&user_room])
         .collect();
     for open in channel.rooms.iter().filter(|room| !room.is_per_user()) {
         if let Some(private) = private.iter().find(|private| private.overlaps(open)) {
-            let what = format!(
+            let message = format!(
                 "covers rooms of \"{private}\": any client could join what is for one user alone"
             );
-            problems.conflict(&format!("channels.{name}.rooms"), quoted(open), &[], what);
+            problems.add_conflict(
+                &format!("channels.{name}.rooms"),
+                quoted(open),
+                &[],
+                message,
+            );
         }
     }
 }
 
 /// A room has one class, so rooms of channels that differ in it must differ too.
-fn check_one_class(
+fn check_consistent_class(
     name: &str,
     channel: &Channel,
     other_name: &str,
@@ -63,7 +68,7 @@ fn check_one_class(
 ) {
     let alike = channel.class == other.class
         && channel.interval == other.interval
-        && channel.keeps == other.keeps;
+        && channel.retention == other.retention;
     if alike || channel.namespace != other.namespace {
         return;
     }
@@ -72,11 +77,11 @@ fn check_one_class(
         .iter()
         .flat_map(|room| other.rooms.iter().map(move |o| (room, o)));
     if let Some((room, shared)) = pairs.into_iter().find(|(room, o)| room.overlaps(o)) {
-        let what = format!(
+        let message = format!(
             "can be a room of channels.{other_name} (\"{shared}\", {}) too, and a room has one \
              class; this one is {}",
-            class_text(other),
-            class_text(channel)
+            describe_class(other),
+            describe_class(channel)
         );
         let others = [
             format!("channels.{other_name}.rooms"),
@@ -85,16 +90,16 @@ fn check_one_class(
         ];
         let others: Vec<_> = others.iter().map(String::as_str).collect();
         let key = format!("channels.{name}.rooms");
-        problems.conflict(&key, quoted(room), &others, what);
+        problems.add_conflict(&key, quoted(room), &others, message);
     }
 }
 
-fn class_text(channel: &Channel) -> String {
+fn describe_class(channel: &Channel) -> String {
     match channel.class {
         Class::Conflated => {
             format!(
                 "conflated every {}",
-                value_type::units::duration_text(channel.interval)
+                value_type::units::format_duration(channel.interval)
             )
         }
         class => class.name().to_owned(),

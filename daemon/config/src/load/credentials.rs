@@ -8,14 +8,14 @@ use toml::Value;
 
 use super::super::keys::SECTIONS;
 use super::super::problem::Problem;
-use super::{Loader, Place, Raw, Source, assign};
+use super::{Loader, Location, RawSetting, Source, assign};
 
 /// Names the folder.
-pub(super) const FOLDER_VARIABLE: &str = "CREDENTIALS_DIRECTORY";
+pub(super) const CREDENTIALS_DIR_VAR: &str = "CREDENTIALS_DIRECTORY";
 
 /// How a file becomes a value.
 #[derive(Clone, Copy)]
-enum As {
+enum CredentialFormat {
     /// The setting names a file: this one.
     Path,
     /// The setting is its text, without the last line's end.
@@ -25,65 +25,67 @@ enum As {
 }
 
 /// The settings that a credential can set. Others in the folder are somebody else's.
-const CREDENTIALS: [(&str, &str, As); 8] = [
-    ("tls", "cert", As::Path),
-    ("tls", "key", As::Path),
-    ("cluster", "key", As::Path),
-    ("auth", "api_key", As::Text),
-    ("auth", "secrets", As::Lines),
-    ("mongodb", "uri", As::Text),
-    ("session", "secret", As::Text),
-    ("admin_ui", "password_hash", As::Text),
+const CREDENTIAL_SETTINGS: [(&str, &str, CredentialFormat); 8] = [
+    ("tls", "cert", CredentialFormat::Path),
+    ("tls", "key", CredentialFormat::Path),
+    ("cluster", "key", CredentialFormat::Path),
+    ("auth", "api_key", CredentialFormat::Text),
+    ("auth", "secrets", CredentialFormat::Lines),
+    ("mongodb", "uri", CredentialFormat::Text),
+    ("session", "secret", CredentialFormat::Text),
+    ("admin_ui", "password_hash", CredentialFormat::Text),
 ];
 
 impl Loader {
     /// Applies the credentials in a folder.
-    pub(super) fn credentials(&mut self, folder: &Path) {
-        for (section, key, read_as) in CREDENTIALS {
+    pub(super) fn apply_credentials(&mut self, dir: &Path) {
+        for (section, key, read_as) in CREDENTIAL_SETTINGS {
             let name = format!("{section}.{key}");
-            let path = folder.join(&name);
+            let path = dir.join(&name);
             if !path.is_file() {
                 continue;
             }
             let value = match read_as {
-                As::Path => Ok(Value::from(path.to_string_lossy().into_owned())),
-                As::Text | As::Lines => SecretFile::read(&path).map(|file| {
-                    let empty = file
-                        .text
-                        .is_empty()
-                        .then_some("the credential is empty, so the setting has no value");
-                    if let Some(what) = empty.or(file.bom_warning()) {
-                        self.problems.remark(format!("{name}: {what}"));
-                    }
-                    match read_as {
-                        As::Lines => lines(&file),
-                        _ => Value::from(file.text),
-                    }
-                }),
+                CredentialFormat::Path => Ok(Value::from(path.to_string_lossy().into_owned())),
+                CredentialFormat::Text | CredentialFormat::Lines => {
+                    SecretFile::read(&path).map(|file| {
+                        let empty = file
+                            .text
+                            .is_empty()
+                            .then_some("the credential is empty, so the setting has no value");
+                        if let Some(message) = empty.or(file.bom_warning()) {
+                            self.problems.warn(format!("{name}: {message}"));
+                        }
+                        match read_as {
+                            CredentialFormat::Lines => lines(&file),
+                            _ => Value::from(file.text),
+                        }
+                    })
+                }
             };
             match value {
-                Ok(value) => self.credential(section, key, &value),
+                Ok(value) => self.apply_credential(section, key, &value),
                 Err(error) => self.problems.add(Problem {
                     key: name.clone(),
                     value: None,
                     source: Some(Source::Credential(name)),
-                    what: format!("cannot be read: {error}"),
+                    message: format!("cannot be read: {error}"),
                 }),
             }
         }
     }
 
-    fn credential(&mut self, section: &'static str, key: &'static str, value: &Value) {
-        let place = Place {
+    fn apply_credential(&mut self, section: &'static str, key: &'static str, value: &Value) {
+        let location = Location {
             table: section,
             name: key,
             source: Source::Credential(format!("{section}.{key}")),
-            beside: &[],
+            sibling_keys: &[],
         };
         let section = SECTIONS.iter().find(|known| known.name == section);
         let keys = section.expect("credentials are of sections").keys;
-        let raw = Raw::File(value);
-        assign(&mut self.config, keys, place, raw, &mut self.problems);
+        let raw = RawSetting::File(value);
+        assign(&mut self.config, keys, location, raw, &mut self.problems);
     }
 }
 
@@ -94,7 +96,7 @@ fn lines(file: &SecretFile) -> Value {
         .filter(|line| !line.is_empty())
         .map(str::to_owned)
         .collect();
-    let marked = lines.first().filter(|_| file.has_bom);
-    lines.extend(marked.map(|first| format!("\u{feff}{first}")));
+    let with_bom = lines.first().filter(|_| file.has_bom);
+    lines.extend(with_bom.map(|first| format!("\u{feff}{first}")));
     lines.into()
 }

@@ -5,42 +5,42 @@
 
 /// What a value brought along that its author hardly meant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Odd {
+pub(super) enum Artifact {
     /// It stands in quotes.
     Quotes,
     /// It ends in the end of a line.
-    LineEnd,
+    TrailingNewline,
     /// Something like a comment stands behind it.
-    Comment,
+    TrailingComment,
 }
 
-impl Odd {
+impl Artifact {
     /// What of a value looks odd, if anything.
-    pub(super) fn find(value: &str) -> Option<Self> {
+    pub(super) fn detect(value: &str) -> Option<Self> {
         if unquoted(value.trim()).is_some() {
             Some(Self::Quotes)
         } else if value.ends_with(['\r', '\n']) {
-            Some(Self::LineEnd)
+            Some(Self::TrailingNewline)
         } else if value.contains(" #") {
-            Some(Self::Comment)
+            Some(Self::TrailingComment)
         } else {
             None
         }
     }
 
     /// How it is said.
-    pub(super) fn name(self) -> &'static str {
+    pub(super) fn description(self) -> &'static str {
         match self {
             Self::Quotes => "stands in quotes",
-            Self::LineEnd => "ends in the end of a line",
-            Self::Comment => "has something like a comment behind it",
+            Self::TrailingNewline => "ends in the end of a line",
+            Self::TrailingComment => "has something like a comment behind it",
         }
     }
 }
 
 /// The value without quotes around it and without the end of a line. What looks like a comment may be
 /// part of it, and stays.
-pub(super) fn meant(value: &str) -> &str {
+pub(super) fn normalize(value: &str) -> &str {
     let value = value.trim();
     unquoted(value).unwrap_or(value)
 }
@@ -60,23 +60,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_meant_is_found() {
-        for (value, odd, meaning) in [
+    fn detects_and_strips_artifacts() {
+        for (value, artifact, normalized) in [
             ("plain", None, "plain"),
             ("", None, ""),
             ("\"", None, "\""),
-            ("\"quoted\"", Some(Odd::Quotes), "quoted"),
-            ("'quoted'\r", Some(Odd::Quotes), "quoted"),
-            ("line\r\n", Some(Odd::LineEnd), "line"),
-            ("key # the shop's", Some(Odd::Comment), "key # the shop's"),
+            ("\"quoted\"", Some(Artifact::Quotes), "quoted"),
+            ("'quoted'\r", Some(Artifact::Quotes), "quoted"),
+            ("line\r\n", Some(Artifact::TrailingNewline), "line"),
+            (
+                "key # the shop's",
+                Some(Artifact::TrailingComment),
+                "key # the shop's",
+            ),
             ("a#b", None, "a#b"),
             (r#""a", "b""#, None, r#""a", "b""#),
             (r#"["a"]"#, None, r#"["a"]"#),
             ("it's", None, "it's"),
         ] {
             assert_eq!(
-                (Odd::find(value), meant(value)),
-                (odd, meaning),
+                (Artifact::detect(value), normalize(value)),
+                (artifact, normalized),
                 "{value:?}"
             );
         }
@@ -84,9 +88,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_has_a_meaning(value in any::<String>()) {
-            prop_assert!(value.contains(meant(&value)));
-            prop_assert!(Odd::find(&value).is_some() || value.trim() == meant(&value));
+        fn normalizing_any_string_yields_a_substring(value in any::<String>()) {
+            prop_assert!(value.contains(normalize(&value)));
+            prop_assert!(Artifact::detect(&value).is_some() || value.trim() == normalize(&value));
         }
     }
 }

@@ -7,15 +7,15 @@ use tidings_base::shell_syntax::{self, Finding};
 use tidings_base::text_file::redact_path;
 
 use super::super::problem::{Problem, Problems};
-use super::super::value_type::{self, Kind};
+use super::super::value_type::{self, ValueType};
 use super::super::{Config, Secret};
-use super::Raw;
+use super::RawSetting;
 
 /// Reads the files that settings name, each in the place of the setting that it stands for.
-pub(super) fn read_files(config: &mut Config, problems: &mut Problems) {
+pub(super) fn read_secret_files(config: &mut Config, problems: &mut Problems) {
     let mongodb = &mut config.mongodb;
     let (key, file) = ("mongodb.uri", mongodb.uri_file.as_deref());
-    read(
+    read_secret_file(
         key,
         file,
         &mut mongodb.uri,
@@ -25,49 +25,49 @@ pub(super) fn read_files(config: &mut Config, problems: &mut Problems) {
     let session = &mut config.session;
     let (key, file) = ("session.secret", session.secret_file.as_deref());
     let passphrase = &value_type::OPTIONAL_PASSPHRASE;
-    read(key, file, &mut session.secret, passphrase, problems);
+    read_secret_file(key, file, &mut session.secret, passphrase, problems);
     let admin_ui = &mut config.admin_ui;
     let key = "admin_ui.password_hash";
     let file = admin_ui.password_hash_file.as_deref();
     let hash = &value_type::OPTIONAL_PASSWORD_HASH;
-    read(key, file, &mut admin_ui.password_hash, hash, problems);
+    read_secret_file(key, file, &mut admin_ui.password_hash, hash, problems);
     for hook in &mut config.hooks {
         let (key, file) = ("hooks.secret", hook.secret_file.as_deref());
         let secret = &value_type::OPTIONAL_SECRET;
-        read(key, file, &mut hook.secret, secret, problems);
+        read_secret_file(key, file, &mut hook.secret, secret, problems);
     }
 }
 
 /// Reads the file that `<key>_file` names, if it does.
-fn read(
+fn read_secret_file(
     key: &str,
     file: Option<&Path>,
     secret: &mut Option<Secret>,
-    kind: &Kind<Option<Secret>>,
+    kind: &ValueType<Option<Secret>>,
     problems: &mut Problems,
 ) {
     let Some(path) = file else { return };
-    let mut refuse = |what: String| {
+    let mut reject = |message: String| {
         problems.add(Problem {
             key: format!("{key}_file"),
             value: Some(toml::Value::String(redact_path(path)).to_string()),
             source: None,
-            what,
+            message,
         });
     };
     if secret.is_some() {
-        return refuse(format!("{key} is set too, and only one of them can hold"));
+        return reject(format!("{key} is set too, and only one of them can hold"));
     }
     let file = match SecretFile::read(path) {
         Ok(file) => file,
-        Err(error) => return refuse(format!("cannot be read: {error}")),
+        Err(error) => return reject(format!("cannot be read: {error}")),
     };
-    let unexpanded = match shell_syntax::in_secret(&file.text, "write the value itself") {
-        Some(Finding::Refuse(why)) => return refuse(why),
-        Some(Finding::Warn(what)) => Some(what),
+    let unexpanded = match shell_syntax::check_secret(&file.text, "write the value itself") {
+        Some(Finding::Reject(reason)) => return reject(reason),
+        Some(Finding::Warn(message)) => Some(message),
         None => None,
     };
-    match (kind.read)(Raw::Env(&file.text)) {
+    match (kind.read)(RawSetting::Env(&file.text)) {
         Ok(Some(found)) => {
             *secret = Some(found);
             let warnings = [
@@ -75,15 +75,15 @@ fn read(
                 warning(&file.text),
                 unexpanded.as_deref(),
             ];
-            for what in warnings.into_iter().flatten() {
-                problems.remark(format!("{key}_file: {what}"));
+            for message in warnings.into_iter().flatten() {
+                problems.warn(format!("{key}_file: {message}"));
             }
         }
-        Ok(None) => refuse("is empty".to_owned()),
-        Err(refusal) => {
-            let detail = refusal.0.map(|detail| format!(" ({detail})"));
+        Ok(None) => reject("is empty".to_owned()),
+        Err(invalid) => {
+            let detail = invalid.0.map(|detail| format!(" ({detail})"));
             let allowed = kind.allowed;
-            refuse(format!("must hold {allowed}{}", detail.unwrap_or_default()));
+            reject(format!("must hold {allowed}{}", detail.unwrap_or_default()));
         }
     }
 }

@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_and_typos_are_not() {
+    fn settings_and_typos_are_not_service_links() {
         for (name, value) in [
             ("TIDINGS_PORT", "8080"),
             ("TIDINGS_LISTEN_PORT", "8080"),

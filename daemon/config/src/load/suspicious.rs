@@ -3,51 +3,54 @@
 use tidings_base::secret;
 use tidings_base::shell_syntax::{self, Finding};
 
-use super::super::keys::{Key, SECTIONS};
-use super::{Place, Problems, Raw, Source};
+use super::super::keys::{ConfigKey, SECTIONS};
+use super::{Location, Problems, RawSetting, Source};
 
 /// Adds warnings about a value. Returns why it is refused, if it is.
 pub(super) fn check<T>(
-    key: &Key<T>,
-    place: &Place<'_>,
-    raw: Raw<'_>,
+    key: &ConfigKey<T>,
+    location: &Location<'_>,
+    raw: RawSetting<'_>,
     problems: &mut Problems,
 ) -> Option<String> {
-    let advice = match place.source {
-        Source::File if SECTIONS.iter().any(|it| it.name == place.table) => {
-            let variable = format!("TIDINGS_{}__{}", place.table, place.name).to_ascii_uppercase();
+    let advice = match location.source {
+        Source::File if SECTIONS.iter().any(|it| it.name == location.table) => {
+            let variable =
+                format!("TIDINGS_{}__{}", location.table, location.name).to_ascii_uppercase();
             format!("write the value itself, or set {variable} in the environment")
         }
-        Source::File if key.secret => format!("write the value itself, or set {}_file", place.name),
+        Source::File if key.secret => {
+            format!("write the value itself, or set {}_file", location.name)
+        }
         _ => "write the value itself".to_owned(),
     };
-    let texts = raw
+    let values = raw
         .text()
         .map(|text| vec![text.into()])
         .or_else(|| raw.list());
-    for text in texts.unwrap_or_default() {
+    for text in values.unwrap_or_default() {
         let is_path = ["folder's path", "file's path", "PEM file"]
             .iter()
             .any(|it| key.allowed.contains(it));
-        let in_path = || shell_syntax::in_path(&text).filter(|_| is_path);
+        let in_path = || shell_syntax::check_path(&text).filter(|_| is_path);
         let finding = match key.secret {
-            true => shell_syntax::in_secret(&text, &advice).or_else(in_path),
-            false => in_path().or_else(|| shell_syntax::in_text(&text, &advice)),
+            true => shell_syntax::check_secret(&text, &advice).or_else(in_path),
+            false => in_path().or_else(|| shell_syntax::check_text(&text, &advice)),
         };
         // Variables have their own warnings, which say what was left out.
-        let is_checked = key.secret && !is_path && !matches!(place.source, Source::Env(_));
+        let is_checked = key.secret && !is_path && !matches!(location.source, Source::Env(_));
         // A credential's mark has been reported.
         let is_checked =
-            is_checked && (place.source == Source::File || !text.starts_with('\u{feff}'));
+            is_checked && (location.source == Source::File || !text.starts_with('\u{feff}'));
         let warning = match finding {
-            Some(Finding::Refuse(why)) => return Some(why),
-            Some(Finding::Warn(what)) => Some(what),
+            Some(Finding::Reject(reason)) => return Some(reason),
+            Some(Finding::Warn(message)) => Some(message),
             None => secret::warning(&text)
                 .filter(|_| is_checked)
                 .map(str::to_owned),
         };
-        if let Some(what) = warning {
-            problems.remark(format!("{}: {what}", place.key()));
+        if let Some(message) = warning {
+            problems.warn(format!("{}: {message}", location.key()));
         }
     }
     None

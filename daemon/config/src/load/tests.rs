@@ -26,7 +26,7 @@ fn address(text: &str) -> SocketAddr {
 }
 
 #[test]
-fn nothing_said_is_the_default() {
+fn empty_config_equals_defaults() {
     assert_eq!(
         load("", &[("HOME", "/root"), ("PATH", "")]).unwrap(),
         Config::default()
@@ -34,7 +34,7 @@ fn nothing_said_is_the_default() {
 }
 
 #[test]
-fn a_linked_server_decides_alone_where_nobody_named_namespaces_or_it_is_said() {
+fn linked_server_authenticates_in_backend_mode_or_without_namespaces() {
     let linked = "[[namespaces]]\nname = '/'\nlinked = true\n";
     let backend = format!("{linked}[auth]\nmode = 'backend'");
     for (text, expected) in [
@@ -44,7 +44,7 @@ fn a_linked_server_decides_alone_where_nobody_named_namespaces_or_it_is_said() {
         (&backend, true),
     ] {
         assert_eq!(
-            load(text, &[]).unwrap().backend_decides(),
+            load(text, &[]).unwrap().linked_server_authenticates(),
             expected,
             "{text}"
         );
@@ -52,7 +52,7 @@ fn a_linked_server_decides_alone_where_nobody_named_namespaces_or_it_is_said() {
 }
 
 #[test]
-fn the_file_changes_what_it_names() {
+fn file_overrides_defaults() {
     let config = load(
         r#"
         [node]
@@ -101,7 +101,7 @@ fn the_file_changes_what_it_names() {
 }
 
 #[test]
-fn the_environment_comes_before_the_file() {
+fn environment_overrides_file() {
     let config = load(
         "[listen]\npublic = \"127.0.0.1:9000\"\npath = \"/live/\"\n[limits]\nconnections = 5",
         &[
@@ -131,7 +131,7 @@ fn the_environment_comes_before_the_file() {
 }
 
 #[test]
-fn platforms_set_variables_of_their_own() {
+fn platform_variables_are_applied_or_ignored() {
     let config = load(
         "[auth]\nsecrets = [\"0123456789abcdef\"]",
         &[
@@ -161,7 +161,7 @@ fn platforms_set_variables_of_their_own() {
 }
 
 #[test]
-fn a_connection_string_comes_from_the_file_the_environment_or_a_file_of_its_own() {
+fn mongodb_uri_comes_from_config_environment_or_uri_file() {
     let uri = |config: &Config| {
         config
             .mongodb
@@ -179,21 +179,21 @@ fn a_connection_string_comes_from_the_file_the_environment_or_a_file_of_its_own(
     let env = [("DATABASE_URL", "postgres://db/app")];
     assert_eq!(uri(&load("", &env).unwrap()), None);
 
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("uri");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("uri");
     let by_file = format!("[mongodb]\nuri_file = {path:?}");
-    let refused = |expected: &str| {
+    let assert_rejected = |expected: &str| {
         let found = problems(&by_file, &[]);
         assert!(found.len() == 1 && found[0].contains(expected), "{found:?}");
         assert!(!found[0].contains("hunter2"), "{found:?}");
     };
-    refused("cannot be read: No such file");
+    assert_rejected("cannot be read: No such file");
     std::fs::write(&path, "\n").unwrap();
-    refused("is empty");
+    assert_rejected("is empty");
     std::fs::write(&path, "mongodb://u:hunter2@a:b/app").unwrap();
-    refused("must hold a connection string");
+    assert_rejected("must hold a connection string");
     std::fs::write(&path, "mongodb://u:hunter2@a").unwrap();
-    refused("mongodb.database = \"\": needed, as the connection string names no database");
+    assert_rejected("mongodb.database = \"\": needed, as the connection string names no database");
     std::fs::write(&path, format!("{a}\n")).unwrap();
     assert_eq!(uri(&load(&by_file, &[]).unwrap()).as_deref(), Some(a));
     let both = problems(&by_file, &[("DATABASE_URL", b)]);
@@ -201,7 +201,7 @@ fn a_connection_string_comes_from_the_file_the_environment_or_a_file_of_its_own(
 }
 
 #[test]
-fn named_channels_replace_the_profile() {
+fn configured_channels_replace_default_channels() {
     let config = load(
         r#"
         [channels.news]
@@ -232,7 +232,7 @@ fn named_channels_replace_the_profile() {
 }
 
 #[test]
-fn the_environment_changes_single_keys_of_channels() {
+fn environment_overrides_single_channel_keys() {
     let config = load(
         "",
         &[
@@ -264,7 +264,7 @@ fn the_environment_changes_single_keys_of_channels() {
 
 /// Problems begin as the setting stands in the file.
 #[test]
-fn says_what_is_wrong_with_a_setting() {
+fn reports_invalid_values() {
     for expected in [
         "listen.public = 8080: must be an IP address and a port, such as \"127.0.0.1:8081\" or \
          \"[::]:8080\"",
@@ -306,7 +306,7 @@ fn says_what_is_wrong_with_a_setting() {
 
 /// Each file with the one problem that it must show.
 #[test]
-fn says_what_is_wrong_in_a_file() {
+fn reports_errors_in_file() {
     for (text, expected) in [
         (
             "[listen]\npubic = \"0.0.0.0:1\"",
@@ -369,7 +369,7 @@ fn says_what_is_wrong_in_a_file() {
 }
 
 #[test]
-fn says_what_is_wrong_with_channels() {
+fn reports_invalid_channels() {
     for (text, expected) in [
         (
             "[channels.news]",
@@ -450,7 +450,7 @@ fn says_what_is_wrong_with_channels() {
 }
 
 #[test]
-fn says_what_is_wrong_in_the_environment() {
+fn reports_invalid_environment_variables() {
     for (name, value, expected) in [
         (
             "TIDINGS_LISTEN_PUBLIC",
@@ -509,7 +509,7 @@ fn says_what_is_wrong_in_the_environment() {
 }
 
 #[test]
-fn says_everything_at_once() {
+fn reports_all_problems_at_once() {
     let found = problems(
         "[nodes]\n[listen]\npublic = 1\nprivate = \"0.0.0.0:8080\"\n[limits]\nheader = 1",
         &[("TIDINGS_AUTH__MODE", "open")],
@@ -533,7 +533,7 @@ fn says_everything_at_once() {
 }
 
 #[test]
-fn a_missing_file_is_named() {
+fn missing_file_error_includes_path() {
     let error = Config::load(Some(Path::new("/nowhere/tidings.toml")), []).unwrap_err();
     assert_eq!(
         error.to_string(),
@@ -546,7 +546,7 @@ fn a_missing_file_is_named() {
 }
 
 /// A value of each type that TOML has, none of them right for many keys.
-const ODD_VALUES: [&str; 12] = [
+const EDGE_CASE_VALUES: [&str; 12] = [
     "\"\"",
     "\"-1\"",
     "\"a b\\u0000\"",
@@ -562,12 +562,12 @@ const ODD_VALUES: [&str; 12] = [
 ];
 
 #[test]
-fn each_key_takes_or_names_each_type_of_value() {
+fn every_key_accepts_or_reports_every_toml_type() {
     for section in &crate::keys::SECTIONS {
         for (key, value) in section
             .keys
             .iter()
-            .flat_map(|key| ODD_VALUES.map(|v| (key, v)))
+            .flat_map(|key| EDGE_CASE_VALUES.map(|v| (key, v)))
         {
             let path = format!("{}.{}", section.name, key.name);
             for problem in problems(&format!("{path} = {value}"), &[]) {
@@ -586,7 +586,7 @@ fn each_key_takes_or_names_each_type_of_value() {
 }
 
 #[test]
-fn a_secret_is_never_repeated() {
+fn errors_never_include_secrets() {
     let secret = "hunter2hunter2";
     for text in [
         format!("[auth]\nsecrets = \"{secret}\""),
@@ -610,9 +610,9 @@ fn a_secret_is_never_repeated() {
 }
 
 #[test]
-fn credentials_come_between_the_file_and_the_environment() {
-    let folder = tempfile::tempdir().unwrap();
-    let put = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
+fn credentials_override_file_but_not_environment() {
+    let dir = tempfile::tempdir().unwrap();
+    let put = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).unwrap();
     put("auth.api_key", "a key of 16 characters\n");
     put(
         "auth.secrets",
@@ -625,14 +625,14 @@ fn credentials_come_between_the_file_and_the_environment() {
     put("cluster.key", &key);
     let file = "[auth]\napi_key = \"one that the file has\"\n
                 [cluster]\nadvertise = \"10.0.0.1:7946\"\n[node]\nname = \"n\"";
-    let folder_name = folder.path().to_str().unwrap();
-    let directory = ("CREDENTIALS_DIRECTORY", folder_name);
+    let dir_name = dir.path().to_str().unwrap();
+    let directory = ("CREDENTIALS_DIRECTORY", dir_name);
     let config = load(file, &[directory]).unwrap();
     let key = Some(Secret::new("a key of 16 characters"));
     assert_eq!(config.auth.api_key, key);
     let secrets = ["the first, with a comma", "the second, as old"].map(Secret::new);
     assert_eq!(config.auth.secrets, secrets);
-    let key_file = crate::KeySource::File(folder.path().join("cluster.key"));
+    let key_file = crate::KeySource::File(dir.path().join("cluster.key"));
     assert_eq!(config.cluster.key, Some(key_file));
     let uri = Some(Secret::new("mongodb://u:p@db/app"));
     assert_eq!(config.mongodb.uri, uri);
@@ -647,19 +647,19 @@ fn credentials_come_between_the_file_and_the_environment() {
 }
 
 #[test]
-fn a_credential_that_is_wrong_is_named_and_not_shown() {
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("auth.api_key"), "short").unwrap();
-    let folder = folder.path().to_str().unwrap();
-    let said = problems("", &[("CREDENTIALS_DIRECTORY", folder)]).join("\n");
+fn invalid_credential_is_reported_without_its_value() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("auth.api_key"), "short").unwrap();
+    let dir = dir.path().to_str().unwrap();
+    let errors = problems("", &[("CREDENTIALS_DIRECTORY", dir)]).join("\n");
     assert!(
-        said.contains("auth.api_key = *** (from the credential auth.api_key)"),
-        "{said}"
+        errors.contains("auth.api_key = *** (from the credential auth.api_key)"),
+        "{errors}"
     );
 }
 
 #[test]
-fn an_admin_ui_needs_a_hash_and_a_namespace_of_its_own() {
+fn admin_ui_requires_password_hash_and_dedicated_namespace() {
     let hash = "password_hash = '$argon2id$v=19$m=19456,t=2,p=1$dGlkaW5ncy1ub2JvZHkhIQ\
                 $AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8'";
     let admin_ui = |more: &str| format!("[admin_ui]\nenabled = true\n{more}");
@@ -675,19 +675,22 @@ fn an_admin_ui_needs_a_hash_and_a_namespace_of_its_own() {
             "admin_ui.namespace",
         ),
     ] {
-        let said = problems(&text, &[]);
-        assert!(said.iter().all(|it| it.starts_with(key)), "{said:?}");
-        assert!(!said.is_empty() && !said[0].contains("heqvAk"), "{said:?}");
+        let errors = problems(&text, &[]);
+        assert!(errors.iter().all(|it| it.starts_with(key)), "{errors:?}");
+        assert!(
+            !errors.is_empty() && !errors[0].contains("heqvAk"),
+            "{errors:?}"
+        );
     }
 }
 
 #[test]
-fn a_certificate_from_a_ca_needs_names_consent_and_no_other_certificate() {
-    let legal = "[acme]\ndomains = ['Live.example.com', 'b.example']\ncontact = ['ops@example.com']
+fn acme_requires_domains_and_terms_and_excludes_tls() {
+    let valid = "[acme]\ndomains = ['Live.example.com', 'b.example']\ncontact = ['ops@example.com']
                  terms_agreed = true\n[listen]\nprivate = '10.0.0.1:8081'";
-    let config = load(legal, &[]).unwrap();
+    let config = load(valid, &[]).unwrap();
     assert_eq!(config.acme.domains, ["live.example.com", "b.example"]);
-    assert!(config.speaks_tls() && config.private_uses_tls());
+    assert!(config.uses_tls() && config.private_uses_tls());
     let by_environment = [("TIDINGS_ACME__DOMAINS", "a.example,b.example")];
     let text = "[acme]\nterms_agreed = true";
     let config = load(text, &by_environment).unwrap();
@@ -733,14 +736,14 @@ fn a_certificate_from_a_ca_needs_names_consent_and_no_other_certificate() {
 /// RFC 8555 (section 7.3.4) does not say how a CA hands the key over: some do with padding, some in the
 /// other alphabet, and it comes with the white space of where it was copied.
 #[test]
-fn the_key_of_a_binding_is_taken_as_the_ca_writes_it() {
+fn eab_key_accepts_any_base64_variant() {
     let bound = |key: &str| {
         format!(
             "[acme]\ndomains = ['a.example']\nterms_agreed = true\neab_kid = 'k'\n\
              eab_hmac_key = {key:?}"
         )
     };
-    let wanted: Vec<u8> = (0..19).map(|byte| 255 - byte).collect();
+    let expected_key: Vec<u8> = (0..19).map(|byte| 255 - byte).collect();
     for key in [
         "__79_Pv6-fj39vX08_Lx8O_u7Q",
         "__79_Pv6-fj39vX08_Lx8O_u7Q==",
@@ -750,13 +753,17 @@ fn the_key_of_a_binding_is_taken_as_the_ca_writes_it() {
         "__79_Pv6-fj39vX08_Lx8O_u7R",
     ] {
         let config = load(&bound(key), &[]).unwrap();
-        assert_eq!(config.acme.hmac_key(), Some(wanted.clone()), "{key:?}");
+        assert_eq!(
+            config.acme.hmac_key(),
+            Some(expected_key.clone()),
+            "{key:?}"
+        );
     }
     for key in ["no base64 at all: *", "================"] {
-        let said = problems(&bound(key), &[]);
+        let errors = problems(&bound(key), &[]);
         assert!(
-            said[0].contains("go together, the key in base64"),
-            "{said:?}"
+            errors[0].contains("go together, the key in base64"),
+            "{errors:?}"
         );
     }
 }
@@ -764,7 +771,7 @@ fn the_key_of_a_binding_is_taken_as_the_ca_writes_it() {
 /// `docker run --env-file` keeps quotes, systemd a comment behind a value, `source` the `\r` of a file
 /// from Windows, and a secret made with `echo` has its newline.
 #[test]
-fn what_env_files_hand_over_is_read_as_meant_and_remarked_on() {
+fn env_file_artifacts_are_handled_with_a_warning() {
     let key = "0123456789abcdef";
     let read = |name: &str, value: &str| {
         let config = load("", &[(name, value)]).unwrap();
@@ -816,7 +823,7 @@ fn what_env_files_hand_over_is_read_as_meant_and_remarked_on() {
 }
 
 #[test]
-fn marks_that_nobody_sees_are_named() {
+fn invisible_characters_are_reported() {
     let marked = load("", &[("\u{feff}TIDINGS_API_KEY", "0123456789abcdef")]).unwrap();
     assert!(marked.auth.api_key.is_some());
     assert!(
@@ -834,7 +841,7 @@ fn marks_that_nobody_sees_are_named() {
 }
 
 #[test]
-fn months_are_remarked_on() {
+fn duration_in_months_triggers_warning() {
     for (text, remarks) in [("1M", 1), ("1m", 0), ("30d", 0)] {
         let config = load(&format!("[recovery]\nwindow = {text:?}"), &[]).unwrap();
         assert_eq!(
@@ -847,7 +854,7 @@ fn months_are_remarked_on() {
 }
 
 #[test]
-fn one_key_of_what_a_profiles_channel_has_of_mongodb_can_be_changed() {
+fn environment_overrides_default_snapshot_and_stored_keys() {
     let uri = ("TIDINGS_MONGODB__URI", "mongodb://db/app");
     let join = ("TIDINGS_MONGODB__JOIN_WATCHLISTS", "true");
     let limit = ("TIDINGS_CHANNELS__TRADES__SNAPSHOT__LIMIT", "7");
@@ -864,7 +871,7 @@ fn one_key_of_what_a_profiles_channel_has_of_mongodb_can_be_changed() {
 }
 
 #[test]
-fn a_port_that_others_read_too_comes_after_our_own_name() {
+fn listen_public_variable_overrides_port() {
     let public = |env: &[(&str, &str)]| load("", env).unwrap().listen.public;
     let ours = ("TIDINGS_LISTEN__PUBLIC", "127.0.0.1:9000");
     assert_eq!(public(&[("PORT", "3000")]), address("0.0.0.0:3000"));
@@ -872,26 +879,26 @@ fn a_port_that_others_read_too_comes_after_our_own_name() {
 }
 
 #[test]
-fn an_ordinary_user_has_a_folder_of_his_own() {
-    let folder = |env: &[(&str, &str)]| {
+fn user_data_dir_follows_xdg_spec() {
+    let dir = |env: &[(&str, &str)]| {
         let env = env
             .iter()
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        own_folder(&env.collect()).map(|it| it.display().to_string())
+        user_data_dir(&env.collect()).map(|it| it.display().to_string())
     };
     let (home, data) = (("HOME", "/home/ann"), ("XDG_DATA_HOME", "/data"));
-    assert_eq!(folder(&[home]).unwrap(), "/home/ann/.local/share/tidings");
-    assert_eq!(folder(&[home, data]).unwrap(), "/data/tidings");
+    assert_eq!(dir(&[home]).unwrap(), "/home/ann/.local/share/tidings");
+    assert_eq!(dir(&[home, data]).unwrap(), "/data/tidings");
     let relative = ("XDG_DATA_HOME", "data");
-    assert_eq!(folder(&[home, relative]), folder(&[home]));
-    assert_eq!(folder(&[relative]), None);
+    assert_eq!(dir(&[home, relative]), dir(&[home]));
+    assert_eq!(dir(&[relative]), None);
 }
 
 #[test]
-fn whoever_has_begun_in_a_folder_of_his_own_stays_there() {
+fn existing_user_data_dir_takes_precedence() {
     let dir = tempfile::tempdir().unwrap();
     let (own, service) = (dir.path().join("own"), dir.path().join("service"));
-    let chosen = || begun(own.clone(), service.clone());
+    let chosen = || choose_data_dir(own.clone(), service.clone());
     assert_eq!(chosen(), own);
     std::fs::create_dir(&service).unwrap();
     assert_eq!(chosen(), service);
@@ -900,21 +907,24 @@ fn whoever_has_begun_in_a_folder_of_his_own_stays_there() {
 }
 
 #[test]
-fn a_file_that_cannot_be_read_says_of_no_folder() {
+fn data_dir_is_found_in_invalid_file_but_not_unreadable_one() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("tidings.toml");
     let by = |name: &str, path: &Path| (name.to_owned(), path.display().to_string());
     assert_eq!(data_dir(Some(&file), []), None);
-    assert_eq!(data_dir(None, [by(FILE_VARIABLE, &file)]), None);
-    let folder = by("TIDINGS_NODE__DATA_DIR", Path::new("/data"));
-    assert_eq!(data_dir(Some(&file), [folder]).unwrap(), Path::new("/data"));
-    let usual = data_dir(None, []);
+    assert_eq!(data_dir(None, [by(CONFIG_FILE_VAR, &file)]), None);
+    let dir_var = by("TIDINGS_NODE__DATA_DIR", Path::new("/data"));
+    assert_eq!(
+        data_dir(Some(&file), [dir_var]).unwrap(),
+        Path::new("/data")
+    );
+    let default_dir = data_dir(None, []);
     for (text, expected) in [
         ("node.data_dir = '/its'\nlisten = 1", Some("/its".into())),
-        ("listen = 1", usual.clone()),
+        ("listen = 1", default_dir.clone()),
         // Half edited.
-        ("listen = ", usual.clone()),
-        (" # node.data_dir = '/its'\nlisten = ", usual),
+        ("listen = ", default_dir.clone()),
+        (" # node.data_dir = '/its'\nlisten = ", default_dir),
         ("node.data_dir = '/its'\nlisten = ", Some("/its".into())),
         ("[node]\ndata_dir = '/its'\nlisten = ", Some("/its".into())),
         ("node.data_dir = '/its", None),
@@ -927,21 +937,21 @@ fn a_file_that_cannot_be_read_says_of_no_folder() {
 const CLUSTER_SECRET: &str = "q7Lm2Xc9Vb4Nz8Kd1Rf6Tg3Yh5Uj0PwA";
 
 #[test]
-fn a_cluster_needs_only_a_key_which_may_stand_in_the_variable() {
+fn cluster_key_can_be_given_inline() {
     let pem = tidings_cluster::ClusterKey::generate().unwrap();
     let padded = format!("/{CLUSTER_SECRET}+a=");
     let escaped = format!("\"{}\"", pem.replace('\n', "\\n"));
     for key in [&pem, &escaped, CLUSTER_SECRET, &padded] {
         let env = [("TIDINGS_CLUSTER__KEY", key), ("TIDINGS_NODE__NAME", "a")];
         let config = load("", &env).unwrap();
-        let shown = format!("{config:?} {}", crate::describe(&config));
-        assert!(!shown.contains(&key[key.len() / 2..][..8]), "{shown}");
+        let output = format!("{config:?} {}", crate::describe(&config));
+        assert!(!output.contains(&key[key.len() / 2..][..8]), "{output}");
         assert_eq!(config.cluster.address(), None);
     }
 }
 
 #[test]
-fn a_missing_key_file_is_named_and_never_becomes_a_key() {
+fn missing_key_file_path_is_not_used_as_key() {
     for path in ["/usr/secrets/tidings/production/clusterkey", "cluster.key"] {
         let found = problems("", &[("TIDINGS_CLUSTER__KEY", path)]).join("\n");
         assert!(
@@ -952,7 +962,7 @@ fn a_missing_key_file_is_named_and_never_becomes_a_key() {
 }
 
 #[test]
-fn a_secret_in_the_wrong_form_or_place_is_not_shown() {
+fn malformed_or_misplaced_secret_is_redacted() {
     let pem = tidings_cluster::ClusterKey::generate().unwrap();
     let line = pem.lines().nth(2).unwrap();
     let mut cases = vec![
@@ -994,7 +1004,7 @@ fn a_secret_in_the_wrong_form_or_place_is_not_shown() {
 }
 
 #[test]
-fn lists_in_variables_may_begin_with_ipv6() {
+fn environment_list_may_start_with_ipv6_address() {
     let env = [
         ("TIDINGS_NODE__NAME", "a"),
         ("TIDINGS_CLUSTER__KEY", CLUSTER_SECRET),
@@ -1007,7 +1017,7 @@ fn lists_in_variables_may_begin_with_ipv6() {
 }
 
 #[test]
-fn the_advertised_address_needs_no_port_but_the_family_of_the_listener() {
+fn advertised_address_defaults_port_and_must_match_family() {
     let with = |listen, advertise| {
         [
             ("TIDINGS_NODE__NAME", "a"),
@@ -1030,7 +1040,7 @@ fn the_advertised_address_needs_no_port_but_the_family_of_the_listener() {
 }
 
 #[test]
-fn shell_syntax_is_refused_or_warned_of() {
+fn shell_syntax_is_rejected_or_warned_about() {
     for (text, advice) in [
         (
             "auth.api_key = '${GATEWAY_API_KEY}'",
@@ -1052,14 +1062,14 @@ fn shell_syntax_is_refused_or_warned_of() {
 }
 
 #[test]
-fn a_secret_file_gives_the_secret_that_its_owner_sees() {
+fn secret_file_is_stripped_of_bom_and_newline() {
     const SECRET: &str = "what both sides know";
-    let folder = tempfile::tempdir().unwrap();
-    let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).unwrap();
     for name in ["auth.api_key", "auth.secrets", "hook"] {
         write(name, &format!("\u{feff}{SECRET}\r\n"));
     }
-    let directory = folder.path().to_str().unwrap();
+    let directory = dir.path().to_str().unwrap();
     let hook =
         format!("[[hooks]]\nurl = 'http://app/'\nevents = ['e']\nsecret_file = '{directory}/hook'");
     let config = load(&hook, &[("CREDENTIALS_DIRECTORY", directory)]).unwrap();

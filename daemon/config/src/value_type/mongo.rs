@@ -1,123 +1,128 @@
 //! What an application keeps in MongoDB, and where that is.
 
-use tidings_storage::mongo::read_uri;
-use tidings_storage::mongo::session::{DocumentId, FieldPath};
+use tidings_storage::mongo::parse_uri;
+use tidings_storage::mongo::session::{DocumentIdTemplate, FieldPath};
 
 use super::super::channels::is_channel_name;
-use super::super::snapshot::{Condition, Order, is_field};
+use super::super::snapshot::{Condition, SortField, is_field_path};
 use super::super::{RoomTemplate, Secret};
-use super::{Kind, OrDefault as _, WrongValue, each, not, show_list, show_optional, visible};
+use super::{
+    InvalidValue, OrInvalid as _, ValueType, each, not_a, printable_ascii, show_list, show_optional,
+};
 
 /// <https://www.mongodb.com/docs/manual/reference/limits/#naming-restrictions>
-const NOT_IN_DATABASE: [char; 11] = ['/', '\\', '.', '"', '$', '*', '<', '>', ':', '|', '?'];
+const FORBIDDEN_DATABASE_CHARS: [char; 11] =
+    ['/', '\\', '.', '"', '$', '*', '<', '>', ':', '|', '?'];
 
 /// A secret that an application chose.
-pub(crate) const OPTIONAL_PASSPHRASE: Kind<Option<Secret>> =
+pub(crate) const OPTIONAL_PASSPHRASE: ValueType<Option<Secret>> =
     optional!("a secret, or \"\" for none", |text| Ok(Secret::new(text)));
 
-pub(crate) const FIELD_PATH: Kind<FieldPath> =
-    Kind::text("a path such as \"userId\" or \"passport.user\"", |raw| {
-        let text = raw.text().ok_or_default()?;
-        FieldPath::parse(text).map_err(|error| WrongValue(Some(error.to_string())))
+pub(crate) const FIELD_PATH: ValueType<FieldPath> =
+    ValueType::text("a path such as \"userId\" or \"passport.user\"", |raw| {
+        let text = raw.text().or_invalid()?;
+        FieldPath::parse(text).map_err(|error| InvalidValue(Some(error.to_string())))
     });
 
-pub(crate) const DOCUMENT_ID: Kind<DocumentId> = Kind::text(
+pub(crate) const DOCUMENT_ID: ValueType<DocumentIdTemplate> = ValueType::text(
     "a text with {sid} or {sha256} once, such as \"{sid}\" or \"sess:{sid}\"",
     |raw| {
-        let text = raw.text().ok_or_default()?;
-        DocumentId::parse(text).map_err(|error| WrongValue(Some(error.to_string())))
+        let text = raw.text().or_invalid()?;
+        DocumentIdTemplate::parse(text).map_err(|error| InvalidValue(Some(error.to_string())))
     },
 );
 
-pub(crate) const OPTIONAL_URI: Kind<Option<Secret>> = optional!(
+pub(crate) const OPTIONAL_URI: ValueType<Option<Secret>> = optional!(
     "a connection string such as \
      \"mongodb://user:password@db-1,db-2/app?replicaSet=rs0\", or \"\" for none",
-    |text| match read_uri(text) {
+    |text| match parse_uri(text) {
         Ok(_) => Ok(Secret::new(text)),
-        Err(error) => Err(WrongValue(Some(error.to_string()))),
+        Err(error) => Err(InvalidValue(Some(error.to_string()))),
     }
 );
 
-pub(crate) const DATABASE: Kind<String> = Kind::text(
+pub(crate) const DATABASE: ValueType<String> = ValueType::text(
     "a database's name: 1 to 63 visible characters, none of /\\.\"$*<>:|?, or \"\"",
     |raw| match raw.text() {
         Some("") => Ok(String::new()),
-        _ => visible(raw)
-            .filter(|name| name.len() < 64 && !name.contains(NOT_IN_DATABASE))
-            .ok_or_default(),
+        _ => printable_ascii(raw)
+            .filter(|name| name.len() < 64 && !name.contains(FORBIDDEN_DATABASE_CHARS))
+            .or_invalid(),
     },
 );
 
-pub(crate) const NAMED_COLLECTION: Kind<String> = Kind {
+pub(crate) const REQUIRED_COLLECTION: ValueType<String> = ValueType {
     allowed: "a collection's name: 1 to 120 visible characters without $, not a system.… one",
     read: |raw| match raw.text() {
-        Some("") => Err(WrongValue(None)),
+        Some("") => Err(InvalidValue(None)),
         _ => (COLLECTION.read)(raw),
     },
     show: COLLECTION.show,
 };
 
-pub(crate) const STREAM_NAME: Kind<String> =
+pub(crate) const STREAM_NAME: ValueType<String> =
     such!("1 to 64 letters, digits, `_` or `-`", is_channel_name);
 
-pub(crate) const OPTIONAL_ROOM: Kind<Option<RoomTemplate>> = Kind {
+pub(crate) const OPTIONAL_ROOM: ValueType<Option<RoomTemplate>> = ValueType {
     allowed: "a room's name with fields of the document, such as \"trades:{userId}\"",
     read: |raw| {
-        let text = raw.text().ok_or_default()?;
+        let text = raw.text().or_invalid()?;
         let read = RoomTemplate::parse_paths(text);
         read.map(Some)
-            .map_err(|error| WrongValue(Some(format!("{text:?} {error}"))))
+            .map_err(|error| InvalidValue(Some(format!("{text:?} {error}"))))
     },
     show: show_optional,
 };
 
-pub(crate) const OPERATIONS: Kind<Vec<String>> = Kind {
+pub(crate) const OPERATIONS: ValueType<Vec<String>> = ValueType {
     allowed: "a list of \"insert\", \"update\" and \"replace\", with at least one of them",
     read: |raw| {
         let known = |text: &str| match text {
             "insert" | "update" | "replace" => Ok(text.to_owned()),
-            other => Err(not(other, "such an operation")),
+            other => Err(not_a(other, "such an operation")),
         };
         let read = each(raw, known)?;
-        Some(read).filter(|read| !read.is_empty()).ok_or_default()
+        Some(read).filter(|read| !read.is_empty()).or_invalid()
     },
     show: |value| show_list(value),
 };
 
-pub(crate) const CONDITIONS: Kind<Vec<Condition>> = list!(
+pub(crate) const CONDITIONS: ValueType<Vec<Condition>> = list!(
     "a list of fields and values such as [\"userId={user}\", \"open:bool=true\"]",
-    |text| { Condition::parse(text).map_err(|why| format!("{text:?} {why}")) }
+    |text| { Condition::parse(text).map_err(|reason| format!("{text:?} {reason}")) }
 );
 
-pub(crate) const FIELD: Kind<String> =
-    such!("a field such as \"symbols\" or \"items.symbol\"", is_field);
+pub(crate) const FIELD: ValueType<String> = such!(
+    "a field such as \"symbols\" or \"items.symbol\"",
+    is_field_path
+);
 
-pub(crate) const TOP_LEVEL_FIELDS: Kind<Vec<String>> = Kind {
+pub(crate) const TOP_LEVEL_FIELDS: ValueType<Vec<String>> = ValueType {
     allowed: "a list of fields without dots, such as [\"symbol\", \"price\"]",
     ..FIELDS
 };
 
-pub(crate) const FIELDS: Kind<Vec<String>> = list!(
+pub(crate) const FIELDS: ValueType<Vec<String>> = list!(
     "a list of fields such as [\"symbol\", \"price.bid\"]",
-    |text| match is_field(text) {
+    |text| match is_field_path(text) {
         true => Ok(text.to_owned()),
-        false => Err(not(text, "a field")),
+        false => Err(not_a(text, "a field")),
     }
 );
 
-pub(crate) const SORT: Kind<Vec<Order>> = list!(
+pub(crate) const SORT: ValueType<Vec<SortField>> = list!(
     "a list of fields such as [\"-createdAt\"], with - where large values come first",
-    |text| { Order::parse(text).ok_or_else(|| not(text, "a field")) }
+    |text| { SortField::parse(text).ok_or_else(|| not_a(text, "a field")) }
 );
 
-pub(crate) const COLLECTION: Kind<String> = Kind::text(
+pub(crate) const COLLECTION: ValueType<String> = ValueType::text(
     "a collection's name: 1 to 120 visible characters without $, not a system.… one, or \
               \"\" for none",
     |raw| match raw.text() {
         Some("") => Ok(String::new()),
-        _ => visible(raw)
+        _ => printable_ascii(raw)
             .filter(|name| name.len() <= 120 && !name.contains('$'))
             .filter(|name| !name.starts_with("system."))
-            .ok_or_default(),
+            .or_invalid(),
     },
 );

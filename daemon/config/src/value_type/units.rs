@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 /// Far enough for any setting, and near enough to add to a clock.
-const LONGEST_DURATION: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
+const MAX_DURATION: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
 
 /// Rising, so that the largest that fits is found from the end.
-const UNITS: [(&str, usize); 7] = [
+const SIZE_UNITS: [(&str, usize); 7] = [
     ("B", 1),
     ("kB", 1_000),
     ("KiB", 1 << 10),
@@ -17,31 +17,31 @@ const UNITS: [(&str, usize); 7] = [
 ];
 
 /// Reads `25s`, `250ms`, `1h 30m`.
-pub(crate) fn duration(text: &str) -> Option<Duration> {
+pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
     let value = humantime::parse_duration(text).ok()?;
     // Timers here count milliseconds; a smaller part would be dropped unseen.
-    let whole = value.subsec_nanos().is_multiple_of(1_000_000);
-    (whole && value <= LONGEST_DURATION).then_some(value)
+    let is_whole_millis = value.subsec_nanos().is_multiple_of(1_000_000);
+    (is_whole_millis && value <= MAX_DURATION).then_some(value)
 }
 
 /// Reads `1MB` (1,000,000) and `1MiB` (1,048,576); a number alone is bytes.
-pub(crate) fn size(text: &str) -> Option<usize> {
+pub(crate) fn parse_size(text: &str) -> Option<usize> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (count, unit) = text.split_at(digits);
     let unit = match unit.trim() {
         "" => "B",
         unit => unit,
     };
-    let (_, each) = UNITS
+    let (_, multiplier) = SIZE_UNITS
         .iter()
         .find(|(name, _)| name.eq_ignore_ascii_case(unit))?;
-    let bytes = count.parse::<usize>().ok()?.checked_mul(*each)?;
+    let bytes = count.parse::<usize>().ok()?.checked_mul(*multiplier)?;
     // TOML has no larger number to show it as.
     i64::try_from(bytes).is_ok().then_some(bytes)
 }
 
 /// A duration as people write it: in a large unit if that leaves no remainder.
-pub(crate) fn duration_text(value: Duration) -> String {
+pub(crate) fn format_duration(value: Duration) -> String {
     let millis = value.as_millis();
     match millis {
         _ if !millis.is_multiple_of(1_000) => format!("{millis}ms"),
@@ -54,9 +54,10 @@ pub(crate) fn duration_text(value: Duration) -> String {
 }
 
 /// A size as this configuration writes it: in the largest unit that leaves no remainder.
-pub(crate) fn size_text(bytes: usize) -> Option<String> {
-    let (unit, count) = UNITS.iter().rev().find_map(|(unit, each)| {
-        (*each > 1 && bytes >= *each && bytes.is_multiple_of(*each)).then(|| (unit, bytes / each))
+pub(crate) fn format_size(bytes: usize) -> Option<String> {
+    let (unit, count) = SIZE_UNITS.iter().rev().find_map(|(unit, multiplier)| {
+        (*multiplier > 1 && bytes >= *multiplier && bytes.is_multiple_of(*multiplier))
+            .then(|| (unit, bytes / multiplier))
     })?;
     Some(format!("{count}{unit}"))
 }
@@ -66,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_read_and_written_in_one_form() {
+    fn sizes_round_trip() {
         for (text, bytes) in [
             ("1MB", 1_000_000),
             ("1MiB", 1_048_576),
@@ -74,19 +75,19 @@ mod tests {
             ("2GiB", 2_147_483_648),
             ("1500kB", 1_500_000),
         ] {
-            assert_eq!(size(text), Some(bytes), "{text}");
-            assert_eq!(size_text(bytes).as_deref(), Some(text));
+            assert_eq!(parse_size(text), Some(bytes), "{text}");
+            assert_eq!(format_size(bytes).as_deref(), Some(text));
         }
-        assert_eq!(size("1 mb"), Some(1_000_000));
-        assert_eq!(size("512"), Some(512));
-        assert_eq!(size_text(513), None);
+        assert_eq!(parse_size("1 mb"), Some(1_000_000));
+        assert_eq!(parse_size("512"), Some(512));
+        assert_eq!(format_size(513), None);
         for text in ["", "MB", "1.5MB", "-1MB", "1TB", "99999999999GiB", "1MB2"] {
-            assert_eq!(size(text), None, "{text}");
+            assert_eq!(parse_size(text), None, "{text}");
         }
     }
 
     #[test]
-    fn durations_are_read_and_written_in_one_form() {
+    fn durations_round_trip() {
         for (text, millis) in [
             ("0s", 0),
             ("250ms", 250),
@@ -96,12 +97,12 @@ mod tests {
             ("24h", 86_400_000),
         ] {
             let value = Duration::from_millis(millis);
-            assert_eq!(duration(text), Some(value), "{text}");
-            assert_eq!(duration_text(value), text);
+            assert_eq!(parse_duration(text), Some(value), "{text}");
+            assert_eq!(format_duration(value), text);
         }
-        assert_eq!(duration("2m"), duration("120s"));
+        assert_eq!(parse_duration("2m"), parse_duration("120s"));
         for text in ["", "25", "s", "-1s", "1us", "100years", "1s garbage"] {
-            assert_eq!(duration(text), None, "{text}");
+            assert_eq!(parse_duration(text), None, "{text}");
         }
     }
 }

@@ -7,123 +7,120 @@ use tidings_cluster::address::HostPort;
 use toml::Value;
 
 use super::super::defaults::host_name;
-use super::super::source::Raw;
+use super::super::source::RawSetting;
 use super::super::{ClientIpHeader, Origin, Transports, Url};
-use super::{Kind, OrDefault as _, WrongValue, named, not, visible};
+use super::{InvalidValue, OrInvalid as _, ValueType, not_a, parse_name, printable_ascii};
 
-pub(crate) const HOST_NAME: Kind<String> = Kind::text(
+pub(crate) const HOST_NAME: ValueType<String> = ValueType::text(
     "1 to 255 visible characters, or \"\" for the machine's host name",
     |raw| match raw.text() {
         Some("") => Ok(host_name()),
-        _ => named(raw),
+        _ => parse_name(raw),
     },
 );
 
-pub(crate) const DOMAINS: Kind<Vec<String>> = list!(
+pub(crate) const DOMAINS: ValueType<Vec<String>> = list!(
     "a list of host names such as [\"live.example.com\"], without wildcards",
     |text| {
         Some(text.to_ascii_lowercase())
             .filter(|name| is_domain(name))
-            .ok_or_else(|| not(text, "a host name"))
+            .ok_or_else(|| not_a(text, "a host name"))
     }
 );
 
-pub(crate) const CONTACT: Kind<Vec<String>> = list!(
+pub(crate) const CONTACT: ValueType<Vec<String>> = list!(
     "a list of mail addresses such as [\"ops@example.com\"]",
     |text| {
-        let legal = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic());
+        let is_printable = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic());
         let parts = text.split_once('@').filter(|(user, _)| !user.is_empty());
         parts
-            .filter(|(_, host)| is_domain(&host.to_ascii_lowercase()) && legal(text))
+            .filter(|(_, host)| is_domain(&host.to_ascii_lowercase()) && is_printable(text))
             .map(|_| text.to_owned())
-            .ok_or_else(|| not(text, "a mail address"))
+            .ok_or_else(|| not_a(text, "a mail address"))
     }
 );
 
-pub(crate) const HTTPS_URL: Kind<Url> = Kind::text("a URL that begins with https://", |raw| {
-    let is_legal = |text: &String| {
-        let uri: Option<hyper::Uri> = text.parse().ok();
-        uri.is_some_and(|uri| uri.scheme_str() == Some("https") && uri.host().is_some())
-    };
-    let url = visible(raw).filter(is_legal);
-    url.map(Url::new).ok_or_default()
-});
+pub(crate) const HTTPS_URL: ValueType<Url> =
+    ValueType::text("a URL that begins with https://", |raw| {
+        let is_valid = |text: &String| {
+            let uri: Option<hyper::Uri> = text.parse().ok();
+            uri.is_some_and(|uri| uri.scheme_str() == Some("https") && uri.host().is_some())
+        };
+        let url = printable_ascii(raw).filter(is_valid);
+        url.map(Url::new).or_invalid()
+    });
 
-pub(crate) const URL: Kind<Url> = Kind::text(
+pub(crate) const URL: ValueType<Url> = ValueType::text(
     "a URL that begins with https:// or http://, without a user",
     |raw| {
-        let is_legal = |text: &String| {
+        let is_valid = |text: &String| {
             let uri: Option<hyper::Uri> = text.parse().ok();
             let authority = uri.as_ref().and_then(hyper::Uri::authority);
             let scheme = uri.as_ref().and_then(hyper::Uri::scheme_str);
             matches!(scheme, Some("https" | "http"))
                 && authority.is_some_and(|it| !it.host().is_empty() && !it.as_str().contains('@'))
         };
-        let url = visible(raw).filter(is_legal);
-        url.map(Url::new).ok_or_default()
+        let url = printable_ascii(raw).filter(is_valid);
+        url.map(Url::new).or_invalid()
     },
 );
 
-pub(crate) const URL_PATH: Kind<String> = such!(
+pub(crate) const URL_PATH: ValueType<String> = such!(
     "a path that starts and ends with /, such as \"/socket.io/\", but is not / itself",
     is_url_path
 );
 
-pub(crate) const COOKIE: Kind<String> = such!(
+pub(crate) const COOKIE: ValueType<String> = such!(
     "a cookie's name: letters, digits and any of !#$%&'*+-.^_`|~",
-    |name| name.bytes().all(is_token)
+    |name| name.bytes().all(is_token_char)
 );
 
-pub(crate) const ADDRESS: Kind<SocketAddr> = Kind::text(
+pub(crate) const ADDRESS: ValueType<SocketAddr> = ValueType::text(
     "an IP address and a port, such as \"127.0.0.1:8081\" or \"[::]:8080\"",
-    |raw| {
-        raw.text()
-            .and_then(|text| text.parse().ok())
-            .ok_or_default()
-    },
+    |raw| raw.text().and_then(|text| text.parse().ok()).or_invalid(),
 );
 
-pub(crate) const OPTIONAL_ADDRESS: Kind<Option<SocketAddr>> = optional!(
+pub(crate) const OPTIONAL_ADDRESS: ValueType<Option<SocketAddr>> = optional!(
     "an IP address and a port, such as \"10.0.0.1:7946\", or \"\" for none",
-    |text| text.parse().ok().ok_or_default()
+    |text| text.parse().ok().or_invalid()
 );
 
-pub(crate) const OPTIONAL_HOST: Kind<Option<String>> = optional!(
+pub(crate) const OPTIONAL_HOST: ValueType<Option<String>> = optional!(
     "an IP address or a host name, with the port if it is not that of cluster.listen, or \"\"",
     |text| HostPort::parse_seed(text)
         .map(|_| text.to_owned())
-        .ok_or_default()
+        .or_invalid()
 );
 
-pub(crate) const SEEDS: Kind<Vec<String>> = list!(
+pub(crate) const SEEDS: ValueType<Vec<String>> = list!(
     "a list of hosts such as [\"10.0.0.1:7946\", \"[fd00::2]:7946\", \"gw.internal\"]; the port \
      is by default that of cluster.listen",
     |text| {
         HostPort::parse_seed(text)
             .map(|_| text.to_owned())
-            .ok_or_else(|| not(text, "a host, with or without a port"))
+            .ok_or_else(|| not_a(text, "a host, with or without a port"))
     }
 );
 
-pub(crate) const ORIGINS: Kind<Vec<Origin>> = list!(
+pub(crate) const ORIGINS: ValueType<Vec<Origin>> = list!(
     "a list of origins such as [\"https://app.example\", \"null\", \"file://\"], or [\"*\"] for all",
-    |text| { Origin::parse(text).ok_or_else(|| not(text, "an origin")) }
+    |text| { Origin::parse(text).ok_or_else(|| not_a(text, "an origin")) }
 );
 
-pub(crate) const NETWORKS: Kind<Vec<IpNet>> = list!(
+pub(crate) const NETWORKS: ValueType<Vec<IpNet>> = list!(
     "a list of addresses or networks such as [\"10.0.0.0/8\", \"::1\"]",
-    |text| { network(text).ok_or_else(|| not(text, "an address")) }
+    |text| { network(text).ok_or_else(|| not_a(text, "an address")) }
 );
 
-pub(crate) const CLIENT_IP_HEADER: Kind<ClientIpHeader> = Kind::text(
+pub(crate) const CLIENT_IP_HEADER: ValueType<ClientIpHeader> = ValueType::text(
     "\"auto\", or a header's name such as \"x-forwarded-for\", \"forwarded\", \"x-real-ip\" or \
               \"cf-connecting-ip\"",
-    |raw| raw.text().and_then(ClientIpHeader::parse).ok_or_default(),
+    |raw| raw.text().and_then(ClientIpHeader::parse).or_invalid(),
 );
 
-pub(crate) const TRANSPORTS: Kind<Transports> = Kind {
+pub(crate) const TRANSPORTS: ValueType<Transports> = ValueType {
     allowed: "a list of \"polling\" and \"websocket\", with at least one of them",
-    read: transports,
+    read: parse_transports,
     show: |value| {
         let names = [(value.polling, "polling"), (value.websocket, "websocket")];
         Value::Array(
@@ -157,7 +154,7 @@ fn is_domain(name: &str) -> bool {
     name.len() <= 253 && name.split('.').all(label) && name.parse::<std::net::IpAddr>().is_err()
 }
 
-fn is_token(byte: u8) -> bool {
+fn is_token_char(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte)
 }
 
@@ -169,19 +166,19 @@ fn network(text: &str) -> Option<IpNet> {
         .or_else(|| Some(IpNet::from(text.parse::<std::net::IpAddr>().ok()?)))
 }
 
-fn transports(raw: Raw<'_>) -> Result<Transports, WrongValue> {
+fn parse_transports(raw: RawSetting<'_>) -> Result<Transports, InvalidValue> {
     let mut found = Transports {
         polling: false,
         websocket: false,
     };
-    for name in raw.list().ok_or_default()? {
+    for name in raw.list().or_invalid()? {
         match &*name {
             "polling" => found.polling = true,
             "websocket" => found.websocket = true,
-            other => return Err(WrongValue(Some(not(other, "a transport")))),
+            other => return Err(InvalidValue(Some(not_a(other, "a transport")))),
         }
     }
     Some(found)
         .filter(|found| found.polling || found.websocket)
-        .ok_or_default()
+        .or_invalid()
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde_json::{json, value::RawValue};
 
-use super::view::{Seen, time};
+use super::view::{AdminSocketView, time};
 use crate::{
     event::{Emit, Event},
     protocol::{
@@ -15,78 +15,81 @@ use crate::{
 };
 
 /// Bytes of an event's contents that are shown; of a longer one only its length is.
-const MAX_SHOWN: usize = 4 << 10;
+const MAX_PAYLOAD_BYTES: usize = 4 << 10;
 
 /// The same of an event's name.
-const MAX_NAME: usize = 256;
+const MAX_NAME_CHARS: usize = 256;
 
 /// Something that has happened on a shard.
 #[derive(Debug)]
-pub struct Note {
+pub struct AdminEvent {
     /// When, Unix milliseconds.
     pub(crate) at_ms: u64,
-    pub(crate) what: What,
+    pub(crate) kind: AdminEventKind,
 }
 
 /// A socket, by the names of its namespace and its own.
-pub(crate) type Named = (Arc<str>, Arc<str>);
+pub(crate) type SocketName = (Arc<str>, Arc<str>);
 
 /// What has happened. Events come as a JSON array of name and arguments.
 #[derive(Debug)]
-pub(crate) enum What {
+pub(crate) enum AdminEventKind {
     /// A socket is in.
-    Connected(Box<Seen>),
+    Connected(Box<AdminSocketView>),
     /// Its connection goes on by another transport.
-    Moved(Named, Transport),
+    Upgraded(SocketName, Transport),
     /// It is gone, and out of these rooms.
-    Gone(Named, Vec<Arc<str>>, Reason),
+    Disconnected(SocketName, Vec<Arc<str>>, Reason),
     /// It is in one more room.
-    Joined(Named, Arc<str>),
+    Joined(SocketName, Arc<str>),
     /// It is in one room less.
-    Left(Named, Arc<str>),
+    Left(SocketName, Arc<str>),
     /// It sent an event.
-    Received(Named, String),
+    Received(SocketName, String),
     /// Sockets of a namespace were sent an emit.
     Sent(Arc<str>, Vec<Arc<str>>, Arc<Emit>),
     /// A handler sent a socket an event of its own.
-    Answered(Named, String),
+    SentByHandler(SocketName, String),
 }
 
-impl Note {
+impl AdminEvent {
     /// What the page is told, in order.
-    pub fn events(self) -> Vec<Event> {
+    pub fn into_events(self) -> Vec<Event> {
         let at = time(self.at_ms);
-        match self.what {
-            What::Connected(seen) => vec![
+        match self.kind {
+            AdminEventKind::Connected(socket) => vec![
                 // The reference joins a socket to its own room before it is connected.
-                event("room_joined", &(&seen.namespace, &seen.id, &seen.id, &at)),
-                event("socket_connected", &(seen.json(), &at)),
+                event(
+                    "room_joined",
+                    &(&socket.namespace, &socket.id, &socket.id, &at),
+                ),
+                event("socket_connected", &(socket.json(), &at)),
             ],
-            What::Moved((namespace, id), transport) => {
+            AdminEventKind::Upgraded((namespace, id), transport) => {
                 let moved = json!({ "id": id, "nsp": namespace, "transport": transport });
                 vec![event("socket_updated", &(moved,))]
             }
-            What::Gone((namespace, id), rooms, reason) => {
+            AdminEventKind::Disconnected((namespace, id), rooms, reason) => {
                 let rooms = rooms.iter().chain([&id]);
                 // The page takes nobody out of a room by itself.
                 let left = rooms.map(|room| event("room_left", &(&namespace, room, &id, &at)));
                 let gone = (&namespace, &id, reason.name(), &at);
                 left.chain([event("socket_disconnected", &gone)]).collect()
             }
-            What::Joined((namespace, id), room) => {
+            AdminEventKind::Joined((namespace, id), room) => {
                 vec![event("room_joined", &(namespace, room, id, at))]
             }
-            What::Left((namespace, id), room) => {
+            AdminEventKind::Left((namespace, id), room) => {
                 vec![event("room_left", &(namespace, room, id, at))]
             }
-            What::Received((namespace, id), data) => {
+            AdminEventKind::Received((namespace, id), data) => {
                 vec![event("event_received", &(namespace, id, raw(data), at))]
             }
-            What::Answered((namespace, id), data) => {
+            AdminEventKind::SentByHandler((namespace, id), data) => {
                 vec![event("event_sent", &(namespace, id, raw(data), at))]
             }
-            What::Sent(namespace, ids, emit) => {
-                let data = raw(shown_event(&emit.body.event()));
+            AdminEventKind::Sent(namespace, ids, emit) => {
+                let data = raw(truncated_event(&emit.body.event()));
                 let to = |id| event("event_sent", &(&namespace, id, &data, &at));
                 ids.iter().map(to).collect()
             }
@@ -106,20 +109,20 @@ pub fn event(name: &str, args: &impl Serialize) -> Event {
 }
 
 /// The array of an event from a client, as much of it as is shown.
-pub(crate) fn shown_data(data: &str) -> String {
-    if data.len() <= MAX_SHOWN {
+pub(crate) fn truncated_data(data: &str) -> String {
+    if data.len() <= MAX_PAYLOAD_BYTES {
         return data.to_owned();
     }
     let name = socket::event(data).map(|event| event.name.into_owned());
-    too_long(&name.unwrap_or_default(), data.len())
+    omitted_payload(&name.unwrap_or_default(), data.len())
 }
 
 /// The array of an event, as much of it as is shown.
-pub(crate) fn shown_event(event: &Event) -> String {
+pub(crate) fn truncated_event(event: &Event) -> String {
     let args = event.args.iter().map(|arg| arg.get().len());
     let len = event.name.len() + args.sum::<usize>();
-    if len > MAX_SHOWN {
-        return too_long(&event.name, len);
+    if len > MAX_PAYLOAD_BYTES {
+        return omitted_payload(&event.name, len);
     }
     let mut data = json!([event.name]).to_string();
     data.pop();
@@ -131,8 +134,8 @@ pub(crate) fn shown_event(event: &Event) -> String {
     data
 }
 
-fn too_long(name: &str, len: usize) -> String {
-    let name = match name.char_indices().nth(MAX_NAME) {
+fn omitted_payload(name: &str, len: usize) -> String {
+    let name = match name.char_indices().nth(MAX_NAME_CHARS) {
         Some((end, _)) => format!("{}…", &name[..end]),
         None => name.to_owned(),
     };
@@ -147,24 +150,24 @@ fn raw(data: String) -> Box<RawValue> {
 mod tests {
     use super::*;
 
-    fn told(what: What) -> Vec<String> {
-        let events = Note { at_ms: 0, what }.events();
+    fn render(kind: AdminEventKind) -> Vec<String> {
+        let events = AdminEvent { at_ms: 0, kind }.into_events();
         let events = events.iter();
         events
             .map(|event| {
                 assert!(event.attachments.is_empty());
-                shown_event(event)
+                truncated_event(event)
             })
             .collect()
     }
 
     #[test]
-    fn a_socket_that_is_gone_has_left_its_rooms_before() {
+    fn disconnect_is_preceded_by_room_left_events() {
         let socket = ("/".into(), "s".into());
-        let gone = What::Gone(socket, vec!["r".into()], Reason::TransportClose);
+        let gone = AdminEventKind::Disconnected(socket, vec!["r".into()], Reason::TransportClose);
         let at = "\"1970-01-01T00:00:00.000Z\"";
         assert_eq!(
-            told(gone),
+            render(gone),
             [
                 format!(r#"["room_left","/","r","s",{at}]"#),
                 format!(r#"["room_left","/","s","s",{at}]"#),
@@ -174,25 +177,25 @@ mod tests {
     }
 
     #[test]
-    fn contents_stand_as_they_were_written_unless_they_are_long() {
+    fn payload_is_verbatim_unless_too_long() {
         let received = |data: &str| {
             let socket = ("/".into(), "s".into());
-            told(What::Received(socket, shown_data(data)))
+            render(AdminEventKind::Received(socket, truncated_data(data)))
         };
         let short = received(r#"["e", 1.50 ,{"_placeholder":true,"num":0}]"#);
         assert!(short[0].contains(r#"["e", 1.50 ,{"_pl"#), "{short:?}");
-        let long = received(&format!(r#"["é\n","{}"]"#, "x".repeat(MAX_SHOWN)));
-        let said = format!("({} bytes, not shown)", MAX_SHOWN + 11);
+        let long = received(&format!(r#"["é\n","{}"]"#, "x".repeat(MAX_PAYLOAD_BYTES)));
+        let expected = format!("({} bytes, not shown)", MAX_PAYLOAD_BYTES + 11);
         assert!(
-            long[0].contains(&said) && long[0].contains(r"é\n"),
+            long[0].contains(&expected) && long[0].contains(r"é\n"),
             "{long:?}"
         );
-        let name = received(&format!(r#"["{}"]"#, "n".repeat(MAX_SHOWN)));
-        assert!(name[0].len() < 2 * MAX_NAME, "{name:?}");
+        let name = received(&format!(r#"["{}"]"#, "n".repeat(MAX_PAYLOAD_BYTES)));
+        assert!(name[0].len() < 2 * MAX_NAME_CHARS, "{name:?}");
         let event = Event {
-            name: "é".repeat(MAX_SHOWN),
+            name: "é".repeat(MAX_PAYLOAD_BYTES),
             ..event("", &())
         };
-        assert!(shown_event(&event).len() < 3 * MAX_NAME);
+        assert!(truncated_event(&event).len() < 3 * MAX_NAME_CHARS);
     }
 }

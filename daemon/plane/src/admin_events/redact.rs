@@ -5,19 +5,19 @@ use std::collections::BTreeMap;
 
 use percent_encoding::percent_decode_str;
 
-use crate::protocol::frame::cut;
+use crate::protocol::frame::truncate_utf8;
 
 /// What stands for a value that is not shown.
-const HIDDEN: &str = "***";
+const REDACTED: &str = "***";
 
 /// The longest value that is shown.
-const MAX_VALUE: usize = 256;
+const MAX_VALUE_BYTES: usize = 256;
 
 /// Headers, and parameters of a query, that are shown: nobody's handshake shall hide those of others.
 const MAX_NAMES: usize = 64;
 
 /// Headers with values that are no secrets.
-const HEADERS: [&str; 25] = [
+const SAFE_HEADERS: [&str; 25] = [
     "accept",
     "accept-encoding",
     "accept-language",
@@ -46,47 +46,49 @@ const HEADERS: [&str; 25] = [
 ];
 
 /// The same by their beginnings: what browsers say of themselves.
-const FAMILIES: [&str; 2] = ["sec-ch-", "sec-fetch-"];
+const SAFE_HEADER_PREFIXES: [&str; 2] = ["sec-ch-", "sec-fetch-"];
 
 /// Engine.IO's own parameters, and ours, that are no secrets.
-const PARAMETERS: [&str; 5] = ["EIO", "transport", "t", "b64", "recovery"];
+const SAFE_PARAMETERS: [&str; 5] = ["EIO", "transport", "t", "b64", "recovery"];
 
 /// Headers by name; of several with one name the last.
 pub(super) fn headers(headers: &[(String, String)]) -> BTreeMap<&str, String> {
-    let shown = headers.iter().take(MAX_NAMES).map(|(name, value)| {
-        let harmless = HEADERS.contains(&name.as_str())
-            || FAMILIES.iter().any(|family| name.starts_with(family));
-        let value = if harmless { short(value) } else { HIDDEN };
+    let redacted = headers.iter().take(MAX_NAMES).map(|(name, value)| {
+        let harmless = SAFE_HEADERS.contains(&name.as_str())
+            || SAFE_HEADER_PREFIXES
+                .iter()
+                .any(|prefix| name.starts_with(prefix));
+        let value = if harmless { truncate(value) } else { REDACTED };
         (name.as_str(), value.to_owned())
     });
-    shown.collect()
+    redacted.collect()
 }
 
 /// A path with its query, and the query's parameters.
 pub(super) fn url(url: &str) -> (String, BTreeMap<String, String>) {
     let (path, query) = url.split_once('?').unwrap_or((url, ""));
-    let mut shown = short(path).to_owned();
+    let mut redacted = truncate(path).to_owned();
     let mut parameters = BTreeMap::new();
     let pairs = query.split('&').filter(|pair| !pair.is_empty());
     for (at, pair) in pairs.take(MAX_NAMES).enumerate() {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let (name, value) = match PARAMETERS.contains(&name) {
-            true => (name, short(value)),
-            false => (short(name), HIDDEN),
+        let (name, value) = match SAFE_PARAMETERS.contains(&name) {
+            true => (name, truncate(value)),
+            false => (truncate(name), REDACTED),
         };
-        shown.push(if at == 0 { '?' } else { '&' });
-        shown.push_str(name);
-        shown.push('=');
-        shown.push_str(value);
+        redacted.push(if at == 0 { '?' } else { '&' });
+        redacted.push_str(name);
+        redacted.push('=');
+        redacted.push_str(value);
         let decoded = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
         parameters.insert(decoded(name), decoded(value));
     }
-    (shown, parameters)
+    (redacted, parameters)
 }
 
 /// As much as is shown.
-fn short(text: &str) -> &str {
-    cut(text, MAX_VALUE)
+fn truncate(text: &str) -> &str {
+    truncate_utf8(text, MAX_VALUE_BYTES)
 }
 
 #[cfg(test)]
@@ -94,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shows_values_only_of_what_is_known_to_be_harmless() {
+    fn redacts_headers_outside_the_allowlist() {
         let given = [
             ("host", "a.example"),
             ("cookie", "connect.sid=s%3Asecret"),
@@ -107,18 +109,21 @@ mod tests {
             ("user-agent", "Firefox"),
         ];
         let given = given.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let shown = headers(&given);
-        assert_eq!(shown.len(), given.len(), "every name is shown");
-        assert!(!format!("{shown:?}").contains("secret"), "{shown:?}");
-        assert_eq!((&*shown["host"], &*shown["cookie"]), ("a.example", "***"));
-        assert_eq!(shown["sec-fetch-mode"], "cors");
+        let redacted = headers(&given);
+        assert_eq!(redacted.len(), given.len(), "every name is shown");
+        assert!(!format!("{redacted:?}").contains("secret"), "{redacted:?}");
+        assert_eq!(
+            (&*redacted["host"], &*redacted["cookie"]),
+            ("a.example", "***")
+        );
+        assert_eq!(redacted["sec-fetch-mode"], "cors");
     }
 
     #[test]
-    fn a_query_shows_the_names_of_what_it_hides() {
-        let (shown, query) = url("/socket.io/?EIO=4&token=secret&a%20b=c&transport=polling");
+    fn redacted_query_keeps_parameter_names() {
+        let (redacted, query) = url("/socket.io/?EIO=4&token=secret&a%20b=c&transport=polling");
         assert_eq!(
-            shown,
+            redacted,
             "/socket.io/?EIO=4&token=***&a%20b=***&transport=polling"
         );
         assert_eq!(

@@ -4,23 +4,23 @@ use std::time::{Duration, Instant};
 
 /// What may be taken now.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Bucket {
+pub(crate) struct TokenBucket {
     per_second: u32,
     /// How much it holds when it was left alone.
     burst: u32,
-    left: u32,
+    tokens: u32,
     /// Until when what flows in has been counted.
-    counted: Instant,
+    refilled_at: Instant,
 }
 
-impl Bucket {
+impl TokenBucket {
     /// A full one.
     pub(crate) fn new(per_second: u32, burst: u32, now: Instant) -> Self {
         Self {
             per_second,
             burst,
-            left: burst,
-            counted: now,
+            tokens: burst,
+            refilled_at: now,
         }
     }
 
@@ -28,27 +28,27 @@ impl Bucket {
     pub(crate) fn take_one(&mut self, now: Instant) -> Option<Instant> {
         self.take(1, now);
         let next = Duration::from_micros(1_000_000_u64.div_ceil(u64::from(self.per_second)));
-        (self.left == 0).then(|| self.counted + next)
+        (self.tokens == 0).then(|| self.refilled_at + next)
     }
 
     /// Takes as many of `wanted` as there are; returns how many.
-    pub(crate) fn take(&mut self, wanted: usize, now: Instant) -> usize {
-        let since = now.saturating_duration_since(self.counted);
+    pub(crate) fn take(&mut self, requested: usize, now: Instant) -> usize {
+        let since = now.saturating_duration_since(self.refilled_at);
         let more = since.as_micros() * u128::from(self.per_second) / 1_000_000;
         if more > 0 {
             let more = u32::try_from(more).unwrap_or(u32::MAX);
-            let left = self.left.saturating_add(more);
-            self.left = left.min(self.burst);
+            let tokens = self.tokens.saturating_add(more);
+            self.tokens = tokens.min(self.burst);
             // What is less than one is counted the next time.
-            let whole = Duration::from_secs_f64(f64::from(more) / f64::from(self.per_second));
-            self.counted = if left > self.burst {
+            let refill_time = Duration::from_secs_f64(f64::from(more) / f64::from(self.per_second));
+            self.refilled_at = if tokens > self.burst {
                 now
             } else {
-                self.counted + whole
+                self.refilled_at + refill_time
             };
         }
-        let taken = wanted.min(self.left as usize);
-        self.left -= taken as u32;
+        let taken = requested.min(self.tokens as usize);
+        self.tokens -= taken as u32;
         taken
     }
 }
@@ -58,10 +58,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gives_a_burst_and_then_so_many_a_second() {
+    fn allows_a_burst_then_refills_at_the_rate() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
-        let mut bucket = Bucket::new(100, 150, start);
+        let mut bucket = TokenBucket::new(100, 150, start);
         assert_eq!(bucket.take(1000, at(0)), 150);
         assert_eq!(bucket.take(1, at(9)), 0);
         assert_eq!(bucket.take(5, at(10)), 1);
@@ -72,9 +72,9 @@ mod tests {
     }
 
     #[test]
-    fn tells_when_there_is_another() {
+    fn take_one_returns_time_of_next_token() {
         let start = Instant::now();
-        let mut bucket = Bucket::new(3, 2, start);
+        let mut bucket = TokenBucket::new(3, 2, start);
         assert_eq!(bucket.take_one(start), None);
         let mut now = start;
         for _ in 0..30 {

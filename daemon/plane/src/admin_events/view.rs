@@ -13,11 +13,11 @@ use super::redact;
 use crate::{handler::Handshake, protocol::reason::Transport};
 
 /// Characters of what stands for a connection.
-const CLIENT_ID: usize = 12;
+const CLIENT_ID_LEN: usize = 12;
 
 /// What a shard knows of a socket that is to be shown.
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub struct AdminSocketView {
     pub(crate) id: Arc<str>,
     pub(crate) namespace: Arc<str>,
     /// The id of its connection, which is secret.
@@ -31,7 +31,7 @@ pub struct Seen {
     pub(crate) issued_ms: u64,
 }
 
-impl Seen {
+impl AdminSocketView {
     /// The form that the page knows: that of `socket.io`, without CONNECT payload and secrets.
     pub fn json(&self) -> Value {
         let handshake = &*self.handshake;
@@ -64,7 +64,7 @@ impl Seen {
 /// The same for all sockets of a connection; its id cannot be had from it.
 fn client_id(connection: &str) -> String {
     let mut text = BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(connection));
-    text.truncate(CLIENT_ID);
+    text.truncate(CLIENT_ID_LEN);
     text
 }
 
@@ -78,10 +78,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_socket_is_shown_without_its_secrets() {
+    fn json_contains_no_secrets() {
         let handshake = Handshake {
-            hears_why: false,
-            reads_all: false,
+            reads_close_frame: false,
+            accepts_unlimited_packets: false,
             ip: [192, 0, 2, 7].into(),
             secure: true,
             cookie: Some("connect.sid=secret".into()),
@@ -92,7 +92,7 @@ mod tests {
                 ("origin".into(), "https://a.example".into()),
             ]),
         };
-        let seen = Seen {
+        let view = AdminSocketView {
             id: "id".into(),
             namespace: "/".into(),
             connection: "secret connection".into(),
@@ -102,12 +102,12 @@ mod tests {
             handshake: Arc::new(handshake),
             issued_ms: 1_000,
         };
-        let shown = seen.json();
-        assert!(!shown.to_string().contains("secret"), "{shown:#}");
-        assert_eq!(shown["rooms"], json!(["id", "news"]));
-        assert_eq!(shown["data"], json!({ "userId": "alice" }));
-        assert_eq!(shown["handshake"]["time"], "1970-01-01T00:00:01.000Z");
-        assert_eq!(shown["handshake"]["xdomain"], true);
-        assert_eq!(shown["clientId"].as_str().unwrap().len(), CLIENT_ID);
+        let rendered = view.json();
+        assert!(!rendered.to_string().contains("secret"), "{rendered:#}");
+        assert_eq!(rendered["rooms"], json!(["id", "news"]));
+        assert_eq!(rendered["data"], json!({ "userId": "alice" }));
+        assert_eq!(rendered["handshake"]["time"], "1970-01-01T00:00:01.000Z");
+        assert_eq!(rendered["handshake"]["xdomain"], true);
+        assert_eq!(rendered["clientId"].as_str().unwrap().len(), CLIENT_ID_LEN);
     }
 }

@@ -26,13 +26,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn keys_come_back(namespace in "/[a-z]{0,9}", room in "\\PC{0,9}") {
+        fn key_round_trips(namespace in "/[a-z]{0,9}", room in "\\PC{0,9}") {
             let key = key(&namespace, &room);
             prop_assert_eq!(parse(&key), Some((&*namespace, &*room)));
         }
 
         #[test]
-        fn no_bytes_make_it_panic(bytes: Vec<u8>) {
+        fn parse_never_panics(bytes: Vec<u8>) {
             let _ = parse(&bytes.into());
         }
     }

@@ -1,6 +1,6 @@
 //! How a place in the log of a slot is named.
 
-pub use tidings_history::slots::{Eid, Position, SlotNo, slot_of, slot_of_tag};
+pub use tidings_history::slots::{EpochId, Position, SlotNo, slot_of, slot_of_tag};
 
 /// How many hash classes rooms fall into; a slot number is one byte.
 pub const SLOTS: usize = 256;

@@ -37,19 +37,19 @@ pub(crate) fn take_each<T>(
 }
 
 /// Reads a part that is a text, which gets memory of its own.
-pub(crate) fn take_text(rest: &mut Bytes) -> Option<String> {
+pub(crate) fn take_string(rest: &mut Bytes) -> Option<String> {
     let len = rest.try_get_u32().ok()? as usize;
-    let text = str::from_utf8(rest.get(..len)?).ok()?.to_owned();
+    let string = str::from_utf8(rest.get(..len)?).ok()?.to_owned();
     rest.advance(len);
-    Some(text)
+    Some(string)
 }
 
 /// Reads a list of texts.
-pub(crate) fn take_texts(rest: &mut Bytes) -> Option<Vec<String>> {
-    take_each(rest, take_text)
+pub(crate) fn take_strings(rest: &mut Bytes) -> Option<Vec<String>> {
+    take_each(rest, take_string)
 }
 
 /// A part as text; nothing if it is none.
-pub(crate) fn text(part: Bytes) -> Option<String> {
+pub(crate) fn into_string(part: Bytes) -> Option<String> {
     String::from_utf8(part.into()).ok()
 }

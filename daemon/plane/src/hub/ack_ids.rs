@@ -9,18 +9,18 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use crate::random;
 
 /// Java's client reads a number into 31 bits.
-const MASK: u64 = (1 << 31) - 1;
+const ID_MASK: u64 = (1 << 31) - 1;
 
 /// Gives each question of this process its number.
 #[derive(Debug)]
-pub(super) struct Questions {
+pub(super) struct AckIds {
     count: AtomicU64,
     first: u64,
     /// Odd, so that every number comes once before any comes again.
     step: u64,
 }
 
-impl Questions {
+impl AckIds {
     pub(super) fn new() -> Self {
         Self {
             count: AtomicU64::new(0),
@@ -31,7 +31,7 @@ impl Questions {
 
     pub(super) fn next(&self) -> u64 {
         let count = self.count.fetch_add(1, Relaxed);
-        count.wrapping_mul(self.step).wrapping_add(self.first) & MASK
+        count.wrapping_mul(self.step).wrapping_add(self.first) & ID_MASK
     }
 }
 
@@ -42,9 +42,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_do_not_come_again() {
-        let numbers = |of: &Questions| (0..10_000).map(|_| of.next()).collect::<HashSet<_>>();
-        let (one, other) = (numbers(&Questions::new()), numbers(&Questions::new()));
+    fn ids_are_unique_and_fit_31_bits() {
+        let numbers = |of: &AckIds| (0..10_000).map(|_| of.next()).collect::<HashSet<_>>();
+        let (one, other) = (numbers(&AckIds::new()), numbers(&AckIds::new()));
         assert_eq!((one.len(), other.len()), (10_000, 10_000));
         assert!(one.iter().all(|number| i32::try_from(*number).is_ok()));
         // By chance one in twenty pairs of processes shares any; never many.

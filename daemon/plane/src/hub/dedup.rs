@@ -13,67 +13,69 @@ use std::{
     time::Instant,
 };
 
-use crate::event::{IDEMPOTENCY, is_change};
+use crate::event::{IDEMPOTENCY_WINDOW, is_change_id};
 
 /// Ids remembered at most; beyond it the oldest are forgotten.
 const MAX_IDS: usize = 100_000;
 
 /// Begins the name of an emit's part without a history. Peers are told it in the place of the id.
-const PART: &str = "part:";
+const PARTIAL_EMIT_PREFIX: &str = "part:";
 
 /// The name of what of an emit may be repeated after clients had it; none of most. An emit is
 /// `mixed` if it goes to recoverable rooms and to others; a peer has `forwarded` only the others.
-pub(crate) fn part(id: &str, mixed: bool, forwarded: bool) -> Option<Cow<'_, str>> {
+pub(crate) fn key(id: &str, mixed: bool, forwarded: bool) -> Option<Cow<'_, str>> {
     match () {
-        () if is_change(id) || (forwarded && id.starts_with(PART)) => Some(id.into()),
-        () if mixed => Some(format!("{PART}{id}").into()),
+        () if is_change_id(id) || (forwarded && id.starts_with(PARTIAL_EMIT_PREFIX)) => {
+            Some(id.into())
+        }
+        () if mixed => Some(format!("{PARTIAL_EMIT_PREFIX}{id}").into()),
         () => None,
     }
 }
 
 /// Who has sent something first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Sender {
+pub(crate) enum Origin {
     /// This node: the peers have it, too.
-    Here,
+    Local,
     /// A peer, which may not have reached all others.
     Peer,
 }
 
 /// The parts of the last two minutes.
 #[derive(Debug, Default)]
-pub(crate) struct Sent(Mutex<Seen>);
+pub(crate) struct EmitDedup(Mutex<SeenKeys>);
 
 #[derive(Debug, Default)]
-struct Seen {
-    parts: HashMap<Arc<str>, Sender>,
+struct SeenKeys {
+    origins: HashMap<Arc<str>, Origin>,
     /// Oldest first.
     order: VecDeque<(Instant, Arc<str>)>,
 }
 
-impl Sent {
+impl EmitDedup {
     /// Notes a part that is about to be sent; returns who has sent it before.
-    pub(crate) fn note(&self, part: &str, by: Sender, now: Instant) -> Option<Sender> {
+    pub(crate) fn record(&self, key: &str, origin: Origin, now: Instant) -> Option<Origin> {
         let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         while let Some((at, _)) = seen.order.front() {
-            let old = now.saturating_duration_since(*at) >= IDEMPOTENCY;
+            let old = now.saturating_duration_since(*at) >= IDEMPOTENCY_WINDOW;
             if !old && seen.order.len() < MAX_IDS {
                 break;
             }
-            if let Some((_, part)) = seen.order.pop_front() {
-                seen.parts.remove(&part);
+            if let Some((_, key)) = seen.order.pop_front() {
+                seen.origins.remove(&key);
             }
         }
-        if let Some(first) = seen.parts.get_mut(part) {
+        if let Some(first) = seen.origins.get_mut(key) {
             let before = *first;
-            if by == Sender::Here {
-                *first = by;
+            if origin == Origin::Local {
+                *first = origin;
             }
             return Some(before);
         }
-        let part: Arc<str> = part.into();
-        seen.parts.insert(part.clone(), by);
-        seen.order.push_back((now, part));
+        let key: Arc<str> = key.into();
+        seen.origins.insert(key.clone(), origin);
+        seen.order.push_back((now, key));
         None
     }
 }
@@ -83,40 +85,43 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_is_known_for_as_long_as_a_repeat_may_come() {
-        let (sent, now) = (Sent::default(), Instant::now());
-        assert_eq!(sent.note("a", Sender::Here, now), None);
-        assert_eq!(sent.note("a", Sender::Here, now), Some(Sender::Here));
-        assert_eq!(sent.note("b", Sender::Here, now), None);
-        assert_eq!(sent.note("a", Sender::Here, now + IDEMPOTENCY), None);
+    fn key_is_remembered_for_the_idempotency_window() {
+        let (dedup, now) = (EmitDedup::default(), Instant::now());
+        assert_eq!(dedup.record("a", Origin::Local, now), None);
+        assert_eq!(dedup.record("a", Origin::Local, now), Some(Origin::Local));
+        assert_eq!(dedup.record("b", Origin::Local, now), None);
+        assert_eq!(
+            dedup.record("a", Origin::Local, now + IDEMPOTENCY_WINDOW),
+            None
+        );
     }
 
     #[test]
-    fn what_a_peer_began_is_passed_on_once() {
-        let (sent, now) = (Sent::default(), Instant::now());
-        assert_eq!(sent.note("a", Sender::Peer, now), None);
-        assert_eq!(sent.note("a", Sender::Peer, now), Some(Sender::Peer));
-        assert_eq!(sent.note("a", Sender::Here, now), Some(Sender::Peer));
-        assert_eq!(sent.note("a", Sender::Here, now), Some(Sender::Here));
+    fn local_retry_of_peer_emit_is_forwarded_once() {
+        let (dedup, now) = (EmitDedup::default(), Instant::now());
+        assert_eq!(dedup.record("a", Origin::Peer, now), None);
+        assert_eq!(dedup.record("a", Origin::Peer, now), Some(Origin::Peer));
+        assert_eq!(dedup.record("a", Origin::Local, now), Some(Origin::Peer));
+        assert_eq!(dedup.record("a", Origin::Local, now), Some(Origin::Local));
     }
 
     #[test]
     fn memory_is_bounded() {
-        let (sent, now) = (Sent::default(), Instant::now());
+        let (dedup, now) = (EmitDedup::default(), Instant::now());
         for nth in 0..=MAX_IDS {
-            sent.note(&nth.to_string(), Sender::Here, now);
+            dedup.record(&nth.to_string(), Origin::Local, now);
         }
-        let seen = sent.0.lock().unwrap();
-        assert_eq!((seen.parts.len(), seen.order.len()), (MAX_IDS, MAX_IDS));
-        assert!(!seen.parts.contains_key("0"));
+        let seen = dedup.0.lock().unwrap();
+        assert_eq!((seen.origins.len(), seen.order.len()), (MAX_IDS, MAX_IDS));
+        assert!(!seen.origins.contains_key("0"));
     }
 
     #[test]
-    fn only_what_may_be_repeated_in_part_has_a_name() {
-        assert_eq!(part("a", false, false), None);
-        assert_eq!(part("a", true, false).as_deref(), Some("part:a"));
+    fn only_mixed_and_change_emits_have_a_key() {
+        assert_eq!(key("a", false, false), None);
+        assert_eq!(key("a", true, false).as_deref(), Some("part:a"));
         // As its peers were told of it.
-        assert_eq!(part("part:a", false, true).as_deref(), Some("part:a"));
-        assert_eq!(part("change:a", false, false).as_deref(), Some("change:a"));
+        assert_eq!(key("part:a", false, true).as_deref(), Some("part:a"));
+        assert_eq!(key("change:a", false, false).as_deref(), Some("change:a"));
     }
 }

@@ -11,64 +11,67 @@ use tokio::{sync::Notify, time::timeout};
 use crate::cursor::slot::{SLOTS, SlotNo};
 
 /// How long an emit waits for the event before it. All that the same peer forwards waits behind it.
-const PATIENCE: Duration = Duration::from_millis(50);
+const WAIT_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The last entry of each slot that was handed to the shards.
 #[derive(Debug)]
-pub(crate) struct Fed {
-    slots: Box<[Slot]>,
-    went_on: Notify,
+pub(crate) struct DeliveryWatermarks {
+    slots: Box<[SlotWatermark]>,
+    advanced: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Slot {
-    upto: AtomicU64,
+struct SlotWatermark {
+    delivered_seq: AtomicU64,
     /// Where the slot stood when somebody waited in vain. Nobody waits until it has gone on.
-    stands: AtomicU64,
+    stalled_seq: AtomicU64,
 }
 
 /// No slot stands there.
-const NOWHERE: u64 = u64::MAX;
+const NOT_STALLED: u64 = u64::MAX;
 
-impl Default for Fed {
+impl Default for DeliveryWatermarks {
     fn default() -> Self {
-        let slot = |_| Slot {
-            upto: AtomicU64::new(0),
-            stands: AtomicU64::new(NOWHERE),
+        let slot = |_| SlotWatermark {
+            delivered_seq: AtomicU64::new(0),
+            stalled_seq: AtomicU64::new(NOT_STALLED),
         };
         Self {
             slots: (0..SLOTS).map(slot).collect(),
-            went_on: Notify::new(),
+            advanced: Notify::new(),
         }
     }
 }
 
-impl Fed {
+impl DeliveryWatermarks {
     /// The shards have a slot's entries up to this one.
-    pub(super) fn note(&self, slot: SlotNo, seq: u64) {
-        self.slots[usize::from(slot)].upto.fetch_max(seq, Relaxed);
-        self.went_on.notify_waiters();
+    pub(super) fn advance(&self, slot: SlotNo, seq: u64) {
+        self.slots[usize::from(slot)]
+            .delivered_seq
+            .fetch_max(seq, Relaxed);
+        self.advanced.notify_waiters();
     }
 
     /// Waits until the shards have an entry of a room that is listened to here. Bounded: it may
     /// have been fed before somebody listened.
-    pub(super) async fn reach(&self, slot: SlotNo, seq: u64) {
+    pub(super) async fn wait_for(&self, slot: SlotNo, seq: u64) {
         let slot = &self.slots[usize::from(slot)];
-        let upto = slot.upto.load(Relaxed);
-        if upto >= seq || upto == slot.stands.load(Relaxed) {
+        let delivered_seq = slot.delivered_seq.load(Relaxed);
+        if delivered_seq >= seq || delivered_seq == slot.stalled_seq.load(Relaxed) {
             return;
         }
         let reached = async {
             loop {
-                let went_on = self.went_on.notified();
-                if slot.upto.load(Relaxed) >= seq {
+                let advanced = self.advanced.notified();
+                if slot.delivered_seq.load(Relaxed) >= seq {
                     return;
                 }
-                went_on.await;
+                advanced.await;
             }
         };
-        if timeout(PATIENCE, reached).await.is_err() {
-            slot.stands.store(slot.upto.load(Relaxed), Relaxed);
+        if timeout(WAIT_TIMEOUT, reached).await.is_err() {
+            slot.stalled_seq
+                .store(slot.delivered_seq.load(Relaxed), Relaxed);
         }
     }
 }
@@ -82,24 +85,24 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_emit_waits_for_the_event_before_it() {
-        let fed = Fed::default();
-        fed.note(7, 3);
-        assert!(fed.reach(7, 3).now_or_never().is_some());
-        let mut waiting = pin!(fed.reach(7, 4));
+    async fn waits_until_watermark_reaches_seq() {
+        let watermarks = DeliveryWatermarks::default();
+        watermarks.advance(7, 3);
+        assert!(watermarks.wait_for(7, 3).now_or_never().is_some());
+        let mut waiting = pin!(watermarks.wait_for(7, 4));
         assert!(waiting.as_mut().now_or_never().is_none());
-        fed.note(8, 9);
+        watermarks.advance(8, 9);
         assert!(waiting.as_mut().now_or_never().is_none());
-        fed.note(7, 4);
+        watermarks.advance(7, 4);
         assert!(waiting.now_or_never().is_some());
     }
 
     #[tokio::test]
-    async fn a_feed_that_stands_still_is_waited_for_once() {
-        let fed = Fed::default();
-        fed.reach(7, 4).await;
-        assert!(fed.reach(7, 5).now_or_never().is_some());
-        fed.note(7, 4);
-        assert!(fed.reach(7, 5).now_or_never().is_none());
+    async fn stalled_slot_is_waited_for_only_once() {
+        let watermarks = DeliveryWatermarks::default();
+        watermarks.wait_for(7, 4).await;
+        assert!(watermarks.wait_for(7, 5).now_or_never().is_some());
+        watermarks.advance(7, 4);
+        assert!(watermarks.wait_for(7, 5).now_or_never().is_none());
     }
 }

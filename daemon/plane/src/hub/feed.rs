@@ -4,51 +4,53 @@ use std::sync::Arc;
 
 use tidings_history::{
     HistoryEvent,
-    slots::{Body as Said, Entry},
+    slots::{Entry, EntryBody as Said},
 };
 use tokio::sync::mpsc;
 
-use super::{Local, Part};
+use super::{LocalNode, RoomTarget};
 use crate::{
     cursor::{
         room,
         slot::{Offset, SlotNo},
     },
-    event::{Body, Delivery},
-    recovery::event::Logged,
+    event::{Delivery, EncodedEvent},
+    recovery::event::LoggedEvent,
 };
 
 /// Hands on what is told, in order, until the history is closed.
-pub async fn run(node: Arc<Local>, mut told: mpsc::Receiver<HistoryEvent>) {
-    while let Some(next) = told.recv().await {
-        match next {
+pub async fn run(node: Arc<LocalNode>, mut events: mpsc::Receiver<HistoryEvent>) {
+    while let Some(event) = events.recv().await {
+        match event {
             HistoryEvent::Deliver {
                 slot,
                 entries,
-                weight,
+                guard,
             } => {
                 for entry in &entries {
                     deliver(&node, slot, entry).await;
                 }
                 if let Some(last) = entries.last() {
-                    node.hub.fed.note(slot, last.position.seq);
+                    node.hub.watermarks.advance(slot, last.position.seq);
                 }
-                drop(weight);
+                drop(guard);
             }
-            HistoryEvent::Cut { room, .. } => {
+            HistoryEvent::FeedInterrupted { room, .. } => {
                 if let Some((namespace, name)) = room::parse(&room) {
-                    node.hub.cut(namespace, name).await;
+                    node.hub.reset_room(namespace, name).await;
                 }
             }
-            HistoryEvent::Evicted { home, .. } => node.hub.release(home).await,
-            HistoryEvent::Epoch { slot, .. } => node.hub.write_records(slot).await,
-            HistoryEvent::Renew { slot } => node.hub.renew_records(slot).await,
+            HistoryEvent::RecordEvicted { record_owner, .. } => {
+                node.hub.close_record_owner(record_owner).await
+            }
+            HistoryEvent::EpochChanged { slot, .. } => node.hub.rewrite_records(slot).await,
+            HistoryEvent::RenewRecords { slot } => node.hub.renew_records(slot).await,
         }
     }
 }
 
 /// Hands an entry to the shards that have members of its room.
-async fn deliver(node: &Local, slot: SlotNo, entry: &Entry) {
+async fn deliver(node: &LocalNode, slot: SlotNo, entry: &Entry) {
     let Said::Event {
         room,
         payload: Some(payload),
@@ -60,20 +62,20 @@ async fn deliver(node: &Local, slot: SlotNo, entry: &Entry) {
     let Some((namespace, name)) = room::parse(room) else {
         return;
     };
-    let Some(number) = node.board.namespaces.intern(namespace) else {
+    let Some(number) = node.room_index.namespaces.intern(namespace) else {
         return;
     };
     let room: Arc<str> = name.into();
     // The room is still fed a moment after its last member has left.
-    let shards = node.hub.mask(number, std::slice::from_ref(&room));
+    let shards = node.hub.shard_mask(number, std::slice::from_ref(&room));
     if shards == 0 {
         return;
     }
-    let logged = match Logged::decode(payload) {
+    let logged = match LoggedEvent::decode(payload) {
         Ok(logged) => logged,
         Err(error) => return tracing::error!(%error, "an event cannot be delivered"),
     };
-    let part = Part {
+    let part = RoomTarget {
         namespace: number,
         room,
         except: logged
@@ -86,8 +88,8 @@ async fn deliver(node: &Local, slot: SlotNo, entry: &Entry) {
         slot,
         position: entry.position,
     };
-    let body = Body::new(namespace, &logged.event, Some(offset));
-    let copy = entry.copy().map(|(_, id)| id.clone());
-    let delivery = Delivery::Recoverable { offset, copy };
-    node.hub.feed(shards, part, body, delivery).await;
+    let body = EncodedEvent::new(namespace, &logged.event, Some(offset));
+    let copy_id = entry.multi_room_copy().map(|(_, id)| id.clone());
+    let delivery = Delivery::Recoverable { offset, copy_id };
+    node.hub.deliver_entry(shards, part, body, delivery).await;
 }

@@ -7,25 +7,28 @@ use std::{
 };
 
 /// So long no emit has come before one that is alone.
-const LULL: Duration = Duration::from_millis(1);
+const MIN_IDLE_GAP: Duration = Duration::from_millis(1);
 
 /// When the last emit went to the shards.
-pub(super) struct Lull {
+pub(super) struct IdleGap {
     start: Instant,
     /// Microseconds since the start.
-    last: AtomicU64,
+    last_emit_us: AtomicU64,
 }
 
-impl Lull {
+impl IdleGap {
     pub(super) fn new(start: Instant) -> Self {
-        let last = AtomicU64::new(0);
-        Self { start, last }
+        let last_emit_us = AtomicU64::new(0);
+        Self {
+            start,
+            last_emit_us,
+        }
     }
 
     /// Takes in an emit; says whether there was a lull before it.
-    pub(super) fn ends(&self, now: Instant) -> bool {
+    pub(super) fn record_emit(&self, now: Instant) -> bool {
         let now = now.saturating_duration_since(self.start).as_micros() as u64;
-        now.saturating_sub(self.last.swap(now, Relaxed)) >= LULL.as_micros() as u64
+        now.saturating_sub(self.last_emit_us.swap(now, Relaxed)) >= MIN_IDLE_GAP.as_micros() as u64
     }
 }
 
@@ -34,11 +37,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_a_flood_only_the_first_is_alone() {
+    fn burst_is_not_idle_after_first_emit() {
         let start = Instant::now();
-        let lull = Lull::new(start);
+        let gap = IdleGap::new(start);
         let times = [5000, 5900, 6800, 7700, 8700, 8600];
-        let alone = times.map(|at| lull.ends(start + Duration::from_micros(at)));
-        assert_eq!(alone, [true, false, false, false, true, false]);
+        let after_gap = times.map(|at| gap.record_emit(start + Duration::from_micros(at)));
+        assert_eq!(after_gap, [true, false, false, false, true, false]);
     }
 }

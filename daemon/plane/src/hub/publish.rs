@@ -9,39 +9,42 @@ use std::{
     time::Duration,
 };
 
-use tidings_history::Refused;
+use tidings_history::HistoryError;
 use tokio::{sync::mpsc, time::Instant};
 
 use super::{
-    Accepted, EmitError, Hub, Kept, Part, Responses, Rooms,
-    dedup::{self, Sender},
-    order::{Append, Order},
+    AckResponses, CommitInfo, EmitError, EmitReceipt, Hub, RoomTarget, RoomsByClass,
+    dedup::{self, Origin},
+    order::{EmitOrder, PendingAppend},
     room_names_or_none,
 };
 use crate::{
     cursor::slot::Offset,
-    event::{AckCall, AckReport, Answer, Body, Delivery, Emit, EmitRequest, is_change, room_names},
+    event::{
+        AckReport, AckRequest, ClientAck, Delivery, Emit, EmitRequest, EncodedEvent, is_change_id,
+        room_names,
+    },
     histogram::Histogram,
     ids,
-    peers::frame::Place,
-    shard::context::Plane,
+    peers::frame::Dependency,
+    shard::context::DataPlane,
 };
 
 /// An emit that was taken in.
 #[must_use = "whether it was kept is known later"]
-pub struct Begun {
+pub struct PendingEmit {
     id: String,
     /// One for each recoverable room.
-    appends: Vec<Append>,
+    appends: Vec<PendingAppend>,
     /// Since when they are under way, and where it is counted how long they take; if there are any.
-    timed: Option<(Instant, Arc<Histogram>)>,
+    commit_timer: Option<(Instant, Arc<Histogram>)>,
     /// It went to exactly one room, and that is recoverable.
-    alone: bool,
+    is_single_recoverable_room: bool,
 }
 
 /// An emit that was sent and whose acknowledgements are awaited.
 #[must_use = "the answers come later"]
-pub struct AwaitedEmit {
+pub struct PendingAcks {
     reports: mpsc::UnboundedReceiver<AckReport>,
     /// Shards that deliver it.
     shards: usize,
@@ -49,84 +52,91 @@ pub struct AwaitedEmit {
 }
 
 /// What is learned of an emit that asks for acknowledgements.
-pub enum Answered {
+pub enum AckProgress {
     /// So many clients got it.
     Sent(usize),
     /// One has answered.
-    By(Answer),
+    Ack(ClientAck),
 }
 
 impl Hub {
     /// Takes an emit in; waits while the shards have more than they can take. Emits begun later
     /// come after it in each of its rooms.
-    pub async fn begin(&self, plane: &Plane, request: EmitRequest) -> Result<Begun, EmitError> {
-        self.begin_beyond(plane, None, request, &[]).await
+    pub async fn publish(
+        &self,
+        plane: &DataPlane,
+        request: EmitRequest,
+    ) -> Result<PendingEmit, EmitError> {
+        self.publish_skipping_nodes(plane, None, request, &[]).await
     }
 
     /// The same for an emitter whose emits come in their order, also in different rooms. It may
     /// wait for those before it.
-    pub async fn begin_in(
+    pub async fn publish_ordered(
         &self,
-        plane: &Plane,
-        order: &mut Order,
+        plane: &DataPlane,
+        order: &mut EmitOrder,
         request: EmitRequest,
-    ) -> Result<Begun, EmitError> {
-        self.begin_beyond(plane, Some(order), request, &[]).await
+    ) -> Result<PendingEmit, EmitError> {
+        self.publish_skipping_nodes(plane, Some(order), request, &[])
+            .await
     }
 
     /// The same, but these nodes hear of it otherwise.
-    pub(super) async fn begin_beyond(
+    pub(super) async fn publish_skipping_nodes(
         &self,
-        plane: &Plane,
-        mut order: Option<&mut Order>,
+        plane: &DataPlane,
+        mut order: Option<&mut EmitOrder>,
         request: EmitRequest,
-        others: &[String],
-    ) -> Result<Begun, EmitError> {
-        let namespace = self.check(plane, &request)?;
-        let began = Instant::now();
-        self.count(&request);
+        skip_nodes: &[String],
+    ) -> Result<PendingEmit, EmitError> {
+        let namespace = self.validate(plane, &request)?;
+        let started_at = Instant::now();
+        self.count_emit(&request);
         let id = request.id.clone().unwrap_or_else(ids::emit);
-        let Rooms {
+        let RoomsByClass {
             live,
             conflated,
-            kept,
-        } = self.by_class(plane, &request);
-        let alone = live.is_empty() && conflated.is_empty() && kept.len() == 1;
+            recoverable,
+        } = self.classify_rooms(plane, &request);
+        let is_single_recoverable_room =
+            live.is_empty() && conflated.is_empty() && recoverable.len() == 1;
         let has_live = !live.is_empty();
-        let is_mixed = !kept.is_empty() && (has_live || !conflated.is_empty());
+        let is_mixed = !recoverable.is_empty() && (has_live || !conflated.is_empty());
         let mut except = room_names_or_none(&request.except);
         // Those with a history come first: whoever is in one of them has the event from there, at each
         // node.
-        let appends = plane.recovery.submit(&request, &kept, &id).await;
-        except.extend(kept.iter().cloned());
+        let appends = plane.recovery.submit(&request, &recoverable, &id).await;
+        except.extend(recoverable.iter().cloned());
         // Values of conflated rooms come at their own pace and wait for nothing.
         let after = match &mut order {
             Some(order) if !order.is_empty() && !live.is_empty() => {
-                self.wait_in(plane, order, namespace, &live, &request).await
+                self.wait_for_earlier_in_rooms(plane, order, namespace, &live, &request)
+                    .await
             }
             _ => Vec::new(),
         };
-        let part = dedup::part(&id, is_mixed, request.local);
-        let sent = part.as_ref().and_then(|part| {
-            let by = match request.local {
-                true => Sender::Peer,
-                false => Sender::Here,
+        let part = dedup::key(&id, is_mixed, request.local);
+        let first_sender = part.as_ref().and_then(|part| {
+            let origin = match request.local {
+                true => Origin::Peer,
+                false => Origin::Local,
             };
-            self.sent.note(part, by, began.into_std())
+            self.dedup.record(part, origin, started_at.into_std())
         });
-        let is_repeat = sent.is_some();
-        for (room, interval) in conflated.into_iter().filter(|_| !is_repeat) {
-            let part = Part {
+        let is_duplicate = first_sender.is_some();
+        for (room, interval) in conflated.into_iter().filter(|_| !is_duplicate) {
+            let part = RoomTarget {
                 namespace,
                 room: room.clone(),
                 except: except.clone(),
             };
-            self.conflated(&request, part, interval).await;
+            self.emit_conflated(&request, part, interval).await;
             except.push(room);
         }
-        let shards = match live.is_empty() || is_repeat {
+        let shards = match live.is_empty() || is_duplicate {
             true => 0,
-            false => self.mask(namespace, &live),
+            false => self.shard_mask(namespace, &live),
         };
         if shards != 0 {
             let delivery = if request.volatile {
@@ -134,7 +144,7 @@ impl Hub {
             } else {
                 Delivery::Live
             };
-            let body = Body::new(&request.namespace, &request.event, None);
+            let body = EncodedEvent::new(&request.namespace, &request.event, None);
             let emit = Emit {
                 namespace,
                 rooms: live,
@@ -144,32 +154,35 @@ impl Hub {
             };
             self.send_to(shards, Arc::new(emit)).await;
         }
-        let append =
-            |(keeping, name): (_, &Arc<str>)| Append::new(plane, &request.namespace, name, keeping);
-        let appends: Vec<_> = appends.into_iter().zip(&kept).map(append).collect();
+        let append = |(keeping, name): (_, &Arc<str>)| {
+            PendingAppend::new(plane, &request.namespace, name, keeping)
+        };
+        let appends: Vec<_> = appends.into_iter().zip(&recoverable).map(append).collect();
         if let Some(order) = order {
-            self.say_in(order, namespace, &kept, &appends);
+            self.track_appends(order, namespace, &recoverable, &appends);
         }
         // The node's own clients came first: no peer shall delay them. Recoverable rooms are fed by
         // their owners.
-        if !request.local && (sent != Some(Sender::Here) || is_change(&id)) {
+        if !request.local && (first_sender != Some(Origin::Local) || is_change_id(&id)) {
             let name = part.as_deref().unwrap_or(&id);
             let after = has_live.then_some(&after[..]);
-            match kept.is_empty() {
-                true => plane.peers.forward(&request, name, others, after),
-                false => forward_rest(plane, request, &kept, name, others, after),
+            match recoverable.is_empty() {
+                true => plane.peers.forward(&request, name, skip_nodes, after),
+                false => {
+                    forward_unrecoverable(plane, request, &recoverable, name, skip_nodes, after)
+                }
             }
         }
-        let timed = (!appends.is_empty()).then(|| (began, self.keeping.clone()));
-        Ok(Begun {
+        let commit_timer = (!appends.is_empty()).then(|| (started_at, self.commit_latency.clone()));
+        Ok(PendingEmit {
             id,
             appends,
-            timed,
-            alone,
+            commit_timer,
+            is_single_recoverable_room,
         })
     }
 
-    fn count(&self, request: &EmitRequest) {
+    fn count_emit(&self, request: &EmitRequest) {
         if !request.local {
             self.emits.fetch_add(1, Relaxed);
         }
@@ -177,32 +190,32 @@ impl Hub {
 
     /// Sends an emit that asks for acknowledgements to this node's clients. Emits begun later come
     /// after it.
-    pub(crate) async fn ask(
+    pub(crate) async fn publish_with_ack(
         &self,
-        plane: &Plane,
+        plane: &DataPlane,
         request: EmitRequest,
         timeout: Duration,
-    ) -> Result<AwaitedEmit, EmitError> {
-        let namespace = self.check(plane, &request)?;
-        self.count(&request);
+    ) -> Result<PendingAcks, EmitError> {
+        let namespace = self.validate(plane, &request)?;
+        self.count_emit(&request);
         let deadline = Instant::now() + timeout;
-        let id = self.questions.next();
+        let id = self.ack_ids.next();
         // Bounded by the sockets that get the emit, each reporting once.
         let (sender, reports) = mpsc::unbounded_channel();
         let rooms = room_names(&request.rooms);
-        let mask = self.mask(namespace, &rooms);
+        let mask = self.shard_mask(namespace, &rooms);
         let emit = Emit {
             namespace,
             rooms,
             except: room_names_or_none(&request.except),
-            body: Body::with_ack(&request.namespace, &request.event, id),
-            delivery: Delivery::Acknowledged(Arc::new(AckCall {
+            body: EncodedEvent::with_ack(&request.namespace, &request.event, id),
+            delivery: Delivery::Acknowledged(Arc::new(AckRequest {
                 id,
                 reports: sender,
             })),
         };
         let shards = self.send_to(mask, Arc::new(emit)).await;
-        Ok(AwaitedEmit {
+        Ok(PendingAcks {
             reports,
             shards,
             deadline,
@@ -211,70 +224,77 @@ impl Hub {
 }
 
 /// Forwards an emit to those of its rooms that are not kept, and to none of those that are.
-fn forward_rest(
-    plane: &Plane,
+fn forward_unrecoverable(
+    plane: &DataPlane,
     mut request: EmitRequest,
-    kept: &[Arc<str>],
+    recoverable: &[Arc<str>],
     id: &str,
-    others: &[String],
-    after: Option<&[Place]>,
+    skip_nodes: &[String],
+    after: Option<&[Dependency]>,
 ) {
-    let is_kept = |room: &String| kept.iter().any(|kept| **kept == **room);
-    request.rooms.retain(|room| !is_kept(room));
+    let is_recoverable = |room: &String| {
+        recoverable
+            .iter()
+            .any(|recoverable| **recoverable == **room)
+    };
+    request.rooms.retain(|room| !is_recoverable(room));
     if request.rooms.is_empty() {
         return;
     }
-    let kept = kept.iter().map(|room| room.to_string());
-    request.except.extend(kept);
-    plane.peers.forward(&request, id, others, after);
+    let recoverable = recoverable.iter().map(|room| room.to_string());
+    request.except.extend(recoverable);
+    plane.peers.forward(&request, id, skip_nodes, after);
 }
 
-impl Begun {
+impl PendingEmit {
     /// Whether it went to histories, which have yet to say that they have it.
-    pub fn is_kept_later(&self) -> bool {
+    pub fn awaits_commit(&self) -> bool {
         !self.appends.is_empty()
     }
 
     /// Waits until the histories of recoverable rooms have it.
-    pub async fn kept(self) -> Result<Accepted, EmitError> {
+    pub async fn committed(self) -> Result<EmitReceipt, EmitError> {
         let Self {
             id,
             appends,
-            timed,
-            alone,
+            commit_timer,
+            is_single_recoverable_room,
         } = self;
-        let mut history: Option<Kept> = None;
+        let mut history: Option<CommitInfo> = None;
         for append in appends {
-            let done = append.done().await.map_err(|error| match error {
-                Refused::Closed => EmitError::Draining,
-                Refused::TooLong => EmitError::TooLong("the event is too long to be kept".into()),
+            let done = append.committed().await.map_err(|error| match error {
+                HistoryError::Closed => EmitError::Draining,
+                HistoryError::TooLarge => {
+                    EmitError::TooLong("the event is too long to be kept".into())
+                }
                 _ => EmitError::History(error.to_string()),
             })?;
             let offset = Offset {
                 slot: done.slot,
                 position: done.position,
             };
-            let before = history.map_or((u8::MAX, true), |kept| (kept.copies, kept.kept));
-            history = Some(Kept {
-                offset: alone.then_some(offset),
-                copies: done.copies.min(before.0),
-                kept: done.kept && before.1,
+            let before =
+                history.map_or((u8::MAX, true), |kept| (kept.copies, kept.quorum_committed));
+            history = Some(CommitInfo {
+                offset: is_single_recoverable_room.then_some(offset),
+                copies: done.replica_count.min(before.0),
+                quorum_committed: done.quorum_committed && before.1,
             });
         }
-        if let Some((began, keeping)) = timed {
-            keeping.took(began.elapsed());
+        if let Some((started_at, keeping)) = commit_timer {
+            keeping.record(started_at.elapsed());
         }
-        Ok(Accepted { id, history })
+        Ok(EmitReceipt { id, history })
     }
 }
 
-impl AwaitedEmit {
+impl PendingAcks {
     /// Collects the answers until all are there or the time is over.
-    pub async fn answered(self) -> Responses {
-        let mut collected = Responses::default();
-        let missing = self.each(|answer| match answer {
-            Answered::Sent(_) => {}
-            Answered::By(answer) => collected.responses.push(answer),
+    pub async fn collect(self) -> AckResponses {
+        let mut collected = AckResponses::default();
+        let missing = self.for_each_ack(|ack| match ack {
+            AckProgress::Sent(_) => {}
+            AckProgress::Ack(ack) => collected.responses.push(ack),
         });
         let missing = missing.await;
         collected.missing = missing;
@@ -282,7 +302,10 @@ impl AwaitedEmit {
     }
 
     /// Tells of each answer as it comes, until all are there or the time is over; returns who gave none.
-    pub(crate) async fn each(self, mut tell: impl FnMut(Answered)) -> Vec<Arc<str>> {
+    pub(crate) async fn for_each_ack(
+        self,
+        mut on_progress: impl FnMut(AckProgress),
+    ) -> Vec<Arc<str>> {
         let Self {
             mut reports,
             shards,
@@ -302,17 +325,17 @@ impl AwaitedEmit {
                     reported += 1;
                     sent += sockets.len();
                     if reported == shards {
-                        tell(Answered::Sent(sent));
+                        on_progress(AckProgress::Sent(sent));
                     }
                     waiting.extend(sockets.into_iter().filter(|socket| !early.contains(socket)));
                 }
-                AckReport::Answer(answer) => {
-                    if !waiting.remove(&answer.0) {
-                        early.insert(answer.0.clone());
+                AckReport::Acked(ack) => {
+                    if !waiting.remove(&ack.0) {
+                        early.insert(ack.0.clone());
                     }
-                    tell(Answered::By(answer));
+                    on_progress(AckProgress::Ack(ack));
                 }
-                AckReport::Gone(socket) => {
+                AckReport::Disconnected(socket) => {
                     if !waiting.remove(&socket) {
                         early.insert(socket.clone());
                     }
@@ -321,7 +344,7 @@ impl AwaitedEmit {
             }
         }
         if shards == 0 {
-            tell(Answered::Sent(0));
+            on_progress(AckProgress::Sent(0));
         }
         missing.extend(waiting);
         missing

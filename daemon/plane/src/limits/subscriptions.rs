@@ -4,10 +4,10 @@
 //! any. Which rooms they are is not told: one that a user is in on two nodes counts twice.
 
 use super::{
-    sync::{Told, heard},
-    window::{Elsewhere, elsewhere},
+    sync::{CountUpdate, to_remote_hits},
+    window::{RemoteHits, sum_remote_hits},
 };
-use crate::locks::{Stripes, lock};
+use crate::locks::{StripedLocks, lock};
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::Notify;
@@ -15,12 +15,12 @@ use tokio::sync::Notify;
 pub(super) const STRIPES: usize = 16;
 /// How long other nodes go by what they were told; what a node that died had is held against its
 /// users for so long. Told again three times meanwhile ([`Subscriptions::prolong`]).
-const TOLD_FOR_MS: u32 = 30_000;
+const REMOTE_COUNT_TTL_MS: u32 = 30_000;
 
 /// The user has as many subscriptions as it may; nothing was counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("subscription limit reached: at most {limit} rooms for one user")]
-pub struct SubscriptionLimit {
+pub struct SubscriptionLimitError {
     /// The limit.
     pub limit: u32,
 }
@@ -28,9 +28,9 @@ pub struct SubscriptionLimit {
 /// How many sockets of each user are in each room.
 #[derive(Debug)]
 pub(super) struct Subscriptions {
-    stripes: Stripes<Mutex<Stripe>, STRIPES>,
+    stripes: StripedLocks<Mutex<Stripe>, STRIPES>,
     /// Notified when a user's number of rooms has changed.
-    untold: Arc<Notify>,
+    unsynced: Arc<Notify>,
 }
 
 #[derive(Debug, Default)]
@@ -38,7 +38,7 @@ struct Stripe {
     /// One without rooms goes as soon as the other nodes are told.
     users: HashMap<Box<str>, User>,
     /// Users of whom the other nodes are to be told; none where there are no other nodes.
-    untold: Option<HashSet<Box<str>>>,
+    unsynced: Option<HashSet<Box<str>>>,
 }
 
 #[derive(Debug, Default)]
@@ -46,16 +46,16 @@ struct User {
     /// Room → sockets of the user in it; never 0.
     rooms: HashMap<Box<str>, u32>,
     /// What other nodes have told.
-    others: Box<[Elsewhere]>,
+    remote: Box<[RemoteHits]>,
     /// Whether the other nodes were told of rooms.
-    told: bool,
+    was_synced: bool,
 }
 
 impl Subscriptions {
-    pub(super) fn new(untold: &Arc<Notify>) -> Self {
+    pub(super) fn new(unsynced: &Arc<Notify>) -> Self {
         Self {
-            stripes: Stripes::default(),
-            untold: untold.clone(),
+            stripes: StripedLocks::default(),
+            unsynced: unsynced.clone(),
         }
     }
 
@@ -66,20 +66,20 @@ impl Subscriptions {
         room: &str,
         limit: u32,
         now_ms: u64,
-    ) -> Result<bool, SubscriptionLimit> {
+    ) -> Result<bool, SubscriptionLimitError> {
         let mut guard = self.stripe(user);
         let stripe = &mut *guard;
         match stripe.users.get_mut(user) {
-            Some(known) => {
-                if let Some(sockets) = known.rooms.get_mut(room) {
+            Some(entry) => {
+                if let Some(sockets) = entry.rooms.get_mut(room) {
                     *sockets += 1;
                     return Ok(false);
                 }
-                let others = elsewhere(&known.others, now_ms) as usize;
-                if limit > 0 && known.rooms.len() + others >= limit as usize {
-                    return Err(SubscriptionLimit { limit });
+                let remote = sum_remote_hits(&entry.remote, now_ms) as usize;
+                if limit > 0 && entry.rooms.len() + remote >= limit as usize {
+                    return Err(SubscriptionLimitError { limit });
                 }
-                known.rooms.insert(room.into(), 1);
+                entry.rooms.insert(room.into(), 1);
             }
             None => {
                 let rooms = HashMap::from([(room.into(), 1)]);
@@ -90,32 +90,32 @@ impl Subscriptions {
                 stripe.users.insert(user.into(), fresh);
             }
         }
-        stripe.must_tell(user);
-        self.untold.notify_one();
+        stripe.mark_unsynced(user);
+        self.unsynced.notify_one();
         Ok(true)
     }
 
     pub(super) fn remove(&self, user: &str, room: &str) {
         let mut guard = self.stripe(user);
         let stripe = &mut *guard;
-        let Some(known) = stripe.users.get_mut(user) else {
+        let Some(entry) = stripe.users.get_mut(user) else {
             return;
         };
-        let Some(sockets) = known.rooms.get_mut(room) else {
+        let Some(sockets) = entry.rooms.get_mut(room) else {
             return;
         };
         *sockets -= 1;
         if *sockets > 0 {
             return;
         }
-        known.rooms.remove(room);
+        entry.rooms.remove(room);
         // Where there are other nodes the user goes once they are told: until then what they told
         // must not be forgotten.
-        if known.rooms.is_empty() && stripe.untold.is_none() {
+        if entry.rooms.is_empty() && stripe.unsynced.is_none() {
             stripe.users.remove(user);
         }
-        stripe.must_tell(user);
-        self.untold.notify_one();
+        stripe.mark_unsynced(user);
+        self.unsynced.notify_one();
     }
 
     pub(super) fn count(&self, user: &str) -> usize {
@@ -124,66 +124,66 @@ impl Subscriptions {
     }
 
     /// There are other nodes from here on, which are to be told.
-    pub(super) fn share(&self) {
-        for stripe in &self.stripes.all {
+    pub(super) fn enable_sync(&self) {
+        for stripe in &self.stripes.stripes {
             let mut stripe = lock(stripe);
-            if stripe.untold.is_none() {
-                stripe.untold = Some(stripe.users.keys().cloned().collect());
+            if stripe.unsynced.is_none() {
+                stripe.unsynced = Some(stripe.users.keys().cloned().collect());
             }
         }
     }
 
     /// Has the users of one stripe told again.
-    pub(super) fn prolong(&self, stripe: usize) {
-        let mut guard = lock(&self.stripes.all[stripe % STRIPES]);
-        let Stripe { users, untold } = &mut *guard;
-        if let Some(untold) = untold {
-            untold.extend(users.keys().cloned());
+    pub(super) fn refresh_stripe(&self, stripe: usize) {
+        let mut guard = lock(&self.stripes.stripes[stripe % STRIPES]);
+        let Stripe { users, unsynced } = &mut *guard;
+        if let Some(unsynced) = unsynced {
+            unsynced.extend(users.keys().cloned());
         }
     }
 
     /// Adds what the other nodes do not know yet.
-    pub(super) fn take_untold(&self, kind: u8, told: &mut Vec<Told>) {
-        for stripe in &self.stripes.all {
+    pub(super) fn take_unsynced(&self, kind: u8, updates: &mut Vec<CountUpdate>) {
+        for stripe in &self.stripes.stripes {
             let mut guard = lock(stripe);
-            let Stripe { users, untold } = &mut *guard;
-            for user in untold.as_mut().map(std::mem::take).unwrap_or_default() {
-                let Some(known) = users.get_mut(&user) else {
+            let Stripe { users, unsynced } = &mut *guard;
+            for user in unsynced.as_mut().map(std::mem::take).unwrap_or_default() {
+                let Some(entry) = users.get_mut(&user) else {
                     continue;
                 };
                 let key = [&[kind], user.as_bytes()].concat();
-                if !known.rooms.is_empty() {
-                    known.told = true;
-                    told.push((key, vec![(TOLD_FOR_MS, known.rooms.len() as u32)]));
-                } else if users.remove(&user).is_some_and(|known| known.told) {
-                    told.push((key, Vec::new()));
+                if !entry.rooms.is_empty() {
+                    entry.was_synced = true;
+                    updates.push((key, vec![(REMOTE_COUNT_TTL_MS, entry.rooms.len() as u32)]));
+                } else if users.remove(&user).is_some_and(|entry| entry.was_synced) {
+                    updates.push((key, Vec::new()));
                 }
             }
         }
     }
 
     /// Takes up what the other nodes have, if the user has subscriptions here.
-    pub(super) fn hear(&self, user: &str, parts: &[(u32, u32)], now_ms: u64) {
-        if let Some(known) = self.stripe(user).users.get_mut(user) {
-            known.others = heard(parts, now_ms);
+    pub(super) fn apply_remote_counts(&self, user: &str, parts: &[(u32, u32)], now_ms: u64) {
+        if let Some(entry) = self.stripe(user).users.get_mut(user) {
+            entry.remote = to_remote_hits(parts, now_ms);
         }
     }
 
     #[cfg(test)]
     pub(super) fn users(&self) -> usize {
-        let stripes = self.stripes.all.iter();
+        let stripes = self.stripes.stripes.iter();
         stripes.map(|stripe| lock(stripe).users.len()).sum()
     }
 
     fn stripe(&self, user: &str) -> MutexGuard<'_, Stripe> {
-        lock(self.stripes.of(user))
+        lock(self.stripes.for_key(user))
     }
 }
 
 impl Stripe {
-    fn must_tell(&mut self, user: &str) {
-        if let Some(untold) = self.untold.as_mut().filter(|it| !it.contains(user)) {
-            untold.insert(user.into());
+    fn mark_unsynced(&mut self, user: &str) {
+        if let Some(unsynced) = self.unsynced.as_mut().filter(|it| !it.contains(user)) {
+            unsynced.insert(user.into());
         }
     }
 }

@@ -1,17 +1,17 @@
 //! Windows by key, in stripes that are locked one at a time, never more than [`MAX_KEYS`] of them.
 
 use super::{
-    sync::{Told, heard},
-    window::{Elsewhere, SlidingWindow, elsewhere},
+    sync::{CountUpdate, to_remote_hits},
+    window::{RemoteHits, SlidingWindow, sum_remote_hits},
 };
-use crate::locks::{Stripes, lock};
+use crate::locks::{StripedLocks, lock};
 use std::borrow::Borrow;
 use std::collections::HashMap;
 use std::fmt::Debug;
 use std::hash::Hash;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use tidings_storage::Counter;
+use tidings_storage::CounterRow;
 use tokio::sync::Notify;
 
 /// How many keys one table holds, some 30 MB. When full, a key makes room that has been quiet for
@@ -20,13 +20,13 @@ pub(super) const MAX_KEYS: usize = 1 << 18;
 const STRIPES: usize = 16;
 const KEYS_PER_STRIPE: usize = MAX_KEYS / STRIPES;
 /// How many keys a full stripe looks at to choose the one that makes room.
-const SAMPLE: usize = 8;
+const EVICTION_SAMPLE_SIZE: usize = 8;
 
 /// A key as it is kept, looked up by its borrowed form, and stored.
 pub(super) trait Key: Borrow<Self::Borrowed> + Clone + Debug + Eq + Hash {
     /// What a look-up needs, so that the hot path does not allocate.
     type Borrowed: ?Sized + Eq + Hash;
-    fn own(borrowed: &Self::Borrowed) -> Self;
+    fn from_borrowed(borrowed: &Self::Borrowed) -> Self;
     fn as_bytes(&self) -> &[u8];
     fn from_bytes(bytes: &[u8]) -> Option<Self>;
 }
@@ -36,11 +36,11 @@ pub(super) trait Key: Borrow<Self::Borrowed> + Clone + Debug + Eq + Hash {
 pub(super) struct Table<K> {
     /// The first byte of every stored key, which tells the tables apart.
     kind: u8,
-    stripes: Stripes<Mutex<Stripe<K>>, STRIPES>,
+    stripes: StripedLocks<Mutex<Stripe<K>>, STRIPES>,
     /// Which stripe is searched for idle keys next.
     next_sweep: AtomicUsize,
     /// Notified when a stripe has a further untold key.
-    untold: Arc<Notify>,
+    unsynced: Arc<Notify>,
 }
 
 #[derive(Debug)]
@@ -49,29 +49,29 @@ struct Stripe<K> {
     /// The keys whose entry says `changed`.
     changed: Vec<K>,
     /// The keys whose entry says `untold`; none where there are no other nodes to be told.
-    untold: Option<Vec<K>>,
+    unsynced: Option<Vec<K>>,
 }
 
 #[derive(Debug, Default)]
 struct Entry {
     window: SlidingWindow,
     /// What other nodes have counted, in the order in which it ends.
-    others: Box<[Elsewhere]>,
+    remote: Box<[RemoteHits]>,
     /// Whether the window differs from what was last handed out to be stored.
     changed: bool,
     /// Whether it differs from what was last handed out for the other nodes.
-    untold: bool,
+    unsynced: bool,
     /// Whether the other nodes may have been told of hits that are in the window.
-    told: bool,
+    was_synced: bool,
 }
 
 impl<K: Key> Table<K> {
-    pub(super) fn new(kind: u8, untold: &Arc<Notify>) -> Self {
+    pub(super) fn new(kind: u8, unsynced: &Arc<Notify>) -> Self {
         Self {
             kind,
-            stripes: Stripes::default(),
+            stripes: StripedLocks::default(),
             next_sweep: AtomicUsize::new(0),
-            untold: untold.clone(),
+            unsynced: unsynced.clone(),
         }
     }
 
@@ -80,40 +80,44 @@ impl<K: Key> Table<K> {
     pub(super) fn update<T>(
         &self,
         key: &K::Borrowed,
-        act: impl FnOnce(&mut SlidingWindow, &[Elsewhere]) -> (T, bool),
+        act: impl FnOnce(&mut SlidingWindow, &[RemoteHits]) -> (T, bool),
     ) -> T {
         let mut guard = self.stripe(key);
         let stripe = &mut *guard;
         if let Some(entry) = stripe.windows.get_mut(key) {
-            let (answer, changed) = act(&mut entry.window, &entry.others);
+            let (result, changed) = act(&mut entry.window, &entry.remote);
             if changed && !entry.changed {
                 entry.changed = true;
-                stripe.changed.push(K::own(key));
+                stripe.changed.push(K::from_borrowed(key));
             }
-            if let Some(untold) = stripe.untold.as_mut().filter(|_| changed && !entry.untold) {
-                entry.untold = true;
-                untold.push(K::own(key));
-                self.untold.notify_one();
+            if let Some(unsynced) = stripe
+                .unsynced
+                .as_mut()
+                .filter(|_| changed && !entry.unsynced)
+            {
+                entry.unsynced = true;
+                unsynced.push(K::from_borrowed(key));
+                self.unsynced.notify_one();
             }
-            return answer;
+            return result;
         }
         let mut window = SlidingWindow::default();
-        let (answer, changed) = act(&mut window, &[]);
+        let (result, changed) = act(&mut window, &[]);
         if window.last_hit_ms().is_some() {
-            stripe.insert(K::own(key), window, changed);
-            self.untold.notify_one();
+            stripe.insert(K::from_borrowed(key), window, changed);
+            self.unsynced.notify_one();
         }
-        answer
+        result
     }
 
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
-        let stripes = self.stripes.all.iter();
+        let stripes = self.stripes.stripes.iter();
         stripes.map(|stripe| lock(stripe).windows.len()).sum()
     }
 
     fn stripe(&self, key: &K::Borrowed) -> MutexGuard<'_, Stripe<K>> {
-        lock(self.stripes.of(key))
+        lock(self.stripes.for_key(key))
     }
 }
 
@@ -123,7 +127,7 @@ pub(super) trait AnyTable {
     fn kind(&self) -> u8;
 
     /// Adds each changed window to `rows`, then forgets the idle keys of one stripe.
-    fn take_changes(&self, now_ms: u64, rows: &mut Vec<Counter>);
+    fn take_changes(&self, now_ms: u64, rows: &mut Vec<CounterRow>);
 
     /// Has a key handed out again, if it is still there.
     fn mark_changed(&self, name: &[u8]) -> bool;
@@ -132,13 +136,13 @@ pub(super) trait AnyTable {
     fn insert_stored(&self, name: &[u8], window: &SlidingWindow) -> bool;
 
     /// There are other nodes from here on, to be told of every window, kept ones included.
-    fn share(&self);
+    fn enable_sync(&self);
 
     /// Adds what the other nodes do not know yet of each window.
-    fn take_untold(&self, now_ms: u64, told: &mut Vec<Told>);
+    fn take_unsynced(&self, now_ms: u64, updates: &mut Vec<CountUpdate>);
 
     /// Takes up what the other nodes have counted, if the key is still there.
-    fn hear(&self, name: &[u8], parts: &[(u32, u32)], now_ms: u64) -> bool;
+    fn apply_remote_counts(&self, name: &[u8], parts: &[(u32, u32)], now_ms: u64) -> bool;
 }
 
 impl<K: Key> AnyTable for Table<K> {
@@ -146,16 +150,16 @@ impl<K: Key> AnyTable for Table<K> {
         self.kind
     }
 
-    fn take_changes(&self, now_ms: u64, rows: &mut Vec<Counter>) {
-        for stripe in &self.stripes.all {
+    fn take_changes(&self, now_ms: u64, rows: &mut Vec<CounterRow>) {
+        for stripe in &self.stripes.stripes {
             lock(stripe).take_changes(self.kind, rows);
         }
         let turn = self.next_sweep.fetch_add(1, Ordering::Relaxed);
-        lock(&self.stripes.all[turn % STRIPES]).sweep(now_ms);
+        lock(&self.stripes.stripes[turn % STRIPES]).sweep(now_ms);
     }
 
     fn mark_changed(&self, name: &[u8]) -> bool {
-        K::from_bytes(name).is_some_and(|key| self.stripe(key.borrow()).mark(key))
+        K::from_bytes(name).is_some_and(|key| self.stripe(key.borrow()).mark_changed(key))
     }
 
     fn insert_stored(&self, name: &[u8], window: &SlidingWindow) -> bool {
@@ -164,36 +168,36 @@ impl<K: Key> AnyTable for Table<K> {
         key.map(insert).is_some()
     }
 
-    fn share(&self) {
-        for stripe in &self.stripes.all {
+    fn enable_sync(&self) {
+        for stripe in &self.stripes.stripes {
             let mut guard = lock(stripe);
             let Stripe {
-                windows, untold, ..
+                windows, unsynced, ..
             } = &mut *guard;
-            windows.values_mut().for_each(|entry| entry.untold = true);
-            *untold = Some(windows.keys().cloned().collect());
+            windows.values_mut().for_each(|entry| entry.unsynced = true);
+            *unsynced = Some(windows.keys().cloned().collect());
         }
     }
 
-    fn take_untold(&self, now_ms: u64, told: &mut Vec<Told>) {
-        for stripe in &self.stripes.all {
-            lock(stripe).take_untold(self.kind, now_ms, told);
+    fn take_unsynced(&self, now_ms: u64, updates: &mut Vec<CountUpdate>) {
+        for stripe in &self.stripes.stripes {
+            lock(stripe).take_unsynced(self.kind, now_ms, updates);
         }
     }
 
-    fn hear(&self, name: &[u8], parts: &[(u32, u32)], now_ms: u64) -> bool {
+    fn apply_remote_counts(&self, name: &[u8], parts: &[(u32, u32)], now_ms: u64) -> bool {
         let Some(key) = K::from_bytes(name) else {
             return false;
         };
         if let Some(entry) = self.stripe(key.borrow()).windows.get_mut(key.borrow()) {
-            entry.others = heard(parts, now_ms);
+            entry.remote = to_remote_hits(parts, now_ms);
         }
         true
     }
 }
 
 impl<K: Key> Stripe<K> {
-    fn mark(&mut self, key: K) -> bool {
+    fn mark_changed(&mut self, key: K) -> bool {
         let Some(entry) = self.windows.get_mut(key.borrow()) else {
             return false;
         };
@@ -206,34 +210,34 @@ impl<K: Key> Stripe<K> {
 
     fn insert(&mut self, key: K, window: SlidingWindow, changed: bool) {
         if self.windows.len() >= KEYS_PER_STRIPE {
-            self.make_room();
+            self.evict_one();
         }
         if changed {
             self.changed.push(key.clone());
         }
-        let untold = self.untold.is_some();
-        if let Some(untold) = &mut self.untold {
-            untold.push(key.clone());
+        let unsynced = self.unsynced.is_some();
+        if let Some(unsynced) = &mut self.unsynced {
+            unsynced.push(key.clone());
         }
         let entry = Entry {
             window,
             changed,
-            untold,
+            unsynced,
             ..Entry::default()
         };
         self.windows.insert(key, entry);
     }
 
     /// Removes the quietest of a few keys.
-    fn make_room(&mut self) {
-        let sample = self.windows.iter().take(SAMPLE);
+    fn evict_one(&mut self) {
+        let sample = self.windows.iter().take(EVICTION_SAMPLE_SIZE);
         let quietest = sample.min_by_key(|(_, entry)| entry.window.last_hit_ms());
         if let Some(key) = quietest.map(|(key, _)| key.clone()) {
             self.windows.remove(key.borrow());
         }
     }
 
-    fn take_changes(&mut self, kind: u8, rows: &mut Vec<Counter>) {
+    fn take_changes(&mut self, kind: u8, rows: &mut Vec<CounterRow>) {
         for key in std::mem::take(&mut self.changed) {
             let Some(entry) = self.windows.get_mut(key.borrow()) else {
                 continue;
@@ -247,19 +251,24 @@ impl<K: Key> Stripe<K> {
         }
     }
 
-    fn take_untold(&mut self, kind: u8, now_ms: u64, told: &mut Vec<Told>) {
-        for key in self.untold.as_mut().map(std::mem::take).unwrap_or_default() {
+    fn take_unsynced(&mut self, kind: u8, now_ms: u64, updates: &mut Vec<CountUpdate>) {
+        for key in self
+            .unsynced
+            .as_mut()
+            .map(std::mem::take)
+            .unwrap_or_default()
+        {
             let Some(entry) = self.windows.get_mut(key.borrow()) else {
                 continue;
             };
-            if !std::mem::take(&mut entry.untold) {
+            if !std::mem::take(&mut entry.unsynced) {
                 continue;
             }
-            let parts: Vec<(u32, u32)> = entry.window.parts(now_ms).collect();
-            let was_told = std::mem::replace(&mut entry.told, !parts.is_empty());
+            let parts: Vec<(u32, u32)> = entry.window.hits_by_ttl(now_ms).collect();
+            let previously_synced = std::mem::replace(&mut entry.was_synced, !parts.is_empty());
             // What came and was taken back before anybody heard of it is not worth a word.
-            if was_told || entry.told {
-                told.push(([&[kind], key.as_bytes()].concat(), parts));
+            if previously_synced || entry.was_synced {
+                updates.push(([&[kind], key.as_bytes()].concat(), parts));
             }
         }
     }
@@ -267,7 +276,9 @@ impl<K: Key> Stripe<K> {
     fn sweep(&mut self, now_ms: u64) {
         // A changed window is stored once more first: a refund may have emptied it.
         self.windows.retain(|_, entry| {
-            entry.changed || !entry.window.is_idle(now_ms) || elsewhere(&entry.others, now_ms) > 0
+            entry.changed
+                || !entry.window.is_idle(now_ms)
+                || sum_remote_hits(&entry.remote, now_ms) > 0
         });
         let spare = self.windows.capacity() / 4 > self.windows.len();
         if spare {
@@ -281,7 +292,7 @@ impl<K> Default for Stripe<K> {
         Self {
             windows: HashMap::new(),
             changed: Vec::new(),
-            untold: None,
+            unsynced: None,
         }
     }
 }

@@ -18,16 +18,16 @@ pub const WINDOW_MS: u64 = 60_000;
 /// What one slice covers: the coarseness of forgetting.
 pub const SLICE_MS: u64 = 5_000;
 /// Starts lie a slice apart and no later hit is a minute old, so no more can be alive at once.
-pub const SLICES: usize = (WINDOW_MS / SLICE_MS) as usize + 1;
+pub const MAX_SLICES: usize = (WINDOW_MS / SLICE_MS) as usize + 1;
 /// Threads read the clock before they take a lock, so hits may come a little out of order. A larger
 /// step back is a clock that was set.
 const CLOCK_TOLERANCE_MS: u64 = 1_000;
 /// The first byte of a stored window.
-const FORMAT: u8 = 1;
+const FORMAT_VERSION: u8 = 1;
 const SLICE_BYTES: usize = 8 + 2 + 4;
 
 /// Hits that were counted on other nodes: until when, in unix milliseconds, and how many.
-pub type Elsewhere = (u64, u32);
+pub type RemoteHits = (u64, u32);
 
 /// The hits of one key in the last minute.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -49,14 +49,14 @@ struct Slice {
 
 /// What became of a hit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum HitResult {
     /// It was counted.
     Allowed {
         /// How many more would pass at this moment.
         remaining: u32,
     },
     /// It was not counted, so that a refused client does not prolong its own wait.
-    Refused {
+    Rejected {
         /// When the next hit can pass, if nothing else is counted until then.
         retry_after: Duration,
     },
@@ -64,22 +64,22 @@ pub enum Verdict {
 
 impl SlidingWindow {
     /// Counts one hit, unless `limit` hits are in the window already.
-    pub fn hit(&mut self, now_ms: u64, limit: u32) -> Verdict {
-        self.hit_beside(&[], now_ms, limit)
+    pub fn hit(&mut self, now_ms: u64, limit: u32) -> HitResult {
+        self.hit_with_remote(&[], now_ms, limit)
     }
 
     /// Counts one hit here, unless `limit` hits are in the window and elsewhere already. `others`
     /// are in the order in which they end.
-    pub fn hit_beside(&mut self, others: &[Elsewhere], now_ms: u64, limit: u32) -> Verdict {
+    pub fn hit_with_remote(&mut self, remote: &[RemoteHits], now_ms: u64, limit: u32) -> HitResult {
         let now_ms = self.advance(now_ms);
-        let count = self.sum().saturating_add(elsewhere(others, now_ms));
+        let count = self.sum().saturating_add(sum_remote_hits(remote, now_ms));
         if count >= limit {
-            return Verdict::Refused {
-                retry_after: self.retry_after(others, now_ms, limit),
+            return HitResult::Rejected {
+                retry_after: self.retry_after(remote, now_ms, limit),
             };
         }
         self.record(now_ms);
-        Verdict::Allowed {
+        HitResult::Allowed {
             remaining: limit - count - 1,
         }
     }
@@ -119,7 +119,7 @@ impl SlidingWindow {
     }
 
     /// The hits by how long they stay in the window from now on, in milliseconds.
-    pub fn parts(&mut self, now_ms: u64) -> impl Iterator<Item = (u32, u32)> {
+    pub fn hits_by_ttl(&mut self, now_ms: u64) -> impl Iterator<Item = (u32, u32)> {
         let now_ms = self.advance(now_ms);
         let left = move |slice: &Slice| ((slice.expires_ms() - now_ms) as u32, slice.hits);
         self.slices.iter().map(left)
@@ -129,7 +129,7 @@ impl SlidingWindow {
     /// big-endian.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(1 + self.slices.len() * SLICE_BYTES);
-        bytes.push(FORMAT);
+        bytes.push(FORMAT_VERSION);
         for slice in &self.slices {
             bytes.extend_from_slice(&slice.start_ms.to_be_bytes());
             bytes.extend_from_slice(&slice.span_ms.to_be_bytes());
@@ -140,11 +140,11 @@ impl SlidingWindow {
 
     /// Reads a stored window; nothing if the bytes are not one that [`Self::to_bytes`] can write.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let (&FORMAT, rest) = bytes.split_first()? else {
+        let (&FORMAT_VERSION, rest) = bytes.split_first()? else {
             return None;
         };
         let chunks = rest.chunks_exact(SLICE_BYTES);
-        if !chunks.remainder().is_empty() || chunks.len() > SLICES {
+        if !chunks.remainder().is_empty() || chunks.len() > MAX_SLICES {
             return None;
         }
         let slices: Vec<Slice> = chunks.map(Slice::from_bytes).collect::<Option<_>>()?;
@@ -213,29 +213,29 @@ impl SlidingWindow {
         self.slices.iter().map(|slice| slice.hits).sum()
     }
 
-    fn retry_after(&self, others: &[Elsewhere], now_ms: u64, limit: u32) -> Duration {
+    fn retry_after(&self, remote: &[RemoteHits], now_ms: u64, limit: u32) -> Duration {
         let own = self
             .slices
             .iter()
             .map(|slice| (slice.expires_ms(), slice.hits));
-        let others = others.iter().copied().filter(|it| counts(it, now_ms));
-        let (mut own, mut others) = (own.rev(), others.rev());
-        let (mut last_own, mut last_other) = (own.next(), others.next());
+        let remote = remote.iter().copied().filter(|it| is_unexpired(it, now_ms));
+        let (mut own, mut remote) = (own.rev(), remote.rev());
+        let (mut last_own, mut last_other) = (own.next(), remote.next());
         // From the last to end backwards: the first of which there is no room for has to end.
-        let mut kept = 0_u32;
+        let mut total = 0_u32;
         // Only a limit of nothing is never met; the caller then waits a whole window for its
         // answer.
         let mut at = now_ms + WINDOW_MS;
         while let Some((ends_ms, hits)) = last_own.max(last_other) {
-            kept = kept.saturating_add(hits);
-            if kept >= limit {
+            total = total.saturating_add(hits);
+            if total >= limit {
                 at = ends_ms;
                 break;
             }
             if last_own >= last_other {
                 last_own = own.next();
             } else {
-                last_other = others.next();
+                last_other = remote.next();
             }
         }
         Duration::from_millis(at - now_ms)
@@ -243,14 +243,14 @@ impl SlidingWindow {
 }
 
 /// How many hits elsewhere count now.
-pub fn elsewhere(others: &[Elsewhere], now_ms: u64) -> u32 {
-    let counting = others.iter().filter(|it| counts(it, now_ms));
+pub fn sum_remote_hits(remote: &[RemoteHits], now_ms: u64) -> u32 {
+    let counting = remote.iter().filter(|it| is_unexpired(it, now_ms));
     counting.fold(0, |sum, it| sum.saturating_add(it.1))
 }
 
 /// Whether hits elsewhere count now. None can end later than a window from now, unless the clock
 /// was set back; then they are forgotten rather than held for ever.
-fn counts((until_ms, _): &Elsewhere, now_ms: u64) -> bool {
+fn is_unexpired((until_ms, _): &RemoteHits, now_ms: u64) -> bool {
     (now_ms..=now_ms + WINDOW_MS + CLOCK_TOLERANCE_MS).contains(until_ms) && *until_ms > now_ms
 }
 
@@ -279,7 +279,7 @@ impl Slice {
 
 #[cfg(test)]
 mod tests {
-    use super::{SLICE_MS, SLICES, SlidingWindow, Verdict, WINDOW_MS};
+    use super::{HitResult, MAX_SLICES, SLICE_MS, SlidingWindow, WINDOW_MS};
     use proptest::collection::vec;
     use proptest::prelude::{Strategy, any, prop_assert, prop_assert_eq, prop_oneof, proptest};
     use std::time::Duration;
@@ -287,16 +287,16 @@ mod tests {
     const T0: u64 = 1_800_000_000_000;
 
     fn passes(window: &mut SlidingWindow, now_ms: u64, limit: u32) -> bool {
-        matches!(window.hit(now_ms, limit), Verdict::Allowed { .. })
+        matches!(window.hit(now_ms, limit), HitResult::Allowed { .. })
     }
 
     #[test]
     fn a_fresh_window_lets_exactly_the_limit_pass() {
         let mut window = SlidingWindow::default();
         for left in (0..10).rev() {
-            assert_eq!(window.hit(T0, 10), Verdict::Allowed { remaining: left });
+            assert_eq!(window.hit(T0, 10), HitResult::Allowed { remaining: left });
         }
-        let refused = Verdict::Refused {
+        let refused = HitResult::Rejected {
             retry_after: Duration::from_secs(60),
         };
         assert_eq!(window.hit(T0, 10), refused);
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_of_another_make_are_refused() {
+    fn malformed_bytes_are_rejected() {
         let mut window = SlidingWindow::default();
         window.hit(T0, 5);
         let good = window.to_bytes();
@@ -365,19 +365,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn holds_against_an_exact_log(pauses in pauses(), limit in 1..20_u32) {
+        fn stays_within_bounds_of_an_exact_log(pauses in pauses(), limit in 1..20_u32) {
             let (mut window, mut log, mut now) = (SlidingWindow::default(), Vec::new(), T0);
             for pause in pauses {
                 now += pause;
                 let within = |ms: u64| log.iter().filter(|&&at| at + ms > now).count() as u32;
                 let (minute, longer) = (within(WINDOW_MS), within(WINDOW_MS + SLICE_MS));
                 match window.hit(now, limit) {
-                    Verdict::Allowed { remaining } => {
+                    HitResult::Allowed { remaining } => {
                         prop_assert!(minute < limit);
                         prop_assert!(remaining < limit - minute);
                         log.push(now);
                     }
-                    Verdict::Refused { retry_after } => {
+                    HitResult::Rejected { retry_after } => {
                         prop_assert!(longer >= limit);
                         prop_assert!(retry_after > Duration::ZERO);
                         let later = now + retry_after.as_millis() as u64;
@@ -386,7 +386,7 @@ mod tests {
                     }
                 }
                 let count = window.count(now);
-                prop_assert!(window.slices.len() <= SLICES);
+                prop_assert!(window.slices.len() <= MAX_SLICES);
                 prop_assert!(count >= minute && count <= longer + 1);
                 let stored = SlidingWindow::from_bytes(&window.to_bytes());
                 prop_assert_eq!(stored.as_ref(), Some(&window));
@@ -394,7 +394,7 @@ mod tests {
         }
 
         #[test]
-        fn any_clock_is_survived(
+        fn tolerates_arbitrary_clock_jumps(
             times in vec(prop_oneof![0..200_000_u64, 0..u64::MAX / 2], 1..100),
             limit in 0..5_u32,
         ) {
@@ -402,7 +402,7 @@ mod tests {
             for now in times {
                 window.hit(now, limit);
                 prop_assert!(window.count(now) <= limit);
-                prop_assert!(window.slices.len() <= SLICES);
+                prop_assert!(window.slices.len() <= MAX_SLICES);
                 // A second of tolerance for unordered hits, a slice for rounding.
                 let free = now + WINDOW_MS + SLICE_MS + 1_000;
                 prop_assert!(limit == 0 || passes(&mut window.clone(), free, limit));

@@ -6,232 +6,254 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::wire::{BackendRequest, Emit};
+use super::wire::{Emit, ServerRequest};
 use crate::{
     event::{EmitRequest, Event, RoomName},
     hub::{
-        Local,
-        linked_servers::{Here, Reach},
-        order::Order,
-        publish::{Answered, Begun},
+        LocalNode,
+        linked_servers::{EmitScope, LinkThread},
+        order::EmitOrder,
+        publish::{AckProgress, PendingEmit},
     },
     linked_servers::{
-        Backend,
-        message::{ANSWERS, ClientNumber, FromBackend, Packet, ToBackend},
+        LinkedServer,
+        message::{ClientCommand, ClientNumber, DEFAULT_ACK_TIMEOUT, Packet, ToServer},
         verdict::Verdict,
     },
     protocol::socket,
-    relay::{Relay, linked_servers::Word},
+    relay::{Relay, linked_servers::ServerMessage},
 };
 
 /// How long answers of clients may take from a peer to the backend.
-const ON_THE_WAY: Duration = Duration::from_millis(200);
+const PEER_ACK_TRANSIT_MARGIN: Duration = Duration::from_millis(200);
 
 /// Carries out what one backend asks for.
-pub(super) struct Wishes<H> {
-    local: Arc<Local>,
+pub(super) struct RequestHandler<H> {
+    local: Arc<LocalNode>,
     relay: Arc<Relay>,
-    backend: Arc<Backend>,
+    server: Arc<LinkedServer>,
     /// The shard whose thread serves the link.
-    here: H,
+    link_thread: H,
     /// When it was last complained of, so that one that goes on and on does not fill the log.
-    complained: Option<Instant>,
+    last_warned_at: Option<Instant>,
     /// What it asks of clients, up to the next emit.
-    of_clients: Vec<(ClientNumber, FromBackend)>,
+    client_commands: Vec<(ClientNumber, ClientCommand)>,
     /// What it says has one order.
-    order: Order,
+    order: EmitOrder,
     /// The number of a room of which not all peers have heard in time.
-    unheard: Option<u64>,
+    unacked_interest_seq: Option<u64>,
 }
 
-impl<H: Here> Wishes<H> {
+impl<H: LinkThread> RequestHandler<H> {
     pub(super) fn new(
-        local: Arc<Local>,
+        local: Arc<LocalNode>,
         relay: Arc<Relay>,
-        backend: Arc<Backend>,
-        here: H,
+        server: Arc<LinkedServer>,
+        link_thread: H,
     ) -> Self {
         Self {
             local,
             relay,
-            backend,
-            here,
-            complained: None,
-            of_clients: Vec::new(),
-            order: Order::default(),
-            unheard: None,
+            server,
+            link_thread,
+            last_warned_at: None,
+            client_commands: Vec::new(),
+            order: EmitOrder::default(),
+            unacked_interest_seq: None,
         }
     }
 
     /// Carries out one message; a break is the backend's goodbye. Waits while there is more than the
     /// clients' shards can take.
-    pub(super) async fn carry_out(&mut self, asked: Vec<BackendRequest>) -> ControlFlow<()> {
-        self.announce(&asked).await;
-        for asked in asked {
-            match asked {
-                BackendRequest::Packet {
-                    c,
-                    p: packet,
+    pub(super) async fn execute(&mut self, requests: Vec<ServerRequest>) -> ControlFlow<()> {
+        self.announce_joins(&requests).await;
+        for requests in requests {
+            match requests {
+                ServerRequest::Packet {
+                    client,
+                    packet,
                     volatile,
                 } => {
-                    let packet = FromBackend::Packet { packet, volatile };
-                    self.of_clients.push((c, packet));
+                    let packet = ClientCommand::Packet { packet, volatile };
+                    self.client_commands.push((client, packet));
                 }
-                BackendRequest::Close { c } => self.of_clients.push((c, FromBackend::Close)),
-                BackendRequest::Join { c, nsp, rooms } => {
+                ServerRequest::Close { client } => {
+                    self.client_commands.push((client, ClientCommand::Close))
+                }
+                ServerRequest::Join { client, nsp, rooms } => {
                     for room in &rooms {
                         if let Err(error) = RoomName::check(room) {
-                            self.refused(&error);
+                            self.warn_rejected(&error);
                         }
                     }
-                    self.of_clients.push((c, FromBackend::Join(nsp, rooms)));
+                    self.client_commands
+                        .push((client, ClientCommand::Join(nsp, rooms)));
                 }
-                BackendRequest::Leave { c, nsp, rooms } => {
-                    self.of_clients.push((c, FromBackend::Leave(nsp, rooms)));
+                ServerRequest::Leave { client, nsp, rooms } => {
+                    self.client_commands
+                        .push((client, ClientCommand::Leave(nsp, rooms)));
                 }
-                BackendRequest::Data { c, nsp, data } => {
-                    self.of_clients.push((c, FromBackend::Keep(nsp, data)));
+                ServerRequest::Data { client, nsp, data } => {
+                    self.client_commands
+                        .push((client, ClientCommand::SetData(nsp, data)));
                 }
-                BackendRequest::Emit(emit) => {
-                    self.ask_clients().await;
+                ServerRequest::Emit(emit) => {
+                    self.flush_client_commands().await;
                     self.emit(emit).await;
                 }
-                BackendRequest::Ask { q, timeout, emit } => {
-                    self.ask_clients().await;
-                    let patience = timeout.map_or(ANSWERS, Duration::from_millis);
-                    self.ask(q, emit, patience).await;
+                ServerRequest::Ask {
+                    request_id,
+                    timeout,
+                    emit,
+                } => {
+                    self.flush_client_commands().await;
+                    let ack_timeout = timeout.map_or(DEFAULT_ACK_TIMEOUT, Duration::from_millis);
+                    self.emit_with_ack(request_id, emit, ack_timeout).await;
                 }
-                BackendRequest::Relay { to, body } => {
-                    let word = Word {
-                        from: self.backend.about.id.to_string(),
+                ServerRequest::Relay { to, body } => {
+                    let message = ServerMessage {
+                        from: self.server.info.id.to_string(),
                         to,
                         body: Some(body),
                     };
-                    self.relay.say_to_backends(&self.local, &word);
+                    self.relay.send_to_servers(&self.local, &message);
                 }
-                BackendRequest::Done { n } => {
+                ServerRequest::Done { count } => {
                     // What it said to that belongs to it.
-                    self.ask_clients().await;
-                    let limit = self.local.backends.rules.queue;
-                    let clients = self.backend.dealt_with(n, limit);
-                    self.local.hub.read_on(clients).await;
+                    self.flush_client_commands().await;
+                    let limit = self.local.linked_servers.settings.max_queue_bytes;
+                    let clients = self.server.acknowledge(count, limit);
+                    self.local.hub.resume_clients(clients).await;
                 }
-                BackendRequest::Judge {} => self.backend.judge(),
-                BackendRequest::Verdict {
-                    q,
+                ServerRequest::Judge {} => self.server.enable_vetting(),
+                ServerRequest::Verdict {
+                    request_id,
                     token,
                     status,
                     headers,
                     body,
                 } => {
                     let verdict = Verdict {
-                        refusal: status.map(|status| (status, body)),
+                        rejection: status.map(|status| (status, body)),
                         headers,
                         token,
                     };
-                    self.backend.decide(q, verdict);
+                    self.server.resolve_verdict(request_id, verdict);
                 }
-                BackendRequest::Take {} => self.local.backends.take(&self.backend),
-                BackendRequest::Ready(_) => {}
-                BackendRequest::Bye {} => {
-                    self.ask_clients().await;
+                ServerRequest::Take {} => self.local.linked_servers.mark_accepting(&self.server),
+                ServerRequest::Ready(_) => {}
+                ServerRequest::Bye {} => {
+                    self.flush_client_commands().await;
                     return ControlFlow::Break(());
                 }
             }
         }
-        self.ask_clients().await;
+        self.flush_client_commands().await;
         ControlFlow::Continue(())
     }
 
-    async fn ask_clients(&mut self) {
-        if !self.of_clients.is_empty() {
-            let wishes = std::mem::take(&mut self.of_clients);
+    async fn flush_client_commands(&mut self) {
+        if !self.client_commands.is_empty() {
+            let commands = std::mem::take(&mut self.client_commands);
             let hub = &self.local.hub;
-            hub.ask_clients(&mut self.order, self.backend.number, wishes, &self.here)
-                .await;
+            hub.apply_client_commands(
+                &mut self.order,
+                self.server.number,
+                commands,
+                &self.link_thread,
+            )
+            .await;
         }
     }
 
     /// Tells the peers of the rooms that clients are to join. Whoever hears what follows may answer it at
     /// another node, and is to reach them. A peer that does not listen holds a backend up only once.
-    async fn announce(&mut self, asked: &[BackendRequest]) {
+    async fn announce_joins(&mut self, requests: &[ServerRequest]) {
         /// Between live nodes it takes a millisecond.
-        const PATIENCE: Duration = Duration::from_millis(100);
+        const PEER_ACK_TIMEOUT: Duration = Duration::from_millis(100);
         let peers = &self.relay.peers;
-        let joins = asked.iter().filter_map(|asked| match asked {
-            BackendRequest::Join { nsp, rooms, .. } => Some((nsp, rooms)),
+        let joins = requests.iter().filter_map(|requests| match requests {
+            ServerRequest::Join { nsp, rooms, .. } => Some((nsp, rooms)),
             _ => None,
         });
         let rooms = joins.flat_map(|(nsp, rooms)| rooms.iter().map(move |room| (nsp, room)));
-        let announced = rooms.map(|(nsp, room)| peers.expect(nsp, room)).max();
-        if let Some(announced) = announced
-            && self.unheard.is_none_or(|unheard| peers.is_known(unheard))
+        let interest_seq = rooms
+            .map(|(nsp, room)| peers.preannounce_interest(nsp, room))
+            .max();
+        if let Some(interest_seq) = interest_seq
+            && self
+                .unacked_interest_seq
+                .is_none_or(|unacked_interest_seq| peers.is_interest_acked(unacked_interest_seq))
         {
-            let is_known = peers.know(announced, PATIENCE).await;
-            self.unheard = (!is_known).then_some(announced);
+            let is_known = peers
+                .wait_for_interest_ack(interest_seq, PEER_ACK_TIMEOUT)
+                .await;
+            self.unacked_interest_seq = (!is_known).then_some(interest_seq);
         }
     }
 
     async fn emit(&mut self, emit: Emit) {
-        let Some((request, reach)) = self.request(emit) else {
+        let Some((request, scope)) = self.emit_request(emit) else {
             return;
         };
         let hub = &self.local.hub;
-        let begun = hub.begin_of_backend(&self.local, &mut self.order, request, &reach);
-        match begun.await {
-            Ok(Some(begun)) if begun.is_kept_later() => drop(tokio::spawn(kept(begun))),
+        let pending = hub.publish_from_server(&self.local, &mut self.order, request, &scope);
+        match pending.await {
+            Ok(Some(pending)) if pending.awaits_commit() => {
+                drop(tokio::spawn(log_commit_failure(pending)))
+            }
             Ok(_) => {}
-            Err(error) => self.refused(&error),
+            Err(error) => self.warn_rejected(&error),
         }
     }
 
-    async fn ask(&mut self, question: u64, emit: Emit, patience: Duration) {
-        let Some((mut request, reach)) = self.request(emit) else {
+    async fn emit_with_ack(&mut self, request_id: u64, emit: Emit, ack_timeout: Duration) {
+        let Some((mut request, scope)) = self.emit_request(emit) else {
             return;
         };
-        request.local = reach.near;
+        request.local = scope.local_only;
         // The backend itself looks at the clock: by then the answers of peers must be there.
-        let of_peers = patience - (patience / 10).min(ON_THE_WAY);
-        let asked = self.relay.ask_beyond(
+        let peer_timeout = ack_timeout - (ack_timeout / 10).min(PEER_ACK_TRANSIT_MARGIN);
+        let pending = self.relay.emit_with_ack_skipping_nodes(
             &self.local,
             &mut self.order,
             request,
-            patience,
-            of_peers,
-            &reach.except,
+            ack_timeout,
+            peer_timeout,
+            &scope.skip_nodes,
         );
-        let asked = match asked.await {
-            Ok(asked) => asked,
-            Err(error) => return self.refused(&error),
+        let pending = match pending.await {
+            Ok(pending) => pending,
+            Err(error) => return self.warn_rejected(&error),
         };
-        let backend = self.backend.clone();
+        let server = self.server.clone();
         tokio::spawn(async move {
-            let tell = |answer| match answer {
-                Answered::Sent(clients) => backend.say(ToBackend::Asked(question, clients)),
-                Answered::By((_, data, attachments)) => {
-                    let text = socket::text_of_ack("/", question, attachments.len(), &data);
+            let on_progress = |progress| match progress {
+                AckProgress::Sent(clients) => server.send(ToServer::AckCount(request_id, clients)),
+                AckProgress::Ack((_, data, attachments)) => {
+                    let text = socket::ack_text("/", request_id, attachments.len(), &data);
                     let packet = Packet { text, attachments };
-                    backend.say(ToBackend::Answered(question, packet));
+                    server.send(ToServer::Ack(request_id, packet));
                 }
             };
-            asked.each(tell).await;
+            pending.for_each_ack(on_progress).await;
         });
     }
 
     /// An emit as the switchboard takes it.
-    fn request(&mut self, emit: Emit) -> Option<(EmitRequest, Reach)> {
+    fn emit_request(&mut self, emit: Emit) -> Option<(EmitRequest, EmitScope)> {
         let Emit {
             nsp,
             rooms,
             except,
             volatile,
-            p: Packet { text, attachments },
-            near,
-            skip,
+            packet: Packet { text, attachments },
+            local_only,
+            skip_nodes,
         } = emit;
         let data = socket::envelope(&text).ok().map(|envelope| envelope.data);
         let Some(Ok(event)) = data.map(socket::event) else {
-            self.refused(&"it is no event");
+            self.warn_rejected(&"it is no event");
             return None;
         };
         let request = EmitRequest {
@@ -247,22 +269,28 @@ impl<H: Here> Wishes<H> {
             id: None,
             local: false,
         };
-        let reach = Reach { near, except: skip };
-        Some((request, reach))
+        let scope = EmitScope {
+            local_only,
+            skip_nodes,
+        };
+        Some((request, scope))
     }
 
-    fn refused(&mut self, error: &dyn std::fmt::Display) {
-        const QUIET: Duration = Duration::from_secs(10);
-        if self.complained.is_none_or(|at| at.elapsed() > QUIET) {
-            self.complained = Some(Instant::now());
-            tracing::warn!(backend = &*self.backend.about.name, %error, "what it asks for is refused");
+    fn warn_rejected(&mut self, error: &dyn std::fmt::Display) {
+        const WARN_INTERVAL: Duration = Duration::from_secs(10);
+        if self
+            .last_warned_at
+            .is_none_or(|at| at.elapsed() > WARN_INTERVAL)
+        {
+            self.last_warned_at = Some(Instant::now());
+            tracing::warn!(backend = &*self.server.info.name, %error, "what it asks for is refused");
         }
     }
 }
 
 /// Waits until the histories of recoverable rooms have an emit.
-async fn kept(begun: Begun) {
-    if let Err(error) = begun.kept().await {
+async fn log_commit_failure(pending: PendingEmit) {
+    if let Err(error) = pending.committed().await {
         tracing::warn!(%error, "an emit of a backend was not kept");
     }
 }

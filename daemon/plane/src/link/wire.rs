@@ -12,12 +12,12 @@ use serde::{
 use serde_json::value::RawValue;
 
 use crate::{
-    ids::is_stranger,
-    linked_servers::message::{self, Opened, ToBackend},
+    ids::is_anonymous,
+    linked_servers::message::{self, ConnectionInfo, ToServer},
 };
 
 /// The newest protocol that is spoken here. All before it are, too.
-pub(super) const PROTOCOL: u32 = 2;
+pub(super) const PROTOCOL_VERSION: u32 = 2;
 
 /// What a backend must know of the node.
 #[derive(Clone, Debug, Serialize)]
@@ -29,12 +29,12 @@ pub struct Hello {
     /// Its version.
     version: &'static str,
     /// Where clients reach it.
-    public: Public,
+    public: PublicEndpoint,
 }
 
 /// Where clients reach a node, seen from this machine.
 #[derive(Clone, Debug, Serialize)]
-pub struct Public {
+pub struct PublicEndpoint {
     /// The port.
     pub port: u16,
     /// The path of Socket.IO.
@@ -51,9 +51,9 @@ pub struct Public {
 
 impl Hello {
     /// What the node of this name says.
-    pub fn new(node: &str, public: Public) -> Self {
+    pub fn new(node: &str, public: PublicEndpoint) -> Self {
         Self {
-            protocol: PROTOCOL,
+            protocol: PROTOCOL_VERSION,
             node: node.to_owned(),
             version: env!("CARGO_PKG_VERSION"),
             public,
@@ -62,10 +62,10 @@ impl Hello {
 }
 
 /// What a backend is told.
-struct Told<'a>(&'a ToBackend);
+struct OutboundMessage<'a>(&'a ToServer);
 
 /// Writes a word: its name, then its fields with theirs.
-macro_rules! word {
+macro_rules! message {
     ($to:ident, $name:expr, $($field:expr => $value:expr),+) => {{
         let mut word = $to.serialize_struct_variant("", 0, $name, [$($field),+].len())?;
         $(word.serialize_field($field, &$value)?;)+
@@ -73,17 +73,21 @@ macro_rules! word {
     }};
 }
 
-impl Serialize for Told<'_> {
+impl Serialize for OutboundMessage<'_> {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         match self.0 {
-            ToBackend::Arrives(question, opened) => shown(to, "arrive", "q", *question, opened),
-            ToBackend::Open(client, opened) => shown(to, "open", "c", *client, opened),
-            ToBackend::Connect(it) => word!(
+            ToServer::VerdictRequest(request_id, connection) => {
+                serialize_connection(to, "arrive", "q", *request_id, connection)
+            }
+            ToServer::Open(client, connection) => {
+                serialize_connection(to, "open", "c", *client, connection)
+            }
+            ToServer::Connect(it) => message!(
                 to, "connect",
                 "c" => it.client,
                 "nsp" => it.namespace,
                 "sid" => it.id,
-                "user" => it.user.as_ref().filter(|user| !is_stranger(user)),
+                "user" => it.user.as_ref().filter(|user| !is_anonymous(user)),
                 // JSON.
                 "auth" => it.auth.as_deref().map(RawValue::get),
                 "rooms" => it.rooms,
@@ -91,50 +95,56 @@ impl Serialize for Told<'_> {
                 "resumed" => it.resumed,
                 "data" => it.data.as_deref().map(Bin)
             ),
-            ToBackend::Packet(c, packet) => word!(to, "packet", "c" => c, "p" => Parts(packet)),
-            ToBackend::Upgraded(c) => word!(to, "upgrade", "c" => c),
-            ToBackend::Joined(c, namespace, rooms) => {
-                word!(to, "join", "c" => c, "nsp" => namespace, "rooms" => rooms)
+            ToServer::Packet(client, packet) => {
+                message!(to, "packet", "c" => client, "p" => PacketParts(packet))
             }
-            ToBackend::Left(c, namespace, rooms) => {
-                word!(to, "leave", "c" => c, "nsp" => namespace, "rooms" => rooms)
+            ToServer::Upgraded(client) => message!(to, "upgrade", "c" => client),
+            ToServer::Joined(client, namespace, rooms) => {
+                message!(to, "join", "c" => client, "nsp" => namespace, "rooms" => rooms)
             }
-            ToBackend::Gone {
+            ToServer::Left(client, namespace, rooms) => {
+                message!(to, "leave", "c" => client, "nsp" => namespace, "rooms" => rooms)
+            }
+            ToServer::Disconnected {
                 client,
                 namespace,
                 reason,
                 ..
-            } => word!(to, "gone", "c" => client, "nsp" => namespace, "reason" => reason.name()),
-            ToBackend::Closed { client, reason, .. } => {
-                word!(to, "close", "c" => client, "reason" => reason.name())
+            } => message!(to, "gone", "c" => client, "nsp" => namespace, "reason" => reason.name()),
+            ToServer::Closed { client, reason, .. } => {
+                message!(to, "close", "c" => client, "reason" => reason.name())
             }
-            ToBackend::Asked(q, clients) => word!(to, "count", "q" => q, "n" => clients),
-            ToBackend::Answered(q, packet) => word!(to, "ack", "q" => q, "p" => Parts(packet)),
-            ToBackend::Relayed(from, body) => {
-                word!(to, "relay", "from" => from, "body" => Bin(body))
+            ToServer::AckCount(request_id, clients) => {
+                message!(to, "count", "q" => request_id, "n" => clients)
             }
-            ToBackend::Lost(id) => word!(to, "lost", "id" => id),
+            ToServer::Ack(request_id, packet) => {
+                message!(to, "ack", "q" => request_id, "p" => PacketParts(packet))
+            }
+            ToServer::Relayed(from, body) => {
+                message!(to, "relay", "from" => from, "body" => Bin(body))
+            }
+            ToServer::ServerLost(id) => message!(to, "lost", "id" => id),
         }
     }
 }
 
 /// What a client showed, behind the number of a question or of the client.
-fn shown<S: Serializer>(
+fn serialize_connection<S: Serializer>(
     to: S,
     name: &'static str,
     key: &'static str,
     number: u64,
-    opened: &Opened,
+    connection: &ConnectionInfo,
 ) -> Result<S::Ok, S::Error> {
-    let handshake = &opened.handshake;
-    word!(
+    let handshake = &connection.handshake;
+    message!(
         to, name,
         key => number,
         "url" => handshake.url,
         "headers" => handshake.headers,
         "address" => handshake.ip.to_string(),
         "secure" => handshake.secure,
-        "transport" => opened.transport.name()
+        "transport" => connection.transport.name()
     )
 }
 
@@ -148,9 +158,9 @@ impl Serialize for Bin<'_> {
 }
 
 /// A packet: its text, then its attachments.
-struct Parts<'a>(&'a message::Packet);
+struct PacketParts<'a>(&'a message::Packet);
 
-impl Serialize for Parts<'_> {
+impl Serialize for PacketParts<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let message::Packet { text, attachments } = self.0;
         let mut parts = serializer.serialize_seq(Some(1 + attachments.len()))?;
@@ -166,39 +176,40 @@ impl Serialize for Parts<'_> {
 pub(super) fn hello(hello: &Hello) -> Bytes {
     let mut bytes = Vec::new();
     write(&mut bytes, &HashMap::from([("hello", hello)]));
-    message(1, &bytes)
+    encode_array(1, &bytes)
 }
 
 /// Words as messages, each of about so many bytes.
-pub(super) fn words(words: &[Arc<ToBackend>], size: usize) -> Vec<Bytes> {
+pub(super) fn outbound_messages(words: &[Arc<ToServer>], size: usize) -> Vec<Bytes> {
     let mut messages = Vec::new();
     let (mut bytes, mut count) = (Vec::new(), 0);
-    for word in words {
-        write(&mut bytes, &Told(word));
+    for message in words {
+        write(&mut bytes, &OutboundMessage(message));
         count += 1;
         if bytes.len() >= size {
-            messages.push(message(count, &bytes));
+            messages.push(encode_array(count, &bytes));
             bytes.clear();
             count = 0;
         }
     }
     if count > 0 {
-        messages.push(message(count, &bytes));
+        messages.push(encode_array(count, &bytes));
     }
     messages
 }
 
-fn write(bytes: &mut Vec<u8>, word: &impl Serialize) {
+fn write(bytes: &mut Vec<u8>, message: &impl Serialize) {
     let mut serializer = rmp_serde::Serializer::new(bytes).with_struct_map();
-    word.serialize(&mut serializer)
+    message
+        .serialize(&mut serializer)
         .expect("memory takes all, and MessagePack all of these types");
 }
 
 /// A list of so many words.
-fn message(count: u32, words: &[u8]) -> Bytes {
+fn encode_array(count: u32, messages: &[u8]) -> Bytes {
     /// MessagePack's `array 32`.
     const ARRAY_32: u8 = 0xdd;
-    [&[ARRAY_32], &count.to_be_bytes()[..], words]
+    [&[ARRAY_32], &count.to_be_bytes()[..], messages]
         .concat()
         .into()
 }
@@ -206,7 +217,7 @@ fn message(count: u32, words: &[u8]) -> Bytes {
 /// What a backend asks for.
 #[derive(Debug, Deserialize, PartialEq)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum BackendRequest {
+pub(super) enum ServerRequest {
     /// Who it is.
     Ready(Ready),
     /// It takes clients from here on.
@@ -215,7 +226,8 @@ pub(super) enum BackendRequest {
     Judge {},
     /// What becomes of one.
     Verdict {
-        q: u64,
+        #[serde(rename = "q")]
+        request_id: u64,
         /// By what the backend knows the client again.
         #[serde(default)]
         token: String,
@@ -228,36 +240,43 @@ pub(super) enum BackendRequest {
         body: Bytes,
     },
     Packet {
-        c: u64,
+        #[serde(rename = "c")]
+        client: u64,
         #[serde(deserialize_with = "packet")]
-        p: message::Packet,
+        #[serde(rename = "p")]
+        packet: message::Packet,
         #[serde(default)]
         volatile: bool,
     },
     Close {
-        c: u64,
+        #[serde(rename = "c")]
+        client: u64,
     },
     Join {
-        c: u64,
+        #[serde(rename = "c")]
+        client: u64,
         nsp: String,
         #[serde(deserialize_with = "names_of")]
         rooms: Vec<String>,
     },
     Leave {
-        c: u64,
+        #[serde(rename = "c")]
+        client: u64,
         nsp: String,
         #[serde(deserialize_with = "names_of")]
         rooms: Vec<String>,
     },
     Data {
-        c: u64,
+        #[serde(rename = "c")]
+        client: u64,
         nsp: String,
         #[serde(deserialize_with = "bytes")]
         data: Bytes,
     },
     Emit(Emit),
     Ask {
-        q: u64,
+        #[serde(rename = "q")]
+        request_id: u64,
         /// Milliseconds.
         #[serde(default)]
         timeout: Option<u64>,
@@ -271,7 +290,8 @@ pub(super) enum BackendRequest {
     },
     /// It has dealt with so many more of the words that it was told.
     Done {
-        n: u64,
+        #[serde(rename = "n")]
+        count: u64,
     },
     /// It takes no more clients; others get those that it has.
     Bye {},
@@ -290,10 +310,12 @@ pub(super) struct Ready {
     pub(super) path: Option<String>,
     /// Whether its clients go on with another when it is gone.
     #[serde(default = "yes")]
-    pub(super) survive: bool,
+    #[serde(rename = "survive")]
+    pub(super) supports_failover: bool,
     /// Whether it takes clients before it says so.
     #[serde(default = "yes")]
-    pub(super) takes: bool,
+    #[serde(rename = "takes")]
+    pub(super) accepts_clients: bool,
 }
 
 fn yes() -> bool {
@@ -312,23 +334,26 @@ pub(super) struct Emit {
     #[serde(default)]
     pub(super) volatile: bool,
     #[serde(deserialize_with = "packet")]
-    pub(super) p: message::Packet,
+    #[serde(rename = "p")]
+    pub(super) packet: message::Packet,
     /// For this node's clients only.
     #[serde(default)]
-    pub(super) near: bool,
+    #[serde(rename = "near")]
+    pub(super) local_only: bool,
     /// Nodes that hear it from the backend itself.
     #[serde(default)]
-    pub(super) skip: Vec<String>,
+    #[serde(rename = "skip")]
+    pub(super) skip_nodes: Vec<String>,
 }
 
 /// Lists and maps within one another that are read. Words have five levels; what is unknown may have more.
-const LEVELS: usize = 100;
+const MAX_NESTING_DEPTH: usize = 100;
 
 /// Reads a message.
-pub(super) fn read(bytes: &[u8]) -> Result<Vec<BackendRequest>, rmp_serde::decode::Error> {
+pub(super) fn read(bytes: &[u8]) -> Result<Vec<ServerRequest>, rmp_serde::decode::Error> {
     let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
     // Each takes room on the thread's stack.
-    reader.set_max_depth(LEVELS);
+    reader.set_max_depth(MAX_NESTING_DEPTH);
     Vec::deserialize(&mut reader)
 }
 
@@ -338,14 +363,14 @@ fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> 
 
 /// Names of rooms.
 fn names_of<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
-    let names = Vec::<Name>::deserialize(deserializer)?.into_iter();
-    Ok(names.map(|Name(name)| name).collect())
+    let names = Vec::<LenientRoomName>::deserialize(deserializer)?.into_iter();
+    Ok(names.map(|LenientRoomName(name)| name).collect())
 }
 
 fn packet<'de, D: Deserializer<'de>>(deserializer: D) -> Result<message::Packet, D::Error> {
-    struct Parts;
+    struct PacketParts;
 
-    impl<'de> Visitor<'de> for Parts {
+    impl<'de> Visitor<'de> for PacketParts {
         type Value = message::Packet;
 
         fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -364,20 +389,20 @@ fn packet<'de, D: Deserializer<'de>>(deserializer: D) -> Result<message::Packet,
         }
     }
 
-    deserializer.deserialize_seq(Parts)
+    deserializer.deserialize_seq(PacketParts)
 }
 
 /// What a server in JavaScript takes for a room's name. Many have numbers, some nothing by mistake; a text
 /// that a client said may end within a character, which MessagePack's library there writes as bytes that
 /// are no UTF-8. None of it is to break the link: what can be no name becomes the empty one, which is
 /// refused.
-struct Name(String);
+struct LenientRoomName(String);
 
-impl<'de> Deserialize<'de> for Name {
+impl<'de> Deserialize<'de> for LenientRoomName {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Any;
+        struct NameVisitor;
 
-        impl<'de> Visitor<'de> for Any {
+        impl<'de> Visitor<'de> for NameVisitor {
             type Value = String;
 
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -427,7 +452,9 @@ impl<'de> Deserialize<'de> for Name {
             }
         }
 
-        deserializer.deserialize_any(Any).map(Name)
+        deserializer
+            .deserialize_any(NameVisitor)
+            .map(LenientRoomName)
     }
 }
 
@@ -448,9 +475,9 @@ impl From<Part> for Bytes {
 
 impl<'de> Deserialize<'de> for Part {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Either;
+        struct PartVisitor;
 
-        impl Visitor<'_> for Either {
+        impl Visitor<'_> for PartVisitor {
             type Value = Part;
 
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -466,7 +493,7 @@ impl<'de> Deserialize<'de> for Part {
             }
         }
 
-        deserializer.deserialize_any(Either)
+        deserializer.deserialize_any(PartVisitor)
     }
 }
 
@@ -474,7 +501,7 @@ impl<'de> Deserialize<'de> for Part {
 mod tests {
     use proptest::prelude::{Just, any, prop_assert_eq, proptest};
     use serde_json::json;
-    use tidings_bounds::{msgpack, spoilt, within_and};
+    use tidings_bounds::{assert_memory_bound_with_base, msgpack, mutated};
 
     use super::*;
 
@@ -484,7 +511,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_what_backends_write() {
+    fn decodes_server_requests() {
         let bytes = written(&json!([
             { "ready": { "protocol": 1, "id": "a", "more": true } },
             { "packet": { "c": 65, "p": ["2[\"a\"]"] } },
@@ -492,50 +519,50 @@ mod tests {
             { "done": { "n": 3 } },
             { "bye": {} },
         ]));
-        let words = read(&bytes).unwrap();
+        let messages = read(&bytes).unwrap();
         let text = |text: &str| message::Packet {
             text: text.to_owned(),
             attachments: Vec::new(),
         };
         let expected = [
-            BackendRequest::Ready(Ready {
+            ServerRequest::Ready(Ready {
                 protocol: 1,
                 id: "a".into(),
                 name: String::new(),
                 application: String::new(),
                 path: None,
-                survive: true,
-                takes: true,
+                supports_failover: true,
+                accepts_clients: true,
             }),
-            BackendRequest::Packet {
-                c: 65,
-                p: text("2[\"a\"]"),
+            ServerRequest::Packet {
+                client: 65,
+                packet: text("2[\"a\"]"),
                 volatile: false,
             },
-            BackendRequest::Emit(Emit {
+            ServerRequest::Emit(Emit {
                 nsp: "/".into(),
                 rooms: Vec::new(),
                 except: Vec::new(),
                 volatile: false,
-                p: text("2[\"b\"]"),
-                near: false,
-                skip: vec!["n2".into()],
+                packet: text("2[\"b\"]"),
+                local_only: false,
+                skip_nodes: vec!["n2".into()],
             }),
-            BackendRequest::Done { n: 3 },
-            BackendRequest::Bye {},
+            ServerRequest::Done { count: 3 },
+            ServerRequest::Bye {},
         ];
-        assert_eq!(words, expected);
+        assert_eq!(messages, expected);
     }
 
     /// Of @msgpack/msgpack 3.1: `encode([{ join: { c: 1, nsp: "/", rooms: ["a\ud83d", 42, undefined, new
     /// Date(0), [1], {}, 0.5] } }])`.
     #[test]
-    fn whatever_javascript_takes_for_a_room_breaks_nothing() {
+    fn any_javascript_value_decodes_as_a_room_name() {
         let bytes =
             b"\x91\x81\xa4join\x83\xa1c\x01\xa3nsp\xa1/\xa5rooms\x97\xa4a\xed\xa0\xbd\x2a\xc0\
                       \xd6\xff\0\0\0\0\x91\x01\x80\xcb\x3f\xe0\0\0\0\0\0\0";
-        let words = read(bytes).unwrap();
-        let BackendRequest::Join { rooms, .. } = &words[0] else {
+        let messages = read(bytes).unwrap();
+        let ServerRequest::Join { rooms, .. } = &messages[0] else {
             panic!("another word");
         };
         let cut = "a\u{fffd}\u{fffd}\u{fffd}";
@@ -543,21 +570,24 @@ mod tests {
     }
 
     #[test]
-    fn lists_within_lists_end_no_thread() {
+    fn deep_nesting_does_not_overflow_the_stack() {
         let deep = |levels: usize| {
             let head = b"\x91\x81\xa3bye\x81\xa4more";
             let lists = std::iter::repeat_n(0x91, levels);
             [&head[..], &lists.collect::<Vec<u8>>(), b"\x01"].concat()
         };
-        assert_eq!(read(&deep(LEVELS / 2)).unwrap(), [BackendRequest::Bye {}]);
+        assert_eq!(
+            read(&deep(MAX_NESTING_DEPTH / 2)).unwrap(),
+            [ServerRequest::Bye {}]
+        );
         assert!(read(&deep(100_000)).is_err());
     }
 
     #[test]
-    fn words_are_parted_into_messages() {
-        let word = || Arc::new(ToBackend::Lost("x".repeat(40).into()));
-        let all = [word(), word(), word()];
-        let messages = words(&all, 60);
+    fn messages_are_split_into_batches() {
+        let message = || Arc::new(ToServer::ServerLost("x".repeat(40).into()));
+        let all = [message(), message(), message()];
+        let messages = outbound_messages(&all, 60);
         let counts: Vec<u32> = messages
             .iter()
             .map(|bytes| u32::from_be_bytes(bytes[1..5].try_into().unwrap()))
@@ -569,22 +599,22 @@ mod tests {
 
     proptest! {
         #[test]
-        fn packets_go_as_they_are(
+        fn packet_round_trips(
             text in ".{0,20}",
             attachments in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..9), 0..3),
         ) {
             let attachments = attachments.into_iter().map(Bytes::from).collect();
             let packet = message::Packet { text, attachments };
-            let told = [Arc::new(ToBackend::Packet(7, packet.clone()))];
+            let queued = [Arc::new(ToServer::Packet(7, packet.clone()))];
             // A backend may say the same.
-            let read = read(&words(&told, 100)[0]).unwrap();
-            prop_assert_eq!(read, [BackendRequest::Packet { c: 7, p: packet, volatile: false }]);
+            let read = read(&outbound_messages(&queued, 100)[0]).unwrap();
+            prop_assert_eq!(read, [ServerRequest::Packet { client: 7, packet, volatile: false }]);
         }
 
         #[test]
-        fn whatever_comes_takes_little_memory(
-            message in msgpack(),
-            words in spoilt(Just(written(&json!([
+        fn decode_memory_is_bounded(
+            arbitrary in msgpack(),
+            messages in mutated(Just(written(&json!([
                 { "ready": { "protocol": 1, "id": "a", "more": [[{}]] } },
                 { "packet": { "c": 65, "p": ["2[\"a\"]"], "volatile": true } },
                 { "emit": { "nsp": "/", "rooms": ["r", "s"], "p": ["2[\"b\"]"], "skip": ["n2"] } },
@@ -596,9 +626,9 @@ mod tests {
             ])))),
         ) {
             /// What serde takes at once for each list that says how long it is.
-            const LISTS: usize = 4 << 20;
-            for bytes in [message, words] {
-                within_and(LISTS, 60, &bytes, || read(&bytes).is_ok());
+            const SERDE_PREALLOC_BYTES: usize = 4 << 20;
+            for bytes in [arbitrary, messages] {
+                assert_memory_bound_with_base(SERDE_PREALLOC_BYTES, 60, &bytes, || read(&bytes).is_ok());
             }
         }
 
@@ -618,14 +648,14 @@ mod golden {
     #[test]
     fn inbound_messages_are_unchanged() {
         Samples::load("link", "from-server")
-            .assert_fields_are_read::<BackendRequest>()
+            .assert_fields_are_read::<ServerRequest>()
             .assert_covers::<Ready>()
             .assert_covers::<Emit>();
     }
 
     #[test]
     fn hello_is_unchanged() {
-        let public = Public {
+        let public = PublicEndpoint {
             port: 3000,
             path: "/socket.io/".into(),
             secure: true,

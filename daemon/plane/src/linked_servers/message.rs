@@ -37,7 +37,7 @@ pub struct Packet {
 
 /// A client in a namespace, or on its way there.
 #[derive(Clone, Debug)]
-pub struct Entrant {
+pub struct LinkedSocketInfo {
     /// Its connection.
     pub client: ClientNumber,
     /// The namespace.
@@ -60,7 +60,7 @@ pub struct Entrant {
 
 /// What a client showed, and what carries it.
 #[derive(Clone, Debug)]
-pub struct Opened {
+pub struct ConnectionInfo {
     /// Its handshake.
     pub handshake: Arc<Handshake>,
     /// What carries its connection.
@@ -69,13 +69,13 @@ pub struct Opened {
 
 /// What a backend is told.
 #[derive(Debug)]
-pub enum ToBackend {
+pub enum ToServer {
     /// A client is about to connect: may it?
-    Arrives(u64, Opened),
+    VerdictRequest(u64, ConnectionInfo),
     /// It has a new client.
-    Open(ClientNumber, Opened),
+    Open(ClientNumber, ConnectionInfo),
     /// A client asks for a namespace, or is in it.
-    Connect(Box<Entrant>),
+    Connect(Box<LinkedSocketInfo>),
     /// A client said something.
     Packet(ClientNumber, Packet),
     /// A client has changed over to a WebSocket.
@@ -85,7 +85,7 @@ pub enum ToBackend {
     /// Somebody else took a socket out of rooms.
     Left(ClientNumber, Arc<str>, Vec<Arc<str>>),
     /// A socket is out of its namespace.
-    Gone {
+    Disconnected {
         /// Its connection.
         client: ClientNumber,
         /// The namespace.
@@ -93,7 +93,7 @@ pub enum ToBackend {
         /// Why.
         reason: Reason,
         /// What it was, if there was no backend to know of it.
-        was: Option<Box<Entrant>>,
+        snapshot: Option<Box<LinkedSocketInfo>>,
     },
     /// A connection has ended.
     Closed {
@@ -102,40 +102,40 @@ pub enum ToBackend {
         /// Why.
         reason: Reason,
         /// What it was, if there was no backend to know of it.
-        was: Option<Opened>,
+        snapshot: Option<ConnectionInfo>,
     },
     /// So many clients got the question of this number.
-    Asked(u64, usize),
+    AckCount(u64, usize),
     /// A client has answered such a question.
-    Answered(u64, Packet),
+    Ack(u64, Packet),
     /// Another backend, which is named, says something.
     Relayed(Arc<str>, Bytes),
     /// Another backend is gone.
-    Lost(Arc<str>),
+    ServerLost(Arc<str>),
 }
 
-impl ToBackend {
+impl ToServer {
     /// The client that it is about.
     pub(crate) fn client(&self) -> Option<ClientNumber> {
         match self {
-            Self::Connect(entrant) => Some(entrant.client),
+            Self::Connect(socket) => Some(socket.client),
             Self::Open(client, _)
             | Self::Packet(client, _)
             | Self::Upgraded(client)
             | Self::Joined(client, ..)
             | Self::Left(client, ..)
-            | Self::Gone { client, .. }
+            | Self::Disconnected { client, .. }
             | Self::Closed { client, .. } => Some(*client),
-            Self::Arrives(..)
-            | Self::Asked(..)
-            | Self::Answered(..)
+            Self::VerdictRequest(..)
+            | Self::AckCount(..)
+            | Self::Ack(..)
             | Self::Relayed(..)
-            | Self::Lost(_) => None,
+            | Self::ServerLost(_) => None,
         }
     }
 
     /// Bytes of a client's packet.
-    pub(super) fn len(&self) -> usize {
+    pub(super) fn packet_len(&self) -> usize {
         match self {
             Self::Packet(_, Packet { text, attachments }) => {
                 text.len() + attachments.iter().map(Bytes::len).sum::<usize>()
@@ -147,7 +147,7 @@ impl ToBackend {
 
 /// What a backend asks of one client.
 #[derive(Debug, PartialEq, Eq)]
-pub enum FromBackend {
+pub enum ClientCommand {
     /// To be sent this. CONNECT, CONNECT_ERROR and DISCONNECT also mean what they say.
     Packet {
         /// What.
@@ -162,29 +162,29 @@ pub enum FromBackend {
     /// To be taken out of rooms.
     Leave(String, Vec<String>),
     /// That something is kept with its socket in a namespace.
-    Keep(String, Bytes),
+    SetData(String, Bytes),
 }
 
-impl FromBackend {
+impl ClientCommand {
     /// Whether a client is to have the events before it first. Answers, and letting clients in,
     /// cannot wait for a disk.
-    pub(crate) fn follows_events(&self) -> bool {
+    pub(crate) fn is_ordered_after_emits(&self) -> bool {
         match self {
             Self::Packet { packet, .. } => packet.text.starts_with(['1', '2', '5']),
             Self::Close | Self::Leave(..) => true,
-            Self::Join(..) | Self::Keep(..) => false,
+            Self::Join(..) | Self::SetData(..) => false,
         }
     }
 
     /// Whether it may put a client into rooms. Letting it in does, too.
-    pub(crate) fn joins(&self) -> bool {
+    pub(crate) fn may_join_rooms(&self) -> bool {
         match self {
             Self::Packet { packet, .. } => packet.text.starts_with('0'),
             Self::Join(..) => true,
-            Self::Close | Self::Leave(..) | Self::Keep(..) => false,
+            Self::Close | Self::Leave(..) | Self::SetData(..) => false,
         }
     }
 }
 
 /// An emit of a backend that asks for acknowledgements waits for them so long, if it does not say.
-pub const ANSWERS: Duration = Duration::from_secs(60);
+pub const DEFAULT_ACK_TIMEOUT: Duration = Duration::from_secs(60);

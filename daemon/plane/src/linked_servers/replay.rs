@@ -5,41 +5,47 @@ use std::{
     sync::Arc,
 };
 
-use super::message::{Entrant, ToBackend};
+use super::message::{LinkedSocketInfo, ToServer};
 
 /// What is said of one client that has these sockets. Those that are gone come once more, so that what they
 /// said has somebody to hear it.
-pub(crate) fn replay(sockets: Vec<Entrant>, words: Vec<Arc<ToBackend>>) -> Vec<Arc<ToBackend>> {
+pub(crate) fn replay(
+    sockets: Vec<LinkedSocketInfo>,
+    messages: Vec<Arc<ToServer>>,
+) -> Vec<Arc<ToServer>> {
     // One after the other in each namespace.
-    let mut sockets_in: BTreeMap<Arc<str>, VecDeque<Box<Entrant>>> = BTreeMap::new();
-    let gone = words.iter().filter_map(|word| match &**word {
-        ToBackend::Gone { was, .. } => was.clone(),
+    let mut sockets_in: BTreeMap<Arc<str>, VecDeque<Box<LinkedSocketInfo>>> = BTreeMap::new();
+    let gone = messages.iter().filter_map(|message| match &**message {
+        ToServer::Disconnected { snapshot, .. } => snapshot.clone(),
         _ => None,
     });
-    for entrant in gone.chain(sockets.into_iter().map(Box::new)) {
-        let namespace = entrant.namespace.clone();
-        sockets_in.entry(namespace).or_default().push_back(entrant);
+    for socket_info in gone.chain(sockets.into_iter().map(Box::new)) {
+        let namespace = socket_info.namespace.clone();
+        sockets_in
+            .entry(namespace)
+            .or_default()
+            .push_back(socket_info);
     }
-    let connect = |entrant| Arc::new(ToBackend::Connect(entrant));
+    let connect = |socket_info| Arc::new(ToServer::Connect(socket_info));
     let first = sockets_in.values_mut().filter_map(VecDeque::pop_front);
-    let mut said: Vec<_> = first.map(connect).collect();
-    for word in words {
-        match &*word {
-            ToBackend::Packet(..) | ToBackend::Closed { .. } => said.push(word),
-            ToBackend::Gone {
+    let mut replayed: Vec<_> = first.map(connect).collect();
+    for message in messages {
+        match &*message {
+            ToServer::Packet(..) | ToServer::Closed { .. } => replayed.push(message),
+            ToServer::Disconnected {
                 namespace,
-                was: Some(_),
+                snapshot: Some(_),
                 ..
             } => {
                 let next = sockets_in.get_mut(namespace).and_then(VecDeque::pop_front);
-                said.push(word);
-                said.extend(next.map(connect));
+                replayed.push(message);
+                replayed.extend(next.map(connect));
             }
             // Sockets are told of as they are now.
             _ => {}
         }
     }
-    said
+    replayed
 }
 
 #[cfg(test)]
@@ -47,8 +53,8 @@ mod tests {
     use super::{super::message::Packet, *};
     use crate::protocol::reason::Reason;
 
-    fn entrant(namespace: &str, id: &str) -> Entrant {
-        Entrant {
+    fn socket_info(namespace: &str, id: &str) -> LinkedSocketInfo {
+        LinkedSocketInfo {
             client: 64,
             namespace: namespace.into(),
             id: id.into(),
@@ -61,41 +67,43 @@ mod tests {
         }
     }
 
-    fn packet(text: &str) -> Arc<ToBackend> {
+    fn packet(text: &str) -> Arc<ToServer> {
         let text = text.to_owned();
         let attachments = Vec::new();
-        Arc::new(ToBackend::Packet(64, Packet { text, attachments }))
+        Arc::new(ToServer::Packet(64, Packet { text, attachments }))
     }
 
-    fn gone(was: Entrant) -> Arc<ToBackend> {
-        Arc::new(ToBackend::Gone {
+    fn gone(was: LinkedSocketInfo) -> Arc<ToServer> {
+        Arc::new(ToServer::Disconnected {
             client: 64,
             namespace: was.namespace.clone(),
             reason: Reason::ClientDisconnect,
-            was: Some(Box::new(was)),
+            snapshot: Some(Box::new(was)),
         })
     }
 
-    fn shown(words: &[Arc<ToBackend>]) -> Vec<String> {
-        let show = |word: &Arc<ToBackend>| match &**word {
-            ToBackend::Connect(it) => format!("connect {}", it.id),
-            ToBackend::Packet(_, packet) => packet.text.clone(),
-            ToBackend::Gone { was, .. } => format!("gone {}", was.as_ref().unwrap().id),
+    fn describe(messages: &[Arc<ToServer>]) -> Vec<String> {
+        let show = |message: &Arc<ToServer>| match &**message {
+            ToServer::Connect(it) => format!("connect {}", it.id),
+            ToServer::Packet(_, packet) => packet.text.clone(),
+            ToServer::Disconnected { snapshot, .. } => {
+                format!("gone {}", snapshot.as_ref().unwrap().id)
+            }
             other => format!("{other:?}"),
         };
-        words.iter().map(show).collect()
+        messages.iter().map(show).collect()
     }
 
     #[test]
-    fn who_left_and_came_again_is_heard_in_order() {
-        let words = vec![
+    fn disconnect_and_reconnect_are_replayed_in_order() {
+        let messages = vec![
             packet("2/chat,[\"a\"]"),
-            gone(entrant("/chat", "c1")),
-            Arc::new(ToBackend::Connect(Box::new(entrant("/chat", "c2")))),
+            gone(socket_info("/chat", "c1")),
+            Arc::new(ToServer::Connect(Box::new(socket_info("/chat", "c2")))),
             packet("2[\"b\"]"),
             packet("2/chat,[\"c\"]"),
         ];
-        let sockets = vec![entrant("/chat", "c2"), entrant("/", "m")];
+        let sockets = vec![socket_info("/chat", "c2"), socket_info("/", "m")];
         let expected = [
             "connect m",
             "connect c1",
@@ -105,6 +113,6 @@ mod tests {
             "2[\"b\"]",
             "2/chat,[\"c\"]",
         ];
-        assert_eq!(shown(&replay(sockets, words)), expected);
+        assert_eq!(describe(&replay(sockets, messages)), expected);
     }
 }

@@ -8,45 +8,45 @@ use std::{
 use bytes::Bytes;
 
 /// Bytes that all of them may take up. Those that left first are forgotten first.
-const LIMIT: usize = 16 << 20;
+const MAX_TOTAL_BYTES: usize = 16 << 20;
 
 /// Bytes of one without data.
-const ENTRY: usize = 200;
+const ENTRY_OVERHEAD_BYTES: usize = 200;
 
 /// By their sockets' ids.
 #[derive(Debug, Default)]
-pub(super) struct Parted {
-    numbers: HashMap<Arc<str>, u64>,
-    kept: BTreeMap<u64, (Arc<str>, Option<Bytes>)>,
-    next: u64,
+pub(super) struct RetainedData {
+    seq_by_id: HashMap<Arc<str>, u64>,
+    entries: BTreeMap<u64, (Arc<str>, Option<Bytes>)>,
+    next_seq: u64,
     bytes: usize,
 }
 
-fn size(data: Option<&Bytes>) -> usize {
-    ENTRY + data.map_or(0, Bytes::len)
+fn entry_size(data: Option<&Bytes>) -> usize {
+    ENTRY_OVERHEAD_BYTES + data.map_or(0, Bytes::len)
 }
 
-impl Parted {
+impl RetainedData {
     /// A client leaves.
-    pub(super) fn leave(&mut self, id: Arc<str>, data: Option<Bytes>) {
-        self.come_back(&id);
-        self.bytes += size(data.as_ref());
-        self.numbers.insert(id.clone(), self.next);
-        self.kept.insert(self.next, (id, data));
-        self.next += 1;
-        while self.bytes > LIMIT
-            && let Some((_, (id, data))) = self.kept.pop_first()
+    pub(super) fn insert(&mut self, id: Arc<str>, data: Option<Bytes>) {
+        self.remove(&id);
+        self.bytes += entry_size(data.as_ref());
+        self.seq_by_id.insert(id.clone(), self.next_seq);
+        self.entries.insert(self.next_seq, (id, data));
+        self.next_seq += 1;
+        while self.bytes > MAX_TOTAL_BYTES
+            && let Some((_, (id, data))) = self.entries.pop_first()
         {
-            self.bytes -= size(data.as_ref());
-            self.numbers.remove(&id);
+            self.bytes -= entry_size(data.as_ref());
+            self.seq_by_id.remove(&id);
         }
     }
 
     /// It is here again: what was kept, which may be nothing. `None` if that is not known any more.
-    pub(super) fn come_back(&mut self, id: &str) -> Option<Option<Bytes>> {
-        let number = self.numbers.remove(id)?;
-        let (_, data) = self.kept.remove(&number)?;
-        self.bytes -= size(data.as_ref());
+    pub(super) fn remove(&mut self, id: &str) -> Option<Option<Bytes>> {
+        let seq = self.seq_by_id.remove(id)?;
+        let (_, data) = self.entries.remove(&seq)?;
+        self.bytes -= entry_size(data.as_ref());
         Some(data)
     }
 }
@@ -56,21 +56,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_comes_back_has_what_was_kept_unless_too_many_left_since() {
-        let mut parted = Parted::default();
-        let data = Some(Bytes::from(vec![0; LIMIT / 4]));
-        parted.leave("first".into(), data.clone());
-        parted.leave("empty".into(), None);
-        parted.leave("second".into(), data.clone());
-        assert_eq!(parted.come_back("empty"), Some(None));
-        assert_eq!(parted.come_back("empty"), None);
+    fn data_is_returned_once_and_oldest_is_evicted_first() {
+        let mut retained = RetainedData::default();
+        let data = Some(Bytes::from(vec![0; MAX_TOTAL_BYTES / 4]));
+        retained.insert("first".into(), data.clone());
+        retained.insert("empty".into(), None);
+        retained.insert("second".into(), data.clone());
+        assert_eq!(retained.remove("empty"), Some(None));
+        assert_eq!(retained.remove("empty"), None);
         for id in ["third", "fourth", "fourth"] {
-            parted.leave(id.into(), data.clone());
+            retained.insert(id.into(), data.clone());
         }
-        assert_eq!(parted.come_back("first"), None);
-        assert_eq!(parted.come_back("fourth"), Some(data));
-        assert_eq!(parted.numbers.len(), parted.kept.len());
-        let left = parted.kept.values().map(|(_, data)| size(data.as_ref()));
-        assert_eq!(parted.bytes, left.sum::<usize>());
+        assert_eq!(retained.remove("first"), None);
+        assert_eq!(retained.remove("fourth"), Some(data));
+        assert_eq!(retained.seq_by_id.len(), retained.entries.len());
+        let left = retained
+            .entries
+            .values()
+            .map(|(_, data)| entry_size(data.as_ref()));
+        assert_eq!(retained.bytes, left.sum::<usize>());
     }
 }

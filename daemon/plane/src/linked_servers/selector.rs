@@ -2,48 +2,49 @@
 
 use std::sync::Arc;
 
-use super::{About, Backend};
+use super::{LinkedServer, ServerInfo};
 use crate::handler::Handshake;
 
 /// The header by which the port of an application names its server.
-const SERVER: &str = "tidings-server";
+const SERVER_HEADER: &str = "tidings-server";
 
 /// The header that names the application of that server.
-const APPLICATION: &str = "tidings-application";
+const APPLICATION_HEADER: &str = "tidings-application";
 
 /// The header by which that server knows the client again.
-const REQUEST: &str = "tidings-request";
+const REQUEST_HEADER: &str = "tidings-request";
 
-impl Backend {
+impl LinkedServer {
     /// Headers of a request that lead its client to this backend, which knows it by a token.
-    pub fn marks(&self, token: String) -> Vec<(String, String)> {
-        let About {
+    pub fn routing_headers(&self, token: String) -> Vec<(String, String)> {
+        let ServerInfo {
             id, application, ..
-        } = &self.about;
-        let marks = [
-            (SERVER, &**id),
-            (APPLICATION, application),
-            (REQUEST, &token),
+        } = &self.info;
+        let routing_headers = [
+            (SERVER_HEADER, &**id),
+            (APPLICATION_HEADER, application),
+            (REQUEST_HEADER, &token),
         ];
-        let marks = marks.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        marks.into()
+        let routing_headers =
+            routing_headers.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        routing_headers.into()
     }
 }
 
 /// Whether a request was judged at a server's own port. That looks at the token later.
-pub(super) fn is_marked(handshake: &Handshake) -> bool {
-    header(handshake, REQUEST).is_some()
+pub(super) fn has_request_token(handshake: &Handshake) -> bool {
+    header(handshake, REQUEST_HEADER).is_some()
 }
 
 fn header<'a>(handshake: &'a Handshake, name: &str) -> Option<&'a str> {
     let mut headers = handshake.headers.iter().flatten();
-    let found = headers.find(|(called, _)| called.eq_ignore_ascii_case(name));
+    let found = headers.find(|(key, _)| key.eq_ignore_ascii_case(name));
     found.map(|(_, value)| &**value)
 }
 
 /// What is known of the server that a client wants.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Wanted<'a> {
+pub(crate) struct ServerSelector<'a> {
     /// It came to the port of this one.
     server: Option<&'a str>,
     /// It is for any server of this application.
@@ -52,22 +53,22 @@ pub(crate) struct Wanted<'a> {
     path: Option<&'a str>,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> ServerSelector<'a> {
     /// What a handshake tells.
-    pub(crate) fn by(handshake: &'a Handshake) -> Self {
+    pub(crate) fn from_handshake(handshake: &'a Handshake) -> Self {
         let url = handshake.url.as_deref();
-        let server = header(handshake, SERVER);
+        let server = header(handshake, SERVER_HEADER);
         Self {
             server,
-            application: server.map(|_| header(handshake, APPLICATION).unwrap_or_default()),
+            application: server.map(|_| header(handshake, APPLICATION_HEADER).unwrap_or_default()),
             path: url.and_then(|url| url.split('?').next()),
         }
     }
 
     /// The same for a client that this server had: only its own application knows it.
-    pub(crate) fn after(self, earlier: &'a Backend) -> Self {
-        let known = earlier.number != 0;
-        let application = known.then_some(&*earlier.about.application);
+    pub(crate) fn for_failover_from(self, previous: &'a LinkedServer) -> Self {
+        let known = previous.number != 0;
+        let application = known.then_some(&*previous.info.application);
         Self {
             application: application.or(self.application),
             ..self
@@ -75,28 +76,32 @@ impl<'a> Wanted<'a> {
     }
 
     /// The best of these, and of several the one with the fewest clients.
-    pub(super) fn choose<'b>(&self, servers: &'b [Arc<Backend>]) -> Option<&'b Arc<Backend>> {
-        let fewest = |is_meant: &dyn Fn(&Backend) -> bool| {
-            let meant = servers.iter().filter(|it| is_meant(it));
-            meant.min_by_key(|it| it.clients())
+    pub(super) fn choose<'b>(
+        &self,
+        servers: &'b [Arc<LinkedServer>],
+    ) -> Option<&'b Arc<LinkedServer>> {
+        let fewest = |is_candidate: &dyn Fn(&LinkedServer) -> bool| {
+            let candidates = servers.iter().filter(|it| is_candidate(it));
+            candidates.min_by_key(|it| it.clients())
         };
-        let named = self.server.and_then(|id| fewest(&|it| *it.about.id == *id));
+        let named = self.server.and_then(|id| fewest(&|it| *it.info.id == *id));
         if named.is_some() {
             return named;
         }
         if let Some(application) = self.application {
-            return fewest(&|it| *it.about.application == *application);
+            return fewest(&|it| *it.info.application == *application);
         }
-        let path = self.path.map(plain);
-        let is_there = |it: &Backend| it.about.path.as_deref().is_none_or(|own| path == Some(own));
-        fewest(&is_there)
-            .or_else(|| fewest(&|it| it.about.application.is_empty()))
+        let path = self.path.map(trim_trailing_slash);
+        let serves_path =
+            |it: &LinkedServer| it.info.path.as_deref().is_none_or(|own| path == Some(own));
+        fewest(&serves_path)
+            .or_else(|| fewest(&|it| it.info.application.is_empty()))
             .or_else(|| fewest(&|_| true))
     }
 }
 
 /// A path without its last slash, which clients may leave out.
-pub(super) fn plain(path: &str) -> &str {
+pub(super) fn trim_trailing_slash(path: &str) -> &str {
     path.strip_suffix('/').unwrap_or(path)
 }
 
@@ -104,29 +109,32 @@ pub(super) fn plain(path: &str) -> &str {
 mod tests {
     use super::*;
 
-    fn server(id: &str, application: &str, path: &str) -> Arc<Backend> {
-        let about = About {
+    fn server(id: &str, application: &str, path: &str) -> Arc<LinkedServer> {
+        let about = ServerInfo {
             id: id.into(),
             application: application.into(),
             path: (!path.is_empty()).then(|| path.into()),
-            ..About::default()
+            ..ServerInfo::default()
         };
-        Backend::new(1, about)
+        LinkedServer::new(1, about)
     }
 
-    fn chosen<'a>(servers: &'a [Arc<Backend>], wanted: Wanted<'_>) -> Option<&'a str> {
-        wanted.choose(servers).map(|it| &*it.about.id)
+    fn chosen<'a>(
+        servers: &'a [Arc<LinkedServer>],
+        selector: ServerSelector<'_>,
+    ) -> Option<&'a str> {
+        selector.choose(servers).map(|it| &*it.info.id)
     }
 
     #[test]
-    fn who_came_to_a_servers_own_port_is_its_client_or_one_of_its_application() {
+    fn prefers_named_server_then_same_application() {
         let servers = [
             server("game", "", "/game/io"),
             server("support", "support/io", "/support/io"),
             server("support 2", "support/io", "/support/io"),
         ];
-        servers[1].took_over();
-        let by = |server, application| Wanted {
+        servers[1].add_client();
+        let by = |server, application| ServerSelector {
             server: Some(server),
             application: Some(application),
             path: Some("/socket.io/"),
@@ -136,22 +144,22 @@ mod tests {
             (by("gone", "support/io"), Some("support 2")),
             (by("gone", "chat"), None),
         ];
-        for (wanted, expected) in cases {
-            assert_eq!(chosen(&servers, wanted), expected, "{wanted:?}");
+        for (selector, expected) in cases {
+            assert_eq!(chosen(&servers, selector), expected, "{selector:?}");
         }
-        let heir = by("game", "").after(&servers[1]);
-        assert_eq!(chosen(&servers[1..], heir), Some("support 2"));
+        let successor = by("game", "").for_failover_from(&servers[1]);
+        assert_eq!(chosen(&servers[1..], successor), Some("support 2"));
     }
 
     #[test]
-    fn who_comes_to_the_node_itself_is_told_by_the_path() {
+    fn direct_client_is_routed_by_path() {
         let servers = [
             server("game", "", "/game/io"),
             server("support", "support/io", "/support/io"),
         ];
-        let at = |path| Wanted {
+        let at = |path| ServerSelector {
             path: Some(path),
-            ..Wanted::default()
+            ..ServerSelector::default()
         };
         assert_eq!(chosen(&servers, at("/support/io/")), Some("support"));
         assert_eq!(chosen(&servers, at("/socket.io/")), Some("game"));

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
     /// The answer's status and body, if the client is refused.
-    pub refusal: Option<(u16, Bytes)>,
+    pub rejection: Option<(u16, Bytes)>,
     /// Headers of the answer.
     pub headers: Vec<(String, String)>,
     /// By what the application knows the client again.
@@ -24,36 +24,39 @@ pub struct Verdict {
 
 /// Questions that one backend has yet to answer.
 #[derive(Debug, Default)]
-pub(super) struct Verdicts {
-    asked: Mutex<HashMap<u64, oneshot::Sender<Verdict>>>,
-    next: AtomicU64,
+pub(super) struct PendingVerdicts {
+    senders: Mutex<HashMap<u64, oneshot::Sender<Verdict>>>,
+    next_id: AtomicU64,
 }
 
-impl Verdicts {
+impl PendingVerdicts {
     /// A question, and its answer. That fails if the backend goes before.
-    pub(super) fn ask(&self) -> (u64, oneshot::Receiver<Verdict>) {
-        let (answer, answered) = oneshot::channel();
-        let question = self.next.fetch_add(1, Relaxed);
-        self.with(|asked| {
+    pub(super) fn register(&self) -> (u64, oneshot::Receiver<Verdict>) {
+        let (tx, rx) = oneshot::channel();
+        let request_id = self.next_id.fetch_add(1, Relaxed);
+        self.with_senders(|senders| {
             // Those that nobody waits for any more.
-            asked.retain(|_, answer| !answer.is_closed());
-            asked.insert(question, answer);
+            senders.retain(|_, tx| !tx.is_closed());
+            senders.insert(request_id, tx);
         });
-        (question, answered)
+        (request_id, rx)
     }
 
-    pub(super) fn answer(&self, question: u64, verdict: Verdict) {
-        if let Some(answer) = self.with(|asked| asked.remove(&question)) {
+    pub(super) fn resolve(&self, request_id: u64, verdict: Verdict) {
+        if let Some(answer) = self.with_senders(|senders| senders.remove(&request_id)) {
             let _ = answer.send(verdict);
         }
     }
 
     /// Nothing more is answered.
-    pub(super) fn give_up(&self) {
-        self.with(HashMap::clear);
+    pub(super) fn cancel_all(&self) {
+        self.with_senders(HashMap::clear);
     }
 
-    fn with<T>(&self, act: impl FnOnce(&mut HashMap<u64, oneshot::Sender<Verdict>>) -> T) -> T {
-        act(&mut self.asked.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with_senders<T>(
+        &self,
+        act: impl FnOnce(&mut HashMap<u64, oneshot::Sender<Verdict>>) -> T,
+    ) -> T {
+        act(&mut self.senders.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }

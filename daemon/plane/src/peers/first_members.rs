@@ -6,21 +6,21 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::mpsc;
 
 /// Rooms whose values are still to be asked for. Beyond it the next value must do.
-const WAITING: usize = 16 << 10;
+const QUEUE_CAPACITY: usize = 16 << 10;
 
 /// A room whose first member came: namespace and name.
-pub(crate) type First = (Arc<str>, Arc<str>);
+pub(crate) type NamespacedRoom = (Arc<str>, Arc<str>);
 
 /// Where such rooms wait to be asked for.
 #[derive(Debug)]
-pub(crate) struct Firsts {
-    sender: mpsc::Sender<First>,
-    receiver: Mutex<Option<mpsc::Receiver<First>>>,
+pub(crate) struct FirstMemberQueue {
+    sender: mpsc::Sender<NamespacedRoom>,
+    receiver: Mutex<Option<mpsc::Receiver<NamespacedRoom>>>,
 }
 
-impl Default for Firsts {
+impl Default for FirstMemberQueue {
     fn default() -> Self {
-        let (sender, receiver) = mpsc::channel(WAITING);
+        let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         Self {
             sender,
             receiver: Mutex::new(Some(receiver)),
@@ -28,14 +28,14 @@ impl Default for Firsts {
     }
 }
 
-impl Firsts {
+impl FirstMemberQueue {
     /// The first member of a conflated room came: its last value is asked for. Never waits.
-    pub(crate) fn came(&self, namespace: &Arc<str>, room: &Arc<str>) {
+    pub(crate) fn push(&self, namespace: &Arc<str>, room: &Arc<str>) {
         let _ = self.sender.try_send((namespace.clone(), room.clone()));
     }
 
     /// For whoever asks, who takes it once.
-    pub(crate) fn take(&self) -> Option<mpsc::Receiver<First>> {
+    pub(crate) fn take_receiver(&self) -> Option<mpsc::Receiver<NamespacedRoom>> {
         let mut receiver = self.receiver.lock().ok()?;
         receiver.take()
     }

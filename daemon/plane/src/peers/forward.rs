@@ -7,12 +7,12 @@ use tidings_cluster::Cluster;
 
 use super::{
     Peers,
-    frame::{self, Call, Place},
+    frame::{self, Dependency, RemoteAckRequest},
     room_key,
 };
 use crate::{
-    event::{EVERYBODY, EmitRequest},
-    ids::socket_home,
+    event::{BROADCAST_ROOM, EmitRequest},
+    ids::socket_node_tag,
     locks::lock,
 };
 
@@ -24,35 +24,35 @@ impl Peers {
         &self,
         request: &EmitRequest,
         id: &str,
-        others: &[String],
-        after: Option<&[Place]>,
+        skip_nodes: &[String],
+        after: Option<&[Dependency]>,
     ) {
         let Some(cluster) = self.cluster() else {
             return;
         };
-        let peers = self.listeners(cluster, request) & !slots(cluster, others);
+        let peers = self.interested_peers(cluster, request) & !peer_mask(cluster, skip_nodes);
         let send =
-            |after: &[Place]| cluster.forward(peers, &frame::encode(request, id, None, after));
+            |after: &[Dependency]| cluster.forward(peers, &frame::encode(request, id, None, after));
         match after {
             _ if peers == 0 => {}
-            Some(after) => self.behind_all(peers, after, send),
+            Some(after) => self.send_with_dependencies(peers, after, send),
             None => send(&[]),
         }
     }
 
     /// Forwards an emit whose acknowledgements peers collect; returns the peers.
-    pub(crate) fn forward_call(
+    pub(crate) fn forward_with_ack(
         &self,
         cluster: &Cluster,
         request: &EmitRequest,
-        call: Call,
-        others: &[String],
-        after: &[Place],
+        call: RemoteAckRequest,
+        skip_nodes: &[String],
+        after: &[Dependency],
     ) -> u64 {
-        let peers = self.listeners(cluster, request) & !slots(cluster, others);
+        let peers = self.interested_peers(cluster, request) & !peer_mask(cluster, skip_nodes);
         if peers != 0 {
             let id = request.id.as_deref().unwrap_or_default();
-            self.behind_all(peers, after, |after| {
+            self.send_with_dependencies(peers, after, |after| {
                 cluster.forward(peers, &frame::encode(request, id, Some(call), after));
             });
         }
@@ -60,58 +60,63 @@ impl Peers {
     }
 
     /// The emitter of an event is about to hear that it is kept. Its room has members at these peers.
-    pub(crate) fn note_kept(&self, place: Place, peers: u64) {
-        lock(&self.just_kept).add(place, peers, Instant::now());
+    pub(crate) fn record_commit(&self, dependency: Dependency, peers: u64) {
+        lock(&self.recent_commits).add(dependency, peers, Instant::now());
     }
 
     /// Has an emit sent that comes after these events, and after those that were just kept.
-    fn behind_all(&self, peers: u64, after: &[Place], send: impl FnOnce(&[Place])) {
-        let mut kept = lock(&self.just_kept);
-        if kept.is_empty() {
-            drop(kept);
+    fn send_with_dependencies(
+        &self,
+        peers: u64,
+        after: &[Dependency],
+        send: impl FnOnce(&[Dependency]),
+    ) {
+        let mut commits = lock(&self.recent_commits);
+        if commits.is_empty() {
+            drop(commits);
             return send(after);
         }
-        let mut places = kept.take(peers, Instant::now());
-        places.extend_from_slice(after);
+        let mut dependencies = commits.take(peers, Instant::now());
+        dependencies.extend_from_slice(after);
         // With the lock: an emit that finds nothing left to name must not go first.
-        send(&places);
+        send(&dependencies);
     }
 
     /// Passes on to all peers what a backend says to the others. Never waits.
-    pub(crate) fn forward_word(&self, word: &Bytes) {
+    pub(crate) fn forward_server_message(&self, message: &Bytes) {
         if let Some(cluster) = self.cluster() {
-            let peers = slots(cluster, &cluster.peers());
+            let peers = peer_mask(cluster, &cluster.peers());
             if peers != 0 {
-                cluster.forward(peers, word);
+                cluster.forward(peers, message);
             }
         }
     }
 
     /// The peers that have members of an emit's rooms, or may have.
-    pub(crate) fn listening(&self, request: &EmitRequest) -> u64 {
+    pub(crate) fn interested_in_emit(&self, request: &EmitRequest) -> u64 {
         let cluster = self.cluster();
-        cluster.map_or(0, |cluster| self.listeners(cluster, request))
+        cluster.map_or(0, |cluster| self.interested_peers(cluster, request))
     }
 
     /// The same of one room that is no socket's.
-    pub(crate) fn listening_to(&self, namespace: &str, room: &str) -> u64 {
+    pub(crate) fn interested_in_room(&self, namespace: &str, room: &str) -> u64 {
         let cluster = self.cluster();
-        cluster.map_or(0, |it| it.interested(&[room_key(namespace, room)]))
+        cluster.map_or(0, |it| it.interested_peers(&[room_key(namespace, room)]))
     }
 
     /// The peers that have members of the rooms, or may have.
-    fn listeners(&self, cluster: &Cluster, request: &EmitRequest) -> u64 {
-        let everybody = request.rooms.is_empty().then_some(EVERYBODY);
+    fn interested_peers(&self, cluster: &Cluster, request: &EmitRequest) -> u64 {
+        let everybody = request.rooms.is_empty().then_some(BROADCAST_ROOM);
         let rooms = request.rooms.iter().map(String::as_str).chain(everybody);
         let key = |room: &str| room_key(&request.namespace, room);
         let mut peers = match &request.rooms[..] {
-            [room] => cluster.interested(&[key(room)]),
-            _ => cluster.interested(&rooms.map(key).collect::<Vec<_>>()),
+            [room] => cluster.interested_peers(&[key(room)]),
+            _ => cluster.interested_peers(&rooms.map(key).collect::<Vec<_>>()),
         };
         for room in &request.rooms {
-            if let Some(tag) = socket_home(room) {
-                for name in self.homes(tag) {
-                    peers |= cluster.slot_of(&name);
+            if let Some(tag) = socket_node_tag(room) {
+                for name in self.peers_by_name_tag(tag) {
+                    peers |= cluster.mask_of(&name);
                 }
             }
         }
@@ -120,8 +125,8 @@ impl Peers {
 }
 
 /// The places of peers by their names.
-fn slots(cluster: &Cluster, names: &[impl AsRef<str>]) -> u64 {
+fn peer_mask(cluster: &Cluster, names: &[impl AsRef<str>]) -> u64 {
     names
         .iter()
-        .fold(0, |all, name| all | cluster.slot_of(name.as_ref()))
+        .fold(0, |all, name| all | cluster.mask_of(name.as_ref()))
 }

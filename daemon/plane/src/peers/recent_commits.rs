@@ -8,36 +8,36 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::frame::Place;
+use super::frame::Dependency;
 
 /// How long after an event peers are told that others follow it: by then they have it.
-pub(crate) const FRESH: Duration = Duration::from_millis(500);
+pub(crate) const DEPENDENCY_TTL: Duration = Duration::from_millis(500);
 
 /// Events that are remembered at most.
-const MOST: usize = 4096;
+const MAX_ENTRIES: usize = 4096;
 
 /// Those that some peer was not told of, the oldest first.
 #[derive(Debug, Default)]
-pub(super) struct JustKept(VecDeque<Untold>);
+pub(super) struct RecentCommits(VecDeque<RecentCommit>);
 
 #[derive(Debug)]
-struct Untold {
-    place: Place,
+struct RecentCommit {
+    dependency: Dependency,
     peers: u64,
-    since: Instant,
+    committed_at: Instant,
 }
 
-impl JustKept {
+impl RecentCommits {
     /// An event is kept whose room has members at these peers.
-    pub(super) fn add(&mut self, place: Place, peers: u64, since: Instant) {
-        self.forget(since);
-        if self.0.len() == MOST {
+    pub(super) fn add(&mut self, dependency: Dependency, peers: u64, committed_at: Instant) {
+        self.expire(committed_at);
+        if self.0.len() == MAX_ENTRIES {
             self.0.pop_front();
         }
-        self.0.push_back(Untold {
-            place,
+        self.0.push_back(RecentCommit {
+            dependency,
             peers,
-            since,
+            committed_at,
         });
     }
 
@@ -46,21 +46,25 @@ impl JustKept {
     }
 
     /// What these peers must have before an emit. They get emits in order: once is enough.
-    pub(super) fn take(&mut self, peers: u64, now: Instant) -> Vec<Place> {
-        self.forget(now);
-        let mut places = Vec::new();
+    pub(super) fn take(&mut self, peers: u64, now: Instant) -> Vec<Dependency> {
+        self.expire(now);
+        let mut dependencies = Vec::new();
         self.0.retain_mut(|it| {
             if it.peers & peers != 0 {
-                places.push(it.place.clone());
+                dependencies.push(it.dependency.clone());
                 it.peers &= !peers;
             }
             it.peers != 0
         });
-        places
+        dependencies
     }
 
-    fn forget(&mut self, now: Instant) {
-        while self.0.front().is_some_and(|it| now > it.since + FRESH) {
+    fn expire(&mut self, now: Instant) {
+        while self
+            .0
+            .front()
+            .is_some_and(|it| now > it.committed_at + DEPENDENCY_TTL)
+        {
             self.0.pop_front();
         }
     }
@@ -70,28 +74,28 @@ impl JustKept {
 mod tests {
     use super::*;
 
-    fn place(seq: u64) -> Place {
+    fn dependency(seq: u64) -> Dependency {
         let room = "r".into();
-        Place { room, seq }
+        Dependency { room, seq }
     }
 
     #[test]
-    fn each_peer_is_told_once_of_what_it_is_to_get() {
-        let (mut kept, now) = (JustKept::default(), Instant::now());
-        kept.add(place(1), 0b011, now);
-        kept.add(place(2), 0b010, now);
-        assert_eq!(kept.take(0b100, now), []);
-        assert_eq!(kept.take(0b001, now), [place(1)]);
-        assert_eq!(kept.take(0b001, now), []);
-        assert_eq!(kept.take(0b011, now), [place(1), place(2)]);
-        assert!(kept.is_empty());
+    fn each_peer_gets_each_dependency_once() {
+        let (mut commits, now) = (RecentCommits::default(), Instant::now());
+        commits.add(dependency(1), 0b011, now);
+        commits.add(dependency(2), 0b010, now);
+        assert_eq!(commits.take(0b100, now), []);
+        assert_eq!(commits.take(0b001, now), [dependency(1)]);
+        assert_eq!(commits.take(0b001, now), []);
+        assert_eq!(commits.take(0b011, now), [dependency(1), dependency(2)]);
+        assert!(commits.is_empty());
     }
 
     #[test]
-    fn the_old_and_the_too_many_are_forgotten() {
-        let (mut kept, now) = (JustKept::default(), Instant::now());
-        (0..=MOST as u64).for_each(|seq| kept.add(place(seq), 0b11, now));
-        assert_eq!(kept.take(0b01, now + FRESH).len(), MOST);
-        assert_eq!(kept.take(0b10, now + FRESH * 2), []);
+    fn expired_and_excess_entries_are_dropped() {
+        let (mut commits, now) = (RecentCommits::default(), Instant::now());
+        (0..=MAX_ENTRIES as u64).for_each(|seq| commits.add(dependency(seq), 0b11, now));
+        assert_eq!(commits.take(0b01, now + DEPENDENCY_TTL).len(), MAX_ENTRIES);
+        assert_eq!(commits.take(0b10, now + DEPENDENCY_TTL * 2), []);
     }
 }

@@ -4,12 +4,12 @@ use bytes::Bytes;
 
 use crate::{
     event::Event,
-    event::length_prefixed::{put_list, take_texts},
+    event::length_prefixed::{put_list, take_strings},
 };
 
 /// An event of the log.
 #[derive(Clone, Debug)]
-pub struct Logged {
+pub struct LoggedEvent {
     /// Rooms and socket ids whose sockets do not get it.
     pub except: Vec<String>,
     /// What they are sent.
@@ -19,9 +19,9 @@ pub struct Logged {
 /// The log holds what cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the history holds an event that cannot be read")]
-pub struct Unreadable;
+pub struct EventDecodeError;
 
-impl Logged {
+impl LoggedEvent {
     /// The exceptions, each behind its length, behind their count (32 bits, big-endian); then the
     /// event, whose first byte is its version.
     pub(crate) fn encode<'a>(
@@ -30,15 +30,15 @@ impl Logged {
     ) -> Bytes {
         let mut bytes = Vec::new();
         put_list(&mut bytes, except.map(str::as_bytes));
-        event.put(&mut bytes);
+        event.write_to(&mut bytes);
         bytes.into()
     }
 
     /// Reads what `Logged::encode` wrote; shares its memory.
-    pub fn decode(bytes: &Bytes) -> Result<Self, Unreadable> {
+    pub fn decode(bytes: &Bytes) -> Result<Self, EventDecodeError> {
         let mut rest = bytes.clone();
-        let except = take_texts(&mut rest).ok_or(Unreadable)?;
-        let event = Event::from_bytes(&rest).ok_or(Unreadable)?;
+        let except = take_strings(&mut rest).ok_or(EventDecodeError)?;
+        let event = Event::from_bytes(&rest).ok_or(EventDecodeError)?;
         Ok(Self { except, event })
     }
 }
@@ -49,36 +49,36 @@ mod tests {
         collection::vec,
         prelude::{Strategy, any, prop_assert_eq, proptest},
     };
-    use tidings_bounds::{spoilt, within};
+    use tidings_bounds::{assert_memory_bound, mutated};
 
     use super::*;
 
     proptest! {
         #[test]
-        fn events_come_back(except in vec("\\PC{0,9}", 0..4), name in "\\PC{1,9}") {
+        fn event_round_trips(except in vec("\\PC{0,9}", 0..4), name in "\\PC{1,9}") {
             let event = Event { name, args: Vec::new(), attachments: vec![Bytes::from_static(b"x")] };
-            let bytes = Logged::encode(except.iter().map(String::as_str), &event);
-            let back = Logged::decode(&bytes).unwrap();
+            let bytes = LoggedEvent::encode(except.iter().map(String::as_str), &event);
+            let back = LoggedEvent::decode(&bytes).unwrap();
             prop_assert_eq!(back.except, except);
             prop_assert_eq!(format!("{:?}", back.event), format!("{event:?}"));
             for len in 0..bytes.len() {
-                prop_assert_eq!(Logged::decode(&bytes.slice(..len)).err(), Some(Unreadable));
+                prop_assert_eq!(LoggedEvent::decode(&bytes.slice(..len)).err(), Some(EventDecodeError));
             }
         }
 
         #[test]
-        fn whatever_comes_takes_little_memory(
-            bytes in spoilt(vec("[a-z]{0,3}", 0..9).prop_map(|except| {
+        fn decode_memory_is_bounded(
+            bytes in mutated(vec("[a-z]{0,3}", 0..9).prop_map(|except| {
                 let event = Event { name: "e".into(), args: Vec::new(), attachments: Vec::new() };
-                Logged::encode(except.iter().map(String::as_str), &event).into()
+                LoggedEvent::encode(except.iter().map(String::as_str), &event).into()
             })),
         ) {
-            within(60, &bytes, || Logged::decode(&Bytes::copy_from_slice(&bytes)).is_ok());
+            assert_memory_bound(60, &bytes, || LoggedEvent::decode(&Bytes::copy_from_slice(&bytes)).is_ok());
         }
 
         #[test]
-        fn no_bytes_make_it_panic(bytes in vec(any::<u8>(), 0..80)) {
-            let _ = Logged::decode(&bytes.into());
+        fn decode_never_panics(bytes in vec(any::<u8>(), 0..80)) {
+            let _ = LoggedEvent::decode(&bytes.into());
         }
     }
 }

@@ -16,33 +16,33 @@ use tidings_storage::{Store, StoreError};
 use crate::{clock::now_ms, locks::lock};
 
 /// Recoveries of one user within a minute that do not count against the address.
-const FREE_RECOVERIES: u32 = 30;
+const FREE_RECOVERIES_PER_MINUTE: u32 = 30;
 
 /// Addresses, and losses of each, that are remembered.
-const MAX_EXPECTED: usize = 100_000;
-const MAX_EXPECTED_EACH: usize = 1000;
+const MAX_ADDRESSES: usize = 100_000;
+const MAX_RECONNECTS_PER_ADDRESS: usize = 1000;
 
 /// In the store, among the counters: until when clients of this run may come back to the next one.
-const CAME_BACK: &[u8] = b"n";
+const DEADLINE_KEY: &[u8] = b"n";
 
 /// What is remembered of clients that were lost.
 #[derive(Debug, Default)]
-pub struct Lost {
+pub struct ReconnectAllowance {
     /// Until when clients of a run or a node that is gone may come to this one. How many those are, and
     /// from where, nobody knows any more.
-    strangers_until: AtomicU64,
+    unknown_clients_until_ms: AtomicU64,
     /// Their tries by address.
-    tries: Mutex<HashMap<IpAddr, usize>>,
+    unknown_attempts: Mutex<HashMap<IpAddr, usize>>,
     /// Recoveries by user in the current minute, and which minute it is.
     free: Mutex<(u64, HashMap<Arc<str>, u32>)>,
     /// Until when lost connections of an address may come back beyond its limit.
     expected: Mutex<HashMap<IpAddr, VecDeque<u64>>>,
 }
 
-impl Lost {
+impl ReconnectAllowance {
     /// Whether one more recovery of a user does not count against its address: those of an office
     /// after a restart do not, those of a client that loops do.
-    pub(crate) fn is_free(&self, user: &Arc<str>) -> bool {
+    pub(crate) fn try_free_recovery(&self, user: &Arc<str>) -> bool {
         let minute = now_ms() / 60_000;
         let mut free = lock(&self.free);
         if free.0 != minute {
@@ -50,17 +50,17 @@ impl Lost {
         }
         let count = free.1.entry(user.clone()).or_default();
         *count += 1;
-        *count <= FREE_RECOVERIES
+        *count <= FREE_RECOVERIES_PER_MINUTE
     }
 
     /// A client of this address lost a connection that it can recover within the window.
-    pub(crate) fn expect_back(&self, ip: IpAddr, window: Duration) {
+    pub(crate) fn expect_reconnect(&self, ip: IpAddr, window: Duration) {
         let until = now_ms() + window.as_millis() as u64;
         let mut expected = lock(&self.expected);
-        if expected.len() < MAX_EXPECTED || expected.contains_key(&ip) {
+        if expected.len() < MAX_ADDRESSES || expected.contains_key(&ip) {
             let times = expected.entry(ip).or_default();
             times.push_back(until);
-            if times.len() > MAX_EXPECTED_EACH {
+            if times.len() > MAX_RECONNECTS_PER_ADDRESS {
                 times.pop_front();
             }
         }
@@ -68,44 +68,44 @@ impl Lost {
 
     /// Clients that this run knows nothing of may come back within the window: another node is gone,
     /// and had some.
-    pub(crate) fn expect_strangers(&self, window: Duration) {
+    pub(crate) fn expect_unknown_clients(&self, window: Duration) {
         let until = now_ms() + window.as_millis() as u64;
-        self.strangers_until.fetch_max(until, Relaxed);
+        self.unknown_clients_until_ms.fetch_max(until, Relaxed);
     }
 
     /// Has the next run expect clients of this one, however this one ends.
-    pub async fn hand_on(store: &Store, window: Duration) -> Result<(), StoreError> {
+    pub async fn persist_deadline(store: &Store, window: Duration) -> Result<(), StoreError> {
         let until = now_ms() + window.as_millis() as u64;
-        let row = (CAME_BACK.to_vec(), until.to_be_bytes().to_vec(), until);
+        let row = (DEADLINE_KEY.to_vec(), until.to_be_bytes().to_vec(), until);
         store.save_counters(vec![row]).await
     }
 
     /// Expects clients of the last run.
-    pub async fn take_over(&self, store: &Store) -> Result<(), StoreError> {
+    pub async fn load_deadline(&self, store: &Store) -> Result<(), StoreError> {
         let counters = store.counters().await?;
-        let row = counters.iter().find(|(key, _)| key == CAME_BACK);
+        let row = counters.iter().find(|(key, _)| key == DEADLINE_KEY);
         let until = row.and_then(|(_, value)| value.as_slice().try_into().ok());
         let until = until.map_or(0, u64::from_be_bytes);
-        self.strangers_until.fetch_max(until, Relaxed);
+        self.unknown_clients_until_ms.fetch_max(until, Relaxed);
         Ok(())
     }
 
     /// Whether a client of this address may be coming back; each loss is good for one try.
     pub fn redeem(&self, ip: IpAddr) -> bool {
-        self.redeem_known(ip) || self.try_stranger(ip)
+        self.redeem_known(ip) || self.redeem_unknown(ip)
     }
 
-    fn try_stranger(&self, ip: IpAddr) -> bool {
-        if self.strangers_until.load(Relaxed) <= now_ms() {
+    fn redeem_unknown(&self, ip: IpAddr) -> bool {
+        if self.unknown_clients_until_ms.load(Relaxed) <= now_ms() {
             return false;
         }
-        let mut tries = lock(&self.tries);
-        if tries.len() >= MAX_EXPECTED && !tries.contains_key(&ip) {
+        let mut unknown_attempts = lock(&self.unknown_attempts);
+        if unknown_attempts.len() >= MAX_ADDRESSES && !unknown_attempts.contains_key(&ip) {
             return false;
         }
-        let count = tries.entry(ip).or_default();
+        let count = unknown_attempts.entry(ip).or_default();
         *count += 1;
-        *count <= MAX_EXPECTED_EACH
+        *count <= MAX_RECONNECTS_PER_ADDRESS
     }
 
     fn redeem_known(&self, ip: IpAddr) -> bool {
@@ -128,8 +128,8 @@ impl Lost {
     pub fn sweep(&self) {
         let now = now_ms();
         lock(&self.expected).retain(|_, times| times.back().is_some_and(|until| *until > now));
-        if self.strangers_until.load(Relaxed) <= now {
-            *lock(&self.tries) = HashMap::new();
+        if self.unknown_clients_until_ms.load(Relaxed) <= now {
+            *lock(&self.unknown_attempts) = HashMap::new();
         }
     }
 }
@@ -144,32 +144,34 @@ mod tests {
     const WINDOW: Duration = Duration::from_secs(60);
 
     #[test]
-    fn strangers_have_some_tries_while_a_node_is_missed() {
-        let lost = Lost::default();
-        assert!(!lost.redeem(IP));
-        lost.expect_strangers(WINDOW);
-        assert!((0..MAX_EXPECTED_EACH).all(|_| lost.redeem(IP)));
-        assert!(!lost.redeem(IP));
-        lost.sweep();
-        assert!(!lost.redeem(IP));
-        lost.expect_back(IP, WINDOW);
-        assert!(lost.redeem(IP) && !lost.redeem(IP));
+    fn unknown_clients_get_limited_attempts_after_node_loss() {
+        let allowance = ReconnectAllowance::default();
+        assert!(!allowance.redeem(IP));
+        allowance.expect_unknown_clients(WINDOW);
+        assert!((0..MAX_RECONNECTS_PER_ADDRESS).all(|_| allowance.redeem(IP)));
+        assert!(!allowance.redeem(IP));
+        allowance.sweep();
+        assert!(!allowance.redeem(IP));
+        allowance.expect_reconnect(IP, WINDOW);
+        assert!(allowance.redeem(IP) && !allowance.redeem(IP));
     }
 
     #[tokio::test]
-    async fn the_next_run_expects_clients_of_this_one_for_a_while() {
-        let folder = tempfile::tempdir().unwrap();
-        let (store, _) = Store::open(StoreConfig::new(folder.path().join("store"))).unwrap();
+    async fn allowance_survives_a_restart_within_the_window() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, _) = Store::open(StoreConfig::new(dir.path().join("store"))).unwrap();
         for (window, expects) in [
             (None, false),
             (Some(Duration::ZERO), false),
             (Some(WINDOW), true),
         ] {
             if let Some(window) = window {
-                Lost::hand_on(&store, window).await.unwrap();
+                ReconnectAllowance::persist_deadline(&store, window)
+                    .await
+                    .unwrap();
             }
-            let next = Lost::default();
-            next.take_over(&store).await.unwrap();
+            let next = ReconnectAllowance::default();
+            next.load_deadline(&store).await.unwrap();
             assert_eq!(next.redeem(IP), expects, "{window:?}");
         }
         store.close().await.unwrap();

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// A socket in one namespace, as it must be restored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Saved {
+pub struct SavedSocket {
     /// The socket's public id, which a recovered socket keeps.
     pub sid: String,
     /// Whose socket it is; checked again when it comes back.
@@ -20,7 +20,7 @@ pub struct Saved {
 
 /// Why bytes are not what is saved of a socket.
 #[derive(Debug, thiserror::Error)]
-pub enum SavedError {
+pub enum SavedSocketError {
     /// Written by a later version, or empty.
     #[error("the record has an unknown format, this version knows {VERSION}")]
     Version,
@@ -31,7 +31,7 @@ pub enum SavedError {
 
 const VERSION: u8 = 2;
 
-impl Saved {
+impl SavedSocket {
     /// The bytes to keep.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![VERSION];
@@ -41,10 +41,10 @@ impl Saved {
     }
 
     /// Reads kept bytes.
-    pub fn decode(bytes: &[u8]) -> Result<Self, SavedError> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, SavedSocketError> {
         match bytes.split_first() {
             Some((&VERSION, json)) => Ok(serde_json::from_slice(json)?),
-            _ => Err(SavedError::Version),
+            _ => Err(SavedSocketError::Version),
         }
     }
 }
@@ -55,30 +55,30 @@ mod tests {
         collection::vec,
         prelude::{any, prop_assert_eq, proptest},
     };
-    use tidings_bounds::{json, within};
+    use tidings_bounds::{assert_memory_bound, json};
 
     use super::*;
 
     proptest! {
         #[test]
-        fn it_comes_back(texts in vec("\\PC{0,8}", 4), rooms in vec("\\PC{0,8}", 0..4)) {
-            let [sid, user, session, namespace] = texts.try_into().unwrap();
-            let saved = Saved { sid, user, session, namespace, rooms };
-            prop_assert_eq!(Saved::decode(&saved.encode()).unwrap(), saved);
+        fn saved_socket_round_trips(strings in vec("\\PC{0,8}", 4), rooms in vec("\\PC{0,8}", 0..4)) {
+            let [sid, user, session, namespace] = strings.try_into().unwrap();
+            let saved = SavedSocket { sid, user, session, namespace, rooms };
+            prop_assert_eq!(SavedSocket::decode(&saved.encode()).unwrap(), saved);
         }
 
         #[test]
-        fn whatever_comes_takes_little_memory(
+        fn decode_memory_is_bounded(
             json in json(&["sid", "user", "session", "namespace", "rooms"]),
         ) {
             let bytes = [&[VERSION], json.as_bytes()].concat();
-            within(40, &bytes, || Saved::decode(&bytes).is_ok());
+            assert_memory_bound(40, &bytes, || SavedSocket::decode(&bytes).is_ok());
         }
 
         #[test]
-        fn no_bytes_make_it_panic(bytes in vec(any::<u8>(), 0..40)) {
-            assert!(Saved::decode(&bytes).is_err());
-            assert!(Saved::decode(&[&[VERSION], &bytes[..]].concat()).is_err());
+        fn decode_never_panics(bytes in vec(any::<u8>(), 0..40)) {
+            assert!(SavedSocket::decode(&bytes).is_err());
+            assert!(SavedSocket::decode(&[&[VERSION], &bytes[..]].concat()).is_err());
         }
     }
 }
@@ -91,6 +91,6 @@ mod golden {
 
     #[test]
     fn stored_format_is_unchanged() {
-        Samples::load("node", "recovery-record").assert_round_trip::<Saved>();
+        Samples::load("node", "recovery-record").assert_round_trip::<SavedSocket>();
     }
 }

@@ -15,18 +15,22 @@ use futures_util::{
     future::{BoxFuture, Shared, join_all},
 };
 use tidings_history::{
-    Done, History, Joining, RecordWritten, Recovered, RecoveryOutcome, Refused,
-    slots::{Body, Cursor as Positions, Entry, Home, MANY, NodeId, Pid, Presented, Record},
+    AppendReceipt, History, HistoryError, PendingSubscription, RecordCommit, RecoveredState,
+    RecoveryOutcome,
+    slots::{
+        Cursor as Positions, Entry, EntryBody, MULTI_ROOM_SUFFIX, NodeId, Pid, PresentedOffset,
+        RecordOwner, RecoveryRecord,
+    },
 };
 use tidings_storage::Store;
 
 use super::{
-    event::{Logged, Unreadable},
-    reconnect_allowance::Lost,
-    record::Saved,
+    event::{EventDecodeError, LoggedEvent},
+    reconnect_allowance::ReconnectAllowance,
+    record::SavedSocket,
     socket_state::{
-        Back, Draft, HeldRecord, Leaver, Missed, Opened, Read, Returning, Start, Stored,
-        record_slot,
+        MissedEvent, OwnedRecord, ReadOutcome, RecordDraft, RecordRelease, Replay, ReturningClient,
+        RoomFeed, SocketStart, WriteOutcome, record_slot,
     },
 };
 use crate::{
@@ -35,25 +39,25 @@ use crate::{
         slot::{Offset, SlotNo},
     },
     event::EmitRequest,
-    handler::{Admission, Refusal},
+    handler::{Admission, ConnectError},
     ids,
     locks::lock,
     protocol::reason::Reason,
 };
 
 /// The longest offset of an earlier `pid` that is remembered; ours are shorter.
-const MAX_STALE: usize = 256;
+const MAX_STALE_OFFSET_BYTES: usize = 256;
 
 /// So many rooms of an emit are named to one another. A node of an earlier version that is still in
 /// the cluster sends an emit to more of them once for each of a client's rooms.
-const NAMED: usize = 16;
+const MAX_ROOMS_WITH_EXCLUSIONS: usize = 16;
 
 /// An append to a history: ready once it is kept, and handed to the shards of this node that have
 /// members of the room. Several may wait for it.
-pub(crate) type Keeping = Shared<BoxFuture<'static, Result<Done, Refused>>>;
+pub(crate) type CommitFuture = Shared<BoxFuture<'static, Result<AppendReceipt, HistoryError>>>;
 
 /// Recovery as the rest of the node sees it.
-pub struct Desk {
+pub struct RecoveryService {
     store: Store,
     history: History,
     /// This start of the node, as records name it.
@@ -62,28 +66,34 @@ pub struct Desk {
     /// How long a client may be away.
     window: Duration,
     /// Bytes of memory for the histories of all rooms.
-    memory: usize,
+    memory_limit: usize,
     /// Records of sockets that ended for good and are about to be deleted.
     ended: Mutex<HashSet<Arc<str>>>,
     /// Those whose owner could not be told that they are left: one that is thought to be held would
     /// never end.
-    owed: Mutex<Vec<Leaver>>,
-    lost: Lost,
+    pending_releases: Mutex<Vec<RecordRelease>>,
+    reconnect_allowance: ReconnectAllowance,
 }
 
-impl Desk {
+impl RecoveryService {
     /// A desk over an open store and log; `boot` identifies this start of the node.
-    pub fn new(store: Store, history: History, boot: u64, window: Duration, memory: usize) -> Self {
+    pub fn new(
+        store: Store,
+        history: History,
+        boot: u64,
+        window: Duration,
+        memory_limit: usize,
+    ) -> Self {
         Self {
             store,
             history,
             boot,
             connections: AtomicU64::new(0),
             window,
-            memory,
+            memory_limit,
             ended: Mutex::default(),
-            owed: Mutex::default(),
-            lost: Lost::default(),
+            pending_releases: Mutex::default(),
+            reconnect_allowance: ReconnectAllowance::default(),
         }
     }
 
@@ -94,7 +104,7 @@ impl Desk {
 
     /// This node's id in the log.
     pub fn node(&self) -> NodeId {
-        self.history.node()
+        self.history.node_id()
     }
 
     /// The log.
@@ -103,12 +113,12 @@ impl Desk {
     }
 
     /// Clients that may come back.
-    pub fn lost(&self) -> &Lost {
-        &self.lost
+    pub fn reconnect_allowance(&self) -> &ReconnectAllowance {
+        &self.reconnect_allowance
     }
 
     /// Whether recovery is offered at all.
-    pub fn is_on(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         !self.window.is_zero()
     }
 
@@ -118,8 +128,8 @@ impl Desk {
     }
 
     /// Bytes of memory for the histories of all rooms.
-    pub fn memory(&self) -> usize {
-        self.memory
+    pub fn memory_limit(&self) -> usize {
+        self.memory_limit
     }
 
     /// Puts an event into the history of each of these rooms. Those submitted one after the other are
@@ -133,11 +143,11 @@ impl Desk {
         request: &EmitRequest,
         rooms: &[Arc<str>],
         id: &str,
-    ) -> Vec<Keeping> {
+    ) -> Vec<CommitFuture> {
         let mut except: Vec<&str> = request.except.iter().map(String::as_str).collect();
-        let encode = |except: &[&str]| Logged::encode(except.iter().copied(), &request.event);
-        let copy = (rooms.len() > NAMED).then(|| {
-            let id = format!("{id}{MANY}");
+        let encode = |except: &[&str]| LoggedEvent::encode(except.iter().copied(), &request.event);
+        let copy = (rooms.len() > MAX_ROOMS_WITH_EXCLUSIONS).then(|| {
+            let id = format!("{id}{MULTI_ROOM_SUFFIX}");
             (Bytes::from(id), encode(&except))
         });
         let mut submitted = Vec::with_capacity(rooms.len());
@@ -150,14 +160,14 @@ impl Desk {
                 (id.into(), encode(&except))
             });
             let key = room::key(&request.namespace, room);
-            let answer = self.history.submit(key, id, payload).await;
+            let response = self.history.submit(key, id, payload).await;
             let history = self.history.clone();
-            let kept = async move {
-                let done = answer.await.unwrap_or(Err(Refused::Closed))?;
-                history.delivered().await;
+            let committed = async move {
+                let done = response.await.unwrap_or(Err(HistoryError::Closed))?;
+                history.wait_delivered().await;
                 Ok(done)
             };
-            submitted.push(kept.boxed().shared());
+            submitted.push(committed.boxed().shared());
             except.push(room);
         }
         submitted
@@ -170,27 +180,31 @@ impl Desk {
         admission: &Admission,
         pid: Option<String>,
         offset: Option<String>,
-    ) -> Result<Opened, Refusal> {
+    ) -> Result<SocketStart, ConnectError> {
         if let Some(pid) = pid.filter(|pid| ids::is_pid(pid))
             && !self.ended().contains(&*pid)
             && let Some(returning) = self
-                .take(namespace, admission, pid.into(), offset.clone())
+                .take_over_record(namespace, admission, pid.into(), offset.clone())
                 .await?
         {
-            return Ok(Opened::Returning(Box::new(returning)));
+            return Ok(SocketStart::Returning(Box::new(returning)));
         }
-        Ok(self.fresh(offset))
+        Ok(self.new_record(offset))
     }
 
     /// A new record for a client that presents no known one.
-    pub(crate) fn fresh(&self, offset: Option<String>) -> Opened {
-        let stale = offset.filter(|offset| offset.len() <= MAX_STALE);
-        let (pid, home) = (ids::pid(), self.new_home());
-        Opened::Fresh { pid, home, stale }
+    pub(crate) fn new_record(&self, offset: Option<String>) -> SocketStart {
+        let stale_offset = offset.filter(|offset| offset.len() <= MAX_STALE_OFFSET_BYTES);
+        let (pid, owner) = (ids::pid(), self.new_record_owner());
+        SocketStart::Fresh {
+            pid,
+            owner,
+            stale_offset,
+        }
     }
 
-    fn new_home(&self) -> Home {
-        Home {
+    fn new_record_owner(&self) -> RecordOwner {
+        RecordOwner {
             node: self.node(),
             boot: self.boot,
             connection: self.connections.fetch_add(1, Relaxed) + 1,
@@ -198,50 +212,58 @@ impl Desk {
     }
 
     /// Takes a record over for a new connection; none if it is not for this client.
-    async fn take(
+    async fn take_over_record(
         &self,
         namespace: &str,
         admission: &Admission,
         pid: Arc<str>,
         offset: Option<String>,
-    ) -> Result<Option<Returning>, Refusal> {
+    ) -> Result<Option<ReturningClient>, ConnectError> {
         let user = admission.user.as_deref();
-        let (slot, home) = (record_slot(user, &pid), self.new_home());
+        let (slot, owner) = (record_slot(user, &pid), self.new_record_owner());
         let written = offset.as_deref().and_then(|text| {
             let cursor = Cursor::decode(text).ok()?;
-            Some((text.to_owned().into(), cursor.written(slot)?))
+            Some((text.to_owned().into(), cursor.record_position(slot)?))
         });
-        let taken = self.history.take(slot, name(&pid), home, written).await;
+        let taken = self
+            .history
+            .take_over_record(slot, name(&pid), owner, written)
+            .await;
         let taken = match taken {
             Ok(taken) => taken,
             // It will not be answered soon; without recovery the client gets in.
-            Err(Refused::Unavailable) if self.history.is_failing().is_some() => return Ok(None),
-            Err(Refused::Unavailable) => return Err(Refusal::Passing(Reason::Unavailable)),
-            Err(Refused::Closed) => return Err(Refusal::Passing(Reason::ShuttingDown)),
+            Err(HistoryError::Unavailable) if self.history.storage_failure().is_some() => {
+                return Ok(None);
+            }
+            Err(HistoryError::Unavailable) => {
+                return Err(ConnectError::Transient(Reason::Unavailable));
+            }
+            Err(HistoryError::Closed) => return Err(ConnectError::Transient(Reason::ShuttingDown)),
             Err(_) => return Ok(None),
         };
-        let saved = Saved::decode(&taken.record.data).ok();
-        let is_theirs =
-            |saved: &Saved| saved.namespace == namespace && saved.user == user.unwrap_or_default();
+        let saved = SavedSocket::decode(&taken.record.data).ok();
+        let is_theirs = |saved: &SavedSocket| {
+            saved.namespace == namespace && saved.user == user.unwrap_or_default()
+        };
         let Some(saved) = saved.filter(is_theirs) else {
             // Its own client may still come.
-            let home = (slot, home);
-            self.left(Leaver {
+            let owner = (slot, owner);
+            self.release_record(RecordRelease {
                 pid,
-                home,
-                keep: true,
+                owner,
+                recoverable: true,
             })
             .await;
             return Ok(None);
         };
-        Ok(Some(Returning {
+        Ok(Some(ReturningClient {
             pid,
             sid: saved.sid,
             rooms: saved.rooms,
             record: taken.record,
-            taken: RecordWritten {
+            takeover: RecordCommit {
                 position: taken.position,
-                kept: taken.kept,
+                quorum_committed: taken.quorum_committed,
             },
             offset,
             admission: admission.clone(),
@@ -250,58 +272,68 @@ impl Desk {
 
     /// Lets a room be fed to this node. Asked for at once: what is submitted here from now on is not
     /// missed, if this node owns the room.
-    pub(crate) fn listen(&self, namespace: &str, name: &str) -> Joining {
-        self.history.listen(room::key(namespace, name))
+    pub(crate) fn listen(&self, namespace: &str, name: &str) -> PendingSubscription {
+        self.history.subscribe(room::key(namespace, name))
     }
 
     /// Waits until rooms are fed that a socket has joined and that have no start yet, and writes its
     /// record, if it has one.
-    pub(crate) async fn keep(
+    pub(crate) async fn commit_record(
         &self,
-        draft: Option<Draft>,
-        unstarted: Vec<(String, Joining)>,
-    ) -> Stored {
-        let joined = unstarted.into_iter().map(async |(name, joining)| {
-            let listening = joining.answered().await?;
-            let at = listening.at();
-            Ok((name, Start { at, listening }))
+        draft: Option<RecordDraft>,
+        pending_rooms: Vec<(String, PendingSubscription)>,
+    ) -> WriteOutcome {
+        let joined = pending_rooms.into_iter().map(async |(name, joining)| {
+            let listening = joining.wait().await?;
+            let start_position = listening.start();
+            Ok((
+                name,
+                RoomFeed {
+                    start_position,
+                    listening,
+                },
+            ))
         });
         let joined = join_all(joined).await.into_iter();
-        let starts: Vec<(String, Start)> = match joined.collect() {
+        let feeds: Vec<(String, RoomFeed)> = match joined.collect() {
             Ok(starts) => starts,
-            Err(Refused::Closed) => return Stored::Failed(Reason::ShuttingDown),
-            Err(_) => return Stored::Failed(Reason::Unavailable),
+            Err(HistoryError::Closed) => return WriteOutcome::Failed(Reason::ShuttingDown),
+            Err(_) => return WriteOutcome::Failed(Reason::Unavailable),
         };
         let Some(draft) = draft else {
             let written = None;
-            return Stored::Kept { starts, written };
+            return WriteOutcome::Committed { feeds, written };
         };
-        let HeldRecord {
+        let OwnedRecord {
             slot,
-            taken,
-            written,
+            taken_over,
+            last_written,
             ..
-        } = draft.held;
-        let pid = name(&draft.held.pid);
-        let record = record(draft, &starts);
-        match self.history.put(slot, pid, record, taken, written).await {
-            Ok(written) => Stored::Kept {
-                starts,
+        } = draft.record;
+        let pid = name(&draft.record.pid);
+        let record = record(draft, &feeds);
+        match self
+            .history
+            .put_record(slot, pid, record, taken_over, last_written)
+            .await
+        {
+            Ok(written) => WriteOutcome::Committed {
+                feeds,
                 written: Some(written),
             },
-            Err(Refused::Lost) => Stored::Lost,
-            Err(Refused::Closed) => Stored::Failed(Reason::ShuttingDown),
+            Err(HistoryError::RecordLost) => WriteOutcome::Lost,
+            Err(HistoryError::Closed) => WriteOutcome::Failed(Reason::ShuttingDown),
             Err(error) => {
                 tracing::warn!(%error, "a recovery record could not be kept");
-                Stored::NotKept { starts }
+                WriteOutcome::NotCommitted { feeds }
             }
         }
     }
 
     /// Reads what the socket of a record missed. It is a member of all its rooms, and holds what
     /// arrives.
-    pub(crate) async fn read(&self, returning: Box<Returning>) -> Read {
-        let Returning { record, offset, .. } = &*returning;
+    pub(crate) async fn read_missed(&self, returning: Box<ReturningClient>) -> ReadOutcome {
+        let ReturningClient { record, offset, .. } = &*returning;
         let text = offset
             .as_ref()
             .map(|text| Bytes::copy_from_slice(text.as_bytes()));
@@ -311,26 +343,26 @@ impl Desk {
             _ => Positions::new(),
         };
         let presented = match (&text, &cursor) {
-            (Some(text), Some(Ok(_))) => Presented::Offset(text, &positions),
-            (Some(text), Some(Err(_))) => Presented::Unreadable(text),
-            _ => Presented::Nothing,
+            (Some(text), Some(Ok(_))) => PresentedOffset::Valid(text, &positions),
+            (Some(text), Some(Err(_))) => PresentedOffset::Unreadable(text),
+            _ => PresentedOffset::Absent,
         };
         match self.history.recover(record, presented).await {
-            RecoveryOutcome::Recovered(recovered) => match back(&returning, *recovered) {
-                Ok(back) => Read::Recovered(Box::new(back)),
+            RecoveryOutcome::Recovered(recovered) => match build_replay(&returning, *recovered) {
+                Ok(replay) => ReadOutcome::Recovered(Box::new(replay)),
                 Err(error) => {
                     tracing::error!(%error, "a client cannot be recovered");
-                    self.refused(returning).await
+                    self.start_fresh(returning).await
                 }
             },
-            RecoveryOutcome::Refused => self.refused(returning).await,
-            RecoveryOutcome::Failed => Read::Failed(Reason::Unavailable),
+            RecoveryOutcome::Unrecoverable => self.start_fresh(returning).await,
+            RecoveryOutcome::RetryLater => ReadOutcome::Failed(Reason::Unavailable),
         }
     }
 
     /// It cannot be proved what a client missed: its record goes, and it starts anew.
-    async fn refused(&self, returning: Box<Returning>) -> Read {
-        let Returning {
+    async fn start_fresh(&self, returning: Box<ReturningClient>) -> ReadOutcome {
+        let ReturningClient {
             pid,
             record,
             offset,
@@ -338,19 +370,19 @@ impl Desk {
             ..
         } = *returning;
         let slot = record_slot(admission.user.as_deref(), &pid);
-        self.left(Leaver {
+        self.release_record(RecordRelease {
             pid,
-            home: (slot, record.home),
-            keep: false,
+            owner: (slot, record.record_owner),
+            recoverable: false,
         })
         .await;
-        let opened = self.fresh(offset);
-        Read::Refused(Box::new((admission, opened)))
+        let opened = self.new_record(offset);
+        ReadOutcome::Unrecoverable(Box::new((admission, opened)))
     }
 
     /// A socket with a record has ended for good. Said at once: its client may be told of the end,
     /// and come back, before [`Desk::left`] has deleted the record.
-    pub(crate) fn end(&self, pid: &Arc<str>) {
+    pub(crate) fn mark_ended(&self, pid: &Arc<str>) {
         self.ended().insert(pid.clone());
     }
 
@@ -359,34 +391,39 @@ impl Desk {
     }
 
     /// A record is left: it stays for the window, or goes.
-    pub(crate) async fn left(&self, leaver: Leaver) {
-        let Leaver {
+    pub(crate) async fn release_record(&self, release: RecordRelease) {
+        let RecordRelease {
             ref pid,
-            home: (slot, home),
-            keep,
-        } = leaver;
-        let done = match keep {
-            true => self.history.leave(slot, name(pid), home).await,
-            false => self.history.delete(slot, name(pid), home).await,
+            owner: (slot, owner),
+            recoverable,
+        } = release;
+        let done = match recoverable {
+            true => self.history.release_record(slot, name(pid), owner).await,
+            false => self.history.delete_record(slot, name(pid), owner).await,
         };
-        if let Err(Refused::Unavailable) = done {
-            return lock(&self.owed).push(leaver);
+        if let Err(HistoryError::Unavailable) = done {
+            return lock(&self.pending_releases).push(release);
         }
         // Otherwise it is done, or another connection has it, or it was never written.
-        if !keep {
+        if !recoverable {
             self.ended().remove(pid);
         }
     }
 
     /// Says again what could not be said; called every few seconds.
-    pub async fn settle(&self) {
-        let owed = std::mem::take(&mut *lock(&self.owed));
-        self.all_left(owed).await;
+    pub async fn retry_releases(&self) {
+        let pending_releases = std::mem::take(&mut *lock(&self.pending_releases));
+        self.release_records(pending_releases).await;
     }
 
     /// Several records are left. Told together, so that they share what must be written to the disk.
-    pub(crate) async fn all_left(&self, leavers: Vec<Leaver>) {
-        join_all(leavers.into_iter().map(|leaver| self.left(leaver))).await;
+    pub(crate) async fn release_records(&self, releases: Vec<RecordRelease>) {
+        join_all(
+            releases
+                .into_iter()
+                .map(|release| self.release_record(release)),
+        )
+        .await;
     }
 }
 
@@ -395,52 +432,64 @@ fn name(pid: &str) -> Pid {
 }
 
 /// The record that a draft makes with these starts besides its own.
-fn record(draft: Draft, starts: &[(String, Start)]) -> Record {
+fn record(draft: RecordDraft, starts: &[(String, RoomFeed)]) -> RecoveryRecord {
     let mut rooms = draft.rooms;
-    rooms.extend(starts.iter().map(|(_, start)| start.place()));
-    Record {
-        home: draft.held.home,
-        change: draft.held.change,
+    rooms.extend(starts.iter().map(|(_, start)| start.record_entry()));
+    RecoveryRecord {
+        record_owner: draft.record.owner,
+        version: draft.record.version,
         rooms,
-        stale: draft.held.stale.map(Bytes::from),
-        gone_ms: None,
+        stale_offset: draft.record.stale_offset.map(Bytes::from),
+        released_at_ms: None,
         data: draft.data.into(),
     }
 }
 
 /// What a socket is given that comes back.
-fn back(returning: &Returning, recovered: Recovered) -> Result<Back, Unreadable> {
-    let mut entries = Vec::with_capacity(recovered.entries.len());
-    for entry in &recovered.entries {
+fn build_replay(
+    returning: &ReturningClient,
+    recovered: RecoveredState,
+) -> Result<Replay, EventDecodeError> {
+    let mut entries = Vec::with_capacity(recovered.missed.len());
+    for entry in &recovered.missed {
         if let Some(missed) = missed(entry, returning)? {
-            entries.push((entry.at_ms, missed));
+            entries.push((entry.appended_at_ms, missed));
         }
     }
-    let starts = recovered.guards.into_iter().filter_map(|listening| {
-        let at = recovered.rooms.get(listening.room())?.1;
+    let starts = recovered.subscriptions.into_iter().filter_map(|listening| {
+        let start_position = recovered.rooms.get(listening.room())?.1;
         let name = room::parse(listening.room())?.1.to_owned();
-        Some((name, Start { at, listening }))
+        Some((
+            name,
+            RoomFeed {
+                start_position,
+                listening,
+            },
+        ))
     });
-    let had = recovered.had.iter().filter_map(|entry| {
-        let (key, id) = entry.copy()?;
+    let had = recovered.received_copies.iter().filter_map(|entry| {
+        let (key, id) = entry.multi_room_copy()?;
         let room = room::parse(key)?.1.into();
         Some((id.clone(), (room, entry.position)))
     });
-    let seen = recovered.seen.iter();
+    let seen = recovered.replayed_up_to.iter();
     let seen = seen.filter_map(|(key, at)| Some((room::parse(key)?.1.to_owned(), *at)));
-    Ok(Back {
-        before: recovered.before.into_iter().collect(),
-        entries: by_time(entries),
-        after: recovered.after.into_iter().collect(),
-        had: had.collect(),
-        seen: seen.collect(),
-        starts: starts.collect(),
+    Ok(Replay {
+        cursor_before: recovered.cursor_before.into_iter().collect(),
+        entries: merge_by_time(entries),
+        cursor_after: recovered.cursor_after.into_iter().collect(),
+        received_copies: had.collect(),
+        replayed_upto: seen.collect(),
+        feeds: starts.collect(),
     })
 }
 
 /// What of an entry the socket is given; nothing if it was left out.
-fn missed(entry: &Entry, returning: &Returning) -> Result<Option<Missed>, Unreadable> {
-    let Body::Event {
+fn missed(
+    entry: &Entry,
+    returning: &ReturningClient,
+) -> Result<Option<MissedEvent>, EventDecodeError> {
+    let EntryBody::Event {
         room,
         payload: Some(payload),
         ..
@@ -451,11 +500,11 @@ fn missed(entry: &Entry, returning: &Returning) -> Result<Option<Missed>, Unread
     let Some((slot, _)) = returning.record.rooms.get(room) else {
         return Ok(None);
     };
-    let Logged { except, event } = Logged::decode(payload)?;
-    let is_out = except
+    let LoggedEvent { except, event } = LoggedEvent::decode(payload)?;
+    let is_excluded = except
         .iter()
         .any(|out| *out == returning.sid || returning.rooms.contains(out));
-    Ok((!is_out).then(|| Missed {
+    Ok((!is_excluded).then(|| MissedEvent {
         offset: Offset {
             slot: *slot,
             position: entry.position,
@@ -466,7 +515,7 @@ fn missed(entry: &Entry, returning: &Returning) -> Result<Option<Missed>, Unread
 
 /// Merges events that are sorted by slot. One with an earlier time than one before it in its slot,
 /// by another owner's clock, keeps its place behind that.
-fn by_time(missed: Vec<(u64, Missed)>) -> Vec<Missed> {
+fn merge_by_time(missed: Vec<(u64, MissedEvent)>) -> Vec<MissedEvent> {
     let mut latest = BTreeMap::<SlotNo, u64>::new();
     let mut timed: Vec<_> = missed
         .into_iter()
@@ -484,20 +533,20 @@ fn by_time(missed: Vec<(u64, Missed)>) -> Vec<Missed> {
 mod tests {
     use super::*;
     use crate::{
-        cursor::slot::{Eid, Position},
+        cursor::slot::{EpochId, Position},
         event::Event,
     };
 
-    fn at(slot: SlotNo, seq: u64, at_ms: u64) -> (u64, Missed) {
-        let event = Event::of(&format!("{slot} {seq}"), &[]);
-        let eid = Eid::default();
-        let position = Position { eid, seq };
+    fn at(slot: SlotNo, seq: u64, at_ms: u64) -> (u64, MissedEvent) {
+        let event = Event::for_test(&format!("{slot} {seq}"), &[]);
+        let epoch = EpochId::default();
+        let position = Position { epoch, seq };
         let offset = Offset { slot, position };
-        (at_ms, Missed { offset, event })
+        (at_ms, MissedEvent { offset, event })
     }
 
     #[test]
-    fn events_of_several_slots_come_in_the_order_of_their_times() {
+    fn slots_are_merged_by_timestamp() {
         let missed = vec![
             at(1, 1, 10),
             at(1, 2, 5),
@@ -505,7 +554,7 @@ mod tests {
             at(2, 1, 8),
             at(2, 2, 20),
         ];
-        let names: Vec<_> = by_time(missed)
+        let names: Vec<_> = merge_by_time(missed)
             .into_iter()
             .map(|missed| missed.event.name)
             .collect();

@@ -12,11 +12,11 @@ use tidings_storage::{LogBatch, OpenReport, Store, StoreError};
 use tokio::sync::watch;
 
 /// Where the store keeps this node's id.
-pub const NODE: &str = "node_id";
+pub const NODE_ID_KEY: &str = "node_id";
 
 /// What a node that starts has of recoverable rooms.
 #[derive(Debug)]
-pub struct Found {
+pub struct StoredHistory {
     /// Its id; a new one if there was none, or if what was found could not be read.
     pub node: NodeId,
     /// What is stored of each slot.
@@ -29,10 +29,10 @@ pub struct Found {
 
 /// Reads what the store holds. What cannot be read is removed, and the node starts as a new one: it
 /// cannot keep promises that it does not know.
-pub async fn find(store: &Store, report: &OpenReport) -> Result<Found, StoreError> {
+pub async fn load(store: &Store, report: &OpenReport) -> Result<StoredHistory, StoreError> {
     let unclean = report.rebuilt.is_some() || !(report.clean_stop || report.same_boot);
-    let table = damaged_is(store.slot_table().await, vec![0])?;
-    let roster = damaged_is(store.roster().await, vec![0])?;
+    let table = replace_if_damaged(store.slot_table().await, vec![0])?;
+    let roster = replace_if_damaged(store.roster().await, vec![0])?;
     let dump = store.load_log().await?;
     let keys: Vec<_> = dump
         .entries
@@ -54,7 +54,7 @@ pub async fn find(store: &Store, report: &OpenReport) -> Result<Found, StoreErro
     };
     let unclean = unclean && read.is_some();
     let (slots, membership) = read.unwrap_or_default();
-    Ok(Found {
+    Ok(StoredHistory {
         node,
         slots,
         membership,
@@ -63,12 +63,12 @@ pub async fn find(store: &Store, report: &OpenReport) -> Result<Found, StoreErro
 }
 
 /// A damaged file is told apart from one that is not there: what it said is not known.
-fn damaged_is(
+fn replace_if_damaged(
     read: Result<Option<Vec<u8>>, StoreError>,
-    instead: Vec<u8>,
+    fallback: Vec<u8>,
 ) -> Result<Option<Vec<u8>>, StoreError> {
     match read {
-        Err(StoreError::Damaged { .. }) => Ok(Some(instead)),
+        Err(StoreError::CorruptRow { .. }) => Ok(Some(fallback)),
         read => read,
     }
 }
@@ -86,14 +86,14 @@ async fn clear(
     };
     store.commit_log(batch).await?;
     store
-        .put_slot_table(rows::Table::default().encode())
+        .put_slot_table(rows::PromiseTable::default().encode())
         .await?;
     let membership = rows::encode_membership(&Membership::default());
     store.put_roster(membership).await
 }
 
 async fn node_id(store: &Store) -> Result<NodeId, StoreError> {
-    let known = store.meta(NODE).await?;
+    let known = store.meta(NODE_ID_KEY).await?;
     match known.and_then(|bytes| bytes.try_into().ok()) {
         Some(bytes) => Ok(NodeId(u64::from_be_bytes(bytes))),
         None => new_node_id(store).await,
@@ -102,33 +102,39 @@ async fn node_id(store: &Store) -> Result<NodeId, StoreError> {
 
 async fn new_node_id(store: &Store) -> Result<NodeId, StoreError> {
     let id: [u8; 8] = crate::random::bytes();
-    store.put_meta(NODE, id.to_vec()).await?;
+    store.put_meta(NODE_ID_KEY, id.to_vec()).await?;
     Ok(NodeId(u64::from_be_bytes(id)))
 }
 
 /// The store, as it keeps what the cluster asks it to.
-pub struct Disk {
+pub struct StoreAdapter {
     store: Store,
     /// Whether the log says of itself that its newest part may be missing, if it may. Writing the
     /// table takes that mark off the store.
-    marked: watch::Sender<bool>,
+    suspect_marked: watch::Sender<bool>,
 }
 
-impl Disk {
+impl StoreAdapter {
     /// A disk over a store in which everything that must be marked is.
     pub fn new(store: Store, unclean: bool) -> Arc<Self> {
-        let marked = watch::Sender::new(!unclean);
-        Arc::new(Self { store, marked })
+        let suspect_marked = watch::Sender::new(!unclean);
+        Arc::new(Self {
+            store,
+            suspect_marked,
+        })
     }
 
     /// The log has its marks.
-    pub fn marked(&self) {
-        self.marked.send_replace(true);
+    pub fn set_suspect_marked(&self) {
+        self.suspect_marked.send_replace(true);
     }
 }
 
-impl HistoryStore for Disk {
-    fn store(&self, changes: Arc<rows::Changes>) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
+impl HistoryStore for StoreAdapter {
+    fn store(
+        &self,
+        changes: Arc<rows::RowChanges>,
+    ) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
         let mut batch = LogBatch {
             durable: true,
             ..LogBatch::default()
@@ -141,27 +147,29 @@ impl HistoryStore for Disk {
         }
         let state = changes.state.iter();
         batch.state = state.map(|(key, row)| (key.clone(), row.clone())).collect();
-        Box::pin(async move { told(self.store.commit_log(batch).await) })
+        Box::pin(async move { to_history_result(self.store.commit_log(batch).await) })
     }
 
-    fn sync(&self, table: Arc<[u8]>) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
+    fn sync_promises(&self, table: Arc<[u8]>) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
         Box::pin(async move {
-            let mut marked = self.marked.subscribe();
-            let _ = marked.wait_for(|marked| *marked).await;
-            told(self.store.put_slot_table(table.to_vec()).await)
+            let mut suspect_marked = self.suspect_marked.subscribe();
+            let _ = suspect_marked
+                .wait_for(|suspect_marked| *suspect_marked)
+                .await;
+            to_history_result(self.store.put_slot_table(table.to_vec()).await)
         })
     }
 
-    fn roster(&self, roster: Arc<[u8]>) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
-        Box::pin(async move { told(self.store.put_roster(roster.to_vec()).await) })
+    fn sync_membership(&self, roster: Arc<[u8]>) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
+        Box::pin(async move { to_history_result(self.store.put_roster(roster.to_vec()).await) })
     }
 
-    fn node_id(&self, id: NodeId) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
+    fn store_node_id(&self, id: NodeId) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
         let id = id.0.to_be_bytes().to_vec();
-        Box::pin(async move { told(self.store.put_meta(NODE, id).await) })
+        Box::pin(async move { to_history_result(self.store.put_meta(NODE_ID_KEY, id).await) })
     }
 }
 
-fn told(done: Result<(), StoreError>) -> Result<(), HistoryStoreError> {
+fn to_history_result(done: Result<(), StoreError>) -> Result<(), HistoryStoreError> {
     done.map_err(|error| HistoryStoreError(error.to_string()))
 }

@@ -18,96 +18,105 @@ use tokio::{sync::oneshot, task::JoinHandle};
 
 use super::{
     Relay,
-    rpc::{Question, ask_some},
+    rpc::{PeerRequest, request_peers},
 };
 use crate::{
-    event::{Answer, EmitRequest},
-    hub::{EmitError, Local, Responses, order::Order, publish::Answered},
+    event::{ClientAck, EmitRequest},
+    hub::{AckResponses, EmitError, LocalNode, order::EmitOrder, publish::AckProgress},
     locks::lock,
-    peers::frame::Call,
+    peers::frame::RemoteAckRequest,
 };
 
 /// What a peer may take longer than the emit's own time.
-const GRACE: Duration = Duration::from_secs(1);
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Collections for peers.
 #[derive(Default)]
-pub(super) struct Calls(Arc<Mutex<Meetings>>);
+pub(super) struct AckCollections(Arc<Mutex<RendezvousMap>>);
 
 /// By the peer that asks and the number that it gave the call.
-type Meetings = HashMap<(Arc<str>, u64), Meeting>;
+type RendezvousMap = HashMap<(Arc<str>, u64), Rendezvous>;
 
 /// Where the collected answers meet the question for them, whichever comes first.
-enum Meeting {
+enum Rendezvous {
     /// The emit is here; the answers will be.
-    Collected(oneshot::Receiver<Collected>),
+    EmitArrived(oneshot::Receiver<CollectedAcks>),
     /// The question is here.
-    Asked(oneshot::Sender<Collected>),
+    RequestArrived(oneshot::Sender<CollectedAcks>),
 }
 
 /// What a peer collected, as it travels.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Collected {
+pub(super) struct CollectedAcks {
     responses: Vec<(String, String, Vec<Vec<u8>>)>,
     missing: Vec<String>,
 }
 
-impl Calls {
+impl AckCollections {
     /// A peer forwarded an emit that asks: it goes out to this node's clients, and their answers
     /// are collected.
-    pub(super) async fn take_in(
+    pub(super) async fn emit_and_collect(
         &self,
-        local: &Arc<Local>,
+        local: &Arc<LocalNode>,
         from: &Peer,
         request: EmitRequest,
-        call: Call,
+        call: RemoteAckRequest,
     ) {
-        let Ok(asked) = local.hub.ask(local, request, call.patience).await else {
+        let Ok(pending) = local
+            .hub
+            .publish_with_ack(local, request, call.timeout)
+            .await
+        else {
             return;
         };
         let key = (from.name.clone(), call.id);
         let sender = {
             let mut calls = lock(&self.0);
             match calls.remove(&key) {
-                Some(Meeting::Asked(waiting)) => waiting,
+                Some(Rendezvous::RequestArrived(waiting)) => waiting,
                 _ => {
                     let (sender, receiver) = oneshot::channel();
-                    calls.insert(key.clone(), Meeting::Collected(receiver));
+                    calls.insert(key.clone(), Rendezvous::EmitArrived(receiver));
                     sender
                 }
             }
         };
         let calls = self.0.clone();
         tokio::spawn(async move {
-            let _ = sender.send(asked.answered().await.into());
-            tokio::time::sleep(GRACE).await;
+            let _ = sender.send(pending.collect().await.into());
+            tokio::time::sleep(GRACE_PERIOD).await;
             lock(&calls).remove(&key);
         });
     }
 
     /// A peer asks for the answers.
-    pub(super) async fn collected(&self, from: &str, id: u64, patience: Duration) -> Collected {
+    pub(super) async fn collected_acks(
+        &self,
+        from: &str,
+        id: u64,
+        ack_timeout: Duration,
+    ) -> CollectedAcks {
         let key = (Arc::from(from), id);
         let receiver = {
             let mut calls = lock(&self.0);
             match calls.remove(&key) {
-                Some(Meeting::Collected(receiver)) => receiver,
+                Some(Rendezvous::EmitArrived(receiver)) => receiver,
                 _ => {
                     let (sender, receiver) = oneshot::channel();
-                    calls.insert(key.clone(), Meeting::Asked(sender));
+                    calls.insert(key.clone(), Rendezvous::RequestArrived(sender));
                     receiver
                 }
             }
         };
-        let collected = tokio::time::timeout(patience + GRACE, receiver).await;
+        let collected = tokio::time::timeout(ack_timeout + GRACE_PERIOD, receiver).await;
         lock(&self.0).remove(&key);
         collected.ok().and_then(Result::ok).unwrap_or_default()
     }
 }
 
-impl From<Responses> for Collected {
-    fn from(responses: Responses) -> Self {
-        let owned = |(socket, data, attachments): Answer| {
+impl From<AckResponses> for CollectedAcks {
+    fn from(responses: AckResponses) -> Self {
+        let owned = |(socket, data, attachments): ClientAck| {
             let attachments = attachments.into_iter().map(Vec::from).collect();
             (socket.to_string(), data, attachments)
         };
@@ -118,8 +127,8 @@ impl From<Responses> for Collected {
     }
 }
 
-impl Collected {
-    fn add_to(self, responses: &mut Responses) {
+impl CollectedAcks {
+    fn add_to(self, responses: &mut AckResponses) {
         for (socket, data, attachments) in self.responses {
             let attachments = attachments.into_iter().map(Bytes::from).collect();
             responses.responses.push((socket.into(), data, attachments));
@@ -130,114 +139,132 @@ impl Collected {
 }
 
 /// What peers collected, and those that did not tell.
-type Told = (Vec<Collected>, Vec<Arc<str>>);
+type PeerAcks = (Vec<CollectedAcks>, Vec<Arc<str>>);
 
 /// An emit that was sent to the whole cluster and whose acknowledgements are awaited.
 #[must_use = "the answers come later"]
-pub struct AskedAll {
-    here: crate::hub::publish::AwaitedEmit,
-    there: Option<JoinHandle<Told>>,
+pub struct PendingClusterAcks {
+    local_acks: crate::hub::publish::PendingAcks,
+    peer_acks: Option<JoinHandle<PeerAcks>>,
 }
 
 impl Relay {
     /// Sends an emit that asks for acknowledgements to this node's clients and to the peers'.
     /// It comes after what was said before in its order, and emits begun later come after it.
-    pub async fn ask(
+    pub async fn emit_with_ack(
         &self,
-        local: &Local,
-        order: &mut Order,
+        local: &LocalNode,
+        order: &mut EmitOrder,
         request: EmitRequest,
-        patience: Duration,
-    ) -> Result<AskedAll, EmitError> {
-        self.ask_beyond(local, order, request, patience, patience, &[])
+        ack_timeout: Duration,
+    ) -> Result<PendingClusterAcks, EmitError> {
+        self.emit_with_ack_skipping_nodes(local, order, request, ack_timeout, ack_timeout, &[])
             .await
     }
 
     /// The same, but these nodes hear of it otherwise, and peers wait for their clients for a time of their
     /// own.
-    pub async fn ask_beyond(
+    pub async fn emit_with_ack_skipping_nodes(
         &self,
-        local: &Local,
-        order: &mut Order,
+        local: &LocalNode,
+        order: &mut EmitOrder,
         request: EmitRequest,
-        patience: Duration,
-        patience_of_peers: Duration,
-        others: &[String],
-    ) -> Result<AskedAll, EmitError> {
-        let after = local.hub.take_turn(local, order, &request).await;
+        ack_timeout: Duration,
+        peer_timeout: Duration,
+        skip_nodes: &[String],
+    ) -> Result<PendingClusterAcks, EmitError> {
+        let after = local.hub.wait_for_earlier(local, order, &request).await;
         let Some(cluster) = self.cluster().filter(|_| !request.local) else {
-            let here = local.hub.ask(local, request, patience).await?;
-            return Ok(AskedAll { here, there: None });
+            let local_acks = local
+                .hub
+                .publish_with_ack(local, request, ack_timeout)
+                .await?;
+            return Ok(PendingClusterAcks {
+                local_acks,
+                peer_acks: None,
+            });
         };
-        let here = local.hub.ask(local, request.clone(), patience).await?;
-        let call = Call {
+        let local_acks = local
+            .hub
+            .publish_with_ack(local, request.clone(), ack_timeout)
+            .await?;
+        let call = RemoteAckRequest {
             id: u64::from_ne_bytes(crate::random::bytes()),
-            patience: patience_of_peers,
+            timeout: peer_timeout,
         };
         let peers = self
             .peers
-            .forward_call(cluster, &request, call, others, &after);
-        let names = cluster.names(peers);
+            .forward_with_ack(cluster, &request, call, skip_nodes, &after);
+        let names = cluster.peer_names(peers);
         if names.is_empty() {
-            return Ok(AskedAll { here, there: None });
+            return Ok(PendingClusterAcks {
+                local_acks,
+                peer_acks: None,
+            });
         }
-        let question = Question::Collect {
+        let collect_request = PeerRequest::Collect {
             from: local.name().to_owned(),
             call: call.id,
-            patience_ms: patience_of_peers.as_millis() as u64,
+            timeout_ms: peer_timeout.as_millis() as u64,
         };
         let cluster = cluster.clone();
-        let there = tokio::spawn(async move {
-            ask_some(&cluster, &names, &question, patience + 2 * GRACE).await
+        let peer_acks = tokio::spawn(async move {
+            request_peers(
+                &cluster,
+                &names,
+                &collect_request,
+                ack_timeout + 2 * GRACE_PERIOD,
+            )
+            .await
         });
-        Ok(AskedAll {
-            here,
-            there: Some(there),
+        Ok(PendingClusterAcks {
+            local_acks,
+            peer_acks: Some(peer_acks),
         })
     }
 }
 
-impl AskedAll {
+impl PendingClusterAcks {
     /// Tells of each answer: of this node's clients as it comes, of the peers' all at once; and how many
     /// clients were asked, once that is known of all nodes.
-    pub async fn each(self, tell: impl Fn(Answered)) {
-        let Some(there) = self.there else {
-            self.here.each(tell).await;
+    pub async fn for_each_ack(self, on_progress: impl Fn(AckProgress)) {
+        let Some(peer_acks) = self.peer_acks else {
+            self.local_acks.for_each_ack(on_progress).await;
             return;
         };
-        let asked = AtomicUsize::new(0);
-        let own = self.here.each(|answer| match answer {
-            Answered::Sent(count) => drop(asked.fetch_add(count, Relaxed)),
-            answer => tell(answer),
+        let recipient_count = AtomicUsize::new(0);
+        let own = self.local_acks.for_each_ack(|progress| match progress {
+            AckProgress::Sent(count) => drop(recipient_count.fetch_add(count, Relaxed)),
+            progress => on_progress(progress),
         });
         let of_peers = async {
-            let (collected, _) = there.await.unwrap_or_default();
+            let (collected, _) = peer_acks.await.unwrap_or_default();
             for collected in collected {
-                let mut responses = Responses::default();
+                let mut responses = AckResponses::default();
                 collected.add_to(&mut responses);
                 let count = responses.responses.len() + responses.missing.len();
-                asked.fetch_add(count, Relaxed);
-                let answers = responses.responses.into_iter().map(Answered::By);
-                answers.for_each(&tell);
+                recipient_count.fetch_add(count, Relaxed);
+                let acks = responses.responses.into_iter().map(AckProgress::Ack);
+                acks.for_each(&on_progress);
             }
         };
         // Whoever is silent here must not keep back what others have answered there.
         tokio::join!(own, of_peers);
-        tell(Answered::Sent(asked.into_inner()));
+        on_progress(AckProgress::Sent(recipient_count.into_inner()));
     }
 
     /// Collects the answers until all are there or the time is over; with the names of the peers
     /// that did not tell theirs.
-    pub async fn answered(self) -> (Responses, Vec<Arc<str>>) {
-        let mut responses = self.here.answered().await;
-        let Some(there) = self.there else {
+    pub async fn collect(self) -> (AckResponses, Vec<Arc<str>>) {
+        let mut responses = self.local_acks.collect().await;
+        let Some(peer_acks) = self.peer_acks else {
             return (responses, Vec::new());
         };
-        let (collected, silent) = there.await.unwrap_or_default();
+        let (collected, unresponsive) = peer_acks.await.unwrap_or_default();
         for collected in collected {
             collected.add_to(&mut responses);
         }
-        (responses, silent)
+        (responses, unresponsive)
     }
 }
 
@@ -249,6 +276,6 @@ mod golden {
 
     #[test]
     fn wire_format_is_unchanged() {
-        Samples::load("cluster", "acks").assert_round_trip::<Collected>();
+        Samples::load("cluster", "acks").assert_round_trip::<CollectedAcks>();
     }
 }

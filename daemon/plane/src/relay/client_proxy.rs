@@ -14,7 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use tidings_cluster::Carried;
+use tidings_cluster::ClientTunnel;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::UnixStream,
@@ -24,58 +24,58 @@ use tokio::{
 
 use super::{
     Relay,
-    proxied_request::{Request, decode_answer, encode_answer},
+    proxied_request::{ProxiedRequest, decode_response, encode_response},
 };
 use crate::{
-    hub::Local,
+    hub::LocalNode,
     ids::BootTag,
-    protocol::poll_response::{PollAnswer, PostAnswer, Rejection},
-    shard::command::{Command, OpenStream, ShardHandle},
-    transport::websocket::{Detached, Stream, pair},
+    protocol::poll_response::{PollResponse, PostResponse, Rejection},
+    shard::command::{Command, OpenStreamGuard, ShardHandle},
+    transport::websocket::{DetachedWebSocket, Stream, pair},
 };
 
 /// How long a peer may take to say whether it has a connection.
-const VERDICT: Duration = Duration::from_secs(5);
+const TUNNEL_OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What a node has carried.
 #[derive(Debug, Default)]
-pub(super) struct Carrying {
-    requests: AtomicU64,
-    peers_requests: AtomicU64,
-    tunnels: AtomicUsize,
-    peers_tunnels: AtomicUsize,
+pub(super) struct ProxyCounters {
+    requests_sent: AtomicU64,
+    requests_received: AtomicU64,
+    outbound_tunnels: AtomicUsize,
+    inbound_tunnels: AtomicUsize,
 }
 
 /// What a node carries for clients whose connections are elsewhere, and has carried to it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CarryFigures {
+pub struct ProxyStats {
     /// Polls and posts that were carried to peers.
-    pub requests: u64,
+    pub requests_sent: u64,
     /// Polls and posts that peers carried here.
-    pub peers_requests: u64,
+    pub requests_received: u64,
     /// WebSockets here whose connections are held by peers.
-    pub tunnels: usize,
+    pub outbound_tunnels: usize,
     /// Connections here whose WebSockets are at peers.
-    pub peers_tunnels: usize,
+    pub inbound_tunnels: usize,
 }
 
 /// The way of a WebSocket to the node that holds its connection, which waits for it.
 pub struct Tunnel {
-    carried: Carried,
+    peer_stream: ClientTunnel,
     relay: Arc<Relay>,
 }
 
 /// Counts for as long as it lives.
-struct Count<'a>(&'a AtomicUsize);
+struct GaugeGuard<'a>(&'a AtomicUsize);
 
-impl<'a> Count<'a> {
+impl<'a> GaugeGuard<'a> {
     fn new(count: &'a AtomicUsize) -> Self {
         count.fetch_add(1, Relaxed);
         Self(count)
     }
 }
 
-impl Drop for Count<'_> {
+impl Drop for GaugeGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Relaxed);
     }
@@ -83,59 +83,60 @@ impl Drop for Count<'_> {
 
 impl Tunnel {
     /// Joins it with the client's stream until both have ended, or either broke.
-    pub async fn join<S>(self, stream: S)
+    pub async fn splice<S>(self, stream: S)
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let _open = Count::new(&self.relay.carrying.tunnels);
+        let _open = GaugeGuard::new(&self.relay.proxy_counters.outbound_tunnels);
         // Both ends see how it went; there is nobody else to tell.
-        let _ = self.carried.join(stream).await;
+        let _ = self.peer_stream.splice(stream).await;
     }
 }
 
 impl Relay {
     /// What is carried.
-    pub fn carrying(&self) -> CarryFigures {
-        let carrying = &self.carrying;
-        CarryFigures {
-            requests: carrying.requests.load(Relaxed),
-            peers_requests: carrying.peers_requests.load(Relaxed),
-            tunnels: carrying.tunnels.load(Relaxed),
-            peers_tunnels: carrying.peers_tunnels.load(Relaxed),
+    pub fn proxy_stats(&self) -> ProxyStats {
+        let counters = &self.proxy_counters;
+        ProxyStats {
+            requests_sent: counters.requests_sent.load(Relaxed),
+            requests_received: counters.requests_received.load(Relaxed),
+            outbound_tunnels: counters.outbound_tunnels.load(Relaxed),
+            inbound_tunnels: counters.inbound_tunnels.load(Relaxed),
         }
     }
 
     /// Carries a poll. To be dropped when the client goes away: the holder then knows.
-    pub async fn carry_poll(&self, boot: BootTag, sid: &str) -> PollAnswer {
-        match self.carry_request(boot, sid, None).await {
-            Ok(body) => PollAnswer::Packets(body, None),
-            Err(rejection) => PollAnswer::Rejected(rejection),
+    pub async fn proxy_poll(&self, boot: BootTag, sid: &str) -> PollResponse {
+        match self.proxy_request(boot, sid, None).await {
+            Ok(body) => PollResponse::Packets(body, None),
+            Err(rejection) => PollResponse::Rejected(rejection),
         }
     }
 
     /// Carries a post.
-    pub async fn carry_post(&self, boot: BootTag, sid: &str, body: Bytes) -> PostAnswer {
-        match self.carry_request(boot, sid, Some(body)).await {
-            Ok(_) => PostAnswer::ok().0,
-            Err(rejection) => PostAnswer::Rejected(rejection),
+    pub async fn proxy_post(&self, boot: BootTag, sid: &str, body: Bytes) -> PostResponse {
+        match self.proxy_request(boot, sid, Some(body)).await {
+            Ok(_) => PostResponse::ok().0,
+            Err(rejection) => PostResponse::Rejected(rejection),
         }
     }
 
-    async fn carry_request(
+    async fn proxy_request(
         &self,
         boot: BootTag,
         sid: &str,
         body: Option<Bytes>,
     ) -> Result<Bytes, Rejection> {
-        let (Some(cluster), Some(holder)) = (self.cluster(), self.peers.holder(boot)) else {
+        let (Some(cluster), Some(holder)) = (self.cluster(), self.peers.peer_by_boot_tag(boot))
+        else {
             return Err(Rejection::UnknownSid);
         };
-        self.carrying.requests.fetch_add(1, Relaxed);
+        self.proxy_counters.requests_sent.fetch_add(1, Relaxed);
         let sid = sid.to_owned();
-        let request = Request { sid, body }.encode();
-        let answer = cluster.carry_request(&holder, request).await.ok();
-        let answer = answer.and_then(|answer| decode_answer(&answer));
-        answer.unwrap_or_else(|| Err(self.out_of_reach(boot)))
+        let request = ProxiedRequest { sid, body }.encode();
+        let response = cluster.proxy_request(&holder, request).await.ok();
+        let response = response.and_then(|response| decode_response(&response));
+        response.unwrap_or_else(|| Err(self.unreachable_rejection(boot)))
     }
 
     /// Opens the way of a WebSocket to the holder, if that has the connection.
@@ -144,83 +145,92 @@ impl Relay {
         boot: BootTag,
         sid: &str,
     ) -> Result<Tunnel, Rejection> {
-        let (Some(cluster), Some(holder)) = (self.cluster(), self.peers.holder(boot)) else {
+        let (Some(cluster), Some(holder)) = (self.cluster(), self.peers.peer_by_boot_tag(boot))
+        else {
             return Err(Rejection::UnknownSid);
         };
         let opening = async {
-            let mut carried = cluster.carry(&holder, sid.as_bytes()).await.ok()?;
-            let verdict = carried.heard().await.ok()?;
-            Some((carried, decode_answer(&verdict)?))
+            let mut peer_stream = cluster.open_tunnel(&holder, sid.as_bytes()).await.ok()?;
+            let verdict = peer_stream.recv_head().await.ok()?;
+            Some((peer_stream, decode_response(&verdict)?))
         };
-        let opened = timeout(VERDICT, opening).await.ok().flatten();
-        let (carried, verdict) = opened.ok_or_else(|| self.out_of_reach(boot))?;
+        let opened = timeout(TUNNEL_OPEN_TIMEOUT, opening).await.ok().flatten();
+        let (peer_stream, verdict) = opened.ok_or_else(|| self.unreachable_rejection(boot))?;
         verdict.map(|_| Tunnel {
-            carried,
+            peer_stream,
             relay: self.clone(),
         })
     }
 
     /// Why the holder cannot be asked: it is gone for good, or may be back.
-    fn out_of_reach(&self, boot: BootTag) -> Rejection {
-        match self.peers.holder(boot) {
+    fn unreachable_rejection(&self, boot: BootTag) -> Rejection {
+        match self.peers.peer_by_boot_tag(boot) {
             Some(_) => Rejection::Unavailable,
             None => Rejection::UnknownSid,
         }
     }
 
     /// Answers a request that a peer carried here. Dropped when its client goes away.
-    pub(super) async fn answer_request(&self, request: Bytes) -> Bytes {
-        self.carrying.peers_requests.fetch_add(1, Relaxed);
-        let answer = match (self.local(), Request::decode(&request)) {
-            (Some(local), Some(request)) => answer_here(&local, request).await,
+    pub(super) async fn handle_proxied_request(&self, request: Bytes) -> Bytes {
+        self.proxy_counters.requests_received.fetch_add(1, Relaxed);
+        let response = match (self.local(), ProxiedRequest::decode(&request)) {
+            (Some(local), Some(request)) => serve_locally(&local, request).await,
             _ => Err(Rejection::UnknownSid),
         };
-        encode_answer(answer)
+        encode_response(response)
     }
 
     /// Takes in a WebSocket that a peer carries here, until it ends.
-    pub(super) async fn take_in_tunnel(&self, sid: Bytes, mut carried: Carried) {
-        let prepared = self.prepare(&sid).await;
+    pub(super) async fn accept_tunnel(&self, sid: Bytes, mut peer_stream: ClientTunnel) {
+        let prepared = self.prepare_tunnel(&sid).await;
         let verdict = match &prepared {
             Ok(_) => Ok(Bytes::new()),
             Err(rejection) => Err(*rejection),
         };
-        let told = carried.answer(&encode_answer(verdict)).await;
-        let (Ok(()), Ok(Prepared { holder, adopt, end })) = (told, prepared) else {
+        let sent = peer_stream.send_response(&encode_response(verdict)).await;
+        let (
+            Ok(()),
+            Ok(PreparedTunnel {
+                holder,
+                adopt,
+                local_end,
+            }),
+        ) = (sent, prepared)
+        else {
             return;
         };
         // The shard counts one file for its connection; the other end of the pair is one more.
-        let _file = OpenStream::new(holder.load.clone());
-        let _open = Count::new(&self.carrying.peers_tunnels);
+        let _file = OpenStreamGuard::new(holder.metrics.clone());
+        let _open = GaugeGuard::new(&self.proxy_counters.inbound_tunnels);
         if holder.mailbox.send(adopt).await.is_ok() {
             // As in `Tunnel::join`.
-            let _ = carried.join(end).await;
+            let _ = peer_stream.splice(local_end).await;
         }
     }
 
     /// Makes ready for a WebSocket, if its connection is here.
-    async fn prepare(&self, sid: &[u8]) -> Result<Prepared, Rejection> {
+    async fn prepare_tunnel(&self, sid: &[u8]) -> Result<PreparedTunnel, Rejection> {
         let sid: Arc<str> = std::str::from_utf8(sid)
             .map_err(|_| Rejection::UnknownSid)?
             .into();
         let local = self.local().ok_or(Rejection::UnknownSid)?;
         let shard = local.shard_of(&sid)?;
         let holder = &local.shards[shard];
-        let (reply, has) = oneshot::channel();
-        let wanted = sid.clone();
-        let look = Command::run(move |state| {
-            let _ = reply.send(state.has(&wanted));
+        let (reply, exists) = oneshot::channel();
+        let lookup_sid = sid.clone();
+        let lookup = Command::run(move |state| {
+            let _ = reply.send(state.has_connection(&lookup_sid));
         });
-        let _ = holder.mailbox.send(look).await;
-        if !has.await.unwrap_or(false) {
+        let _ = holder.mailbox.send(lookup).await;
+        if !exists.await.unwrap_or(false) {
             return Err(Rejection::UnknownSid);
         }
-        let (end, stream) = pair().map_err(|error| {
+        let (local_end, stream) = pair().map_err(|error| {
             tracing::warn!(%error, "a carried client cannot be taken in");
             Rejection::Unavailable
         })?;
-        let websocket = Detached {
-            stream: Stream::Loose(stream),
+        let websocket = DetachedWebSocket {
+            stream: Stream::Unregistered(stream),
             tls: None,
             read_ahead: Vec::new(),
         };
@@ -229,33 +239,37 @@ impl Relay {
             websocket: Box::new(websocket),
         };
         let holder = holder.clone();
-        Ok(Prepared { holder, adopt, end })
+        Ok(PreparedTunnel {
+            holder,
+            adopt,
+            local_end,
+        })
     }
 }
 
 /// All that it takes to take in a WebSocket.
-struct Prepared {
+struct PreparedTunnel {
     /// The shard that has the connection.
     holder: ShardHandle,
     /// What to tell it.
     adopt: Command,
     /// The end of the pair that is not the shard's.
-    end: UnixStream,
+    local_end: UnixStream,
 }
 
 /// Answers a request of a client of this node.
-async fn answer_here(local: &Local, request: Request) -> Result<Bytes, Rejection> {
+async fn serve_locally(local: &LocalNode, request: ProxiedRequest) -> Result<Bytes, Rejection> {
     let shard = local.shard_of(&request.sid)?;
     let sid = Arc::from(request.sid);
     match request.body {
         None => match local.poll(shard, sid).await {
-            PollAnswer::Packets(body, _) => Ok(body),
-            PollAnswer::Rejected(rejection) => Err(rejection),
+            PollResponse::Packets(body, _) => Ok(body),
+            PollResponse::Rejected(rejection) => Err(rejection),
         },
-        Some(body) if body.len() > local.settings.payload => Err(Rejection::TooLarge),
+        Some(body) if body.len() > local.settings.max_payload_bytes => Err(Rejection::TooLarge),
         Some(body) => match local.post(shard, sid, body).await {
-            PostAnswer::Ok(_) => Ok(Bytes::new()),
-            PostAnswer::Rejected(rejection) => Err(rejection),
+            PostResponse::Ok(_) => Ok(Bytes::new()),
+            PostResponse::Rejected(rejection) => Err(rejection),
         },
     }
 }

@@ -3,30 +3,32 @@
 use bytes::Bytes;
 use tidings_cluster::Peer;
 
-use super::{Relay, linked_servers::Word};
-use crate::peers::frame::{self, Forwarded};
+use super::{Relay, linked_servers::ServerMessage};
+use crate::peers::frame::{self, ForwardedEmit};
 
 impl Relay {
     /// Applies what a peer forwarded, in order.
-    pub(super) async fn apply(&self, from: &Peer, frames: Vec<Bytes>) {
+    pub(super) async fn apply_forwarded(&self, from: &Peer, frames: Vec<Bytes>) {
         let Some(local) = self.local() else {
             return;
         };
         for bytes in frames {
-            if Word::is_one(&bytes) {
-                self.heard_of_backend(&local, &bytes);
+            if ServerMessage::has_tag(&bytes) {
+                self.receive_server_message(&local, &bytes);
                 continue;
             }
             match frame::decode(bytes) {
-                Ok(Forwarded {
+                Ok(ForwardedEmit {
                     request,
                     call,
                     after,
                 }) => {
-                    local.hub.reach(&local, after).await;
+                    local.hub.wait_for_dependencies(&local, after).await;
                     if let Some(call) = call {
-                        self.calls.take_in(&local, from, request, call).await;
-                    } else if let Err(error) = local.hub.begin(&local, request).await.map(drop) {
+                        self.ack_collections
+                            .emit_and_collect(&local, from, request, call)
+                            .await;
+                    } else if let Err(error) = local.hub.publish(&local, request).await.map(drop) {
                         // Whoever emitted it was answered by the peer.
                         tracing::debug!(peer = %from.name, %error, "a forwarded emit was refused");
                     }

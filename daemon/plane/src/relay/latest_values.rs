@@ -11,16 +11,16 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Relay,
-    rpc::{Question, ask_every},
+    rpc::{PeerRequest, request_all},
 };
-use crate::{event::Event, hub::Local};
+use crate::{event::Event, hub::LocalNode};
 
 /// Rooms in one question.
-const AT_ONCE: usize = 1000;
+const MAX_ROOMS_PER_REQUEST: usize = 1000;
 
 /// A room's last value as it travels.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Late {
+pub(super) struct PeerValue {
     namespace: String,
     room: String,
     /// How long ago a node accepted it.
@@ -31,37 +31,40 @@ pub(super) struct Late {
 impl Relay {
     /// Asks the peers for the last values of rooms as their first members come, until the node
     /// stops.
-    pub async fn run_late(self: Arc<Self>) {
-        let Some(mut receiver) = self.peers.firsts.take() else {
+    pub async fn run_latest_value_fetcher(self: Arc<Self>) {
+        let Some(mut receiver) = self.peers.first_members.take_receiver() else {
             return;
         };
         let mut rooms = Vec::new();
-        while receiver.recv_many(&mut rooms, AT_ONCE).await > 0 {
+        while receiver.recv_many(&mut rooms, MAX_ROOMS_PER_REQUEST).await > 0 {
             let (Some(local), Some(cluster)) = (self.local(), self.cluster()) else {
                 return;
             };
             // The peers must know of the room first, or a value could slip between.
-            self.peers.all_known().await;
+            self.peers.wait_for_all_interest_acks().await;
             let named = rooms.drain(..);
             let named = named.map(|(namespace, room)| (namespace.to_string(), room.to_string()));
-            let question = Question::Latest {
+            let request = PeerRequest::Latest {
                 rooms: named.collect(),
             };
-            let (answers, _) = ask_every::<Vec<Late>>(cluster, &question).await;
-            for late in answers.into_iter().flatten() {
-                take(&local, late).await;
+            let (responses, _) = request_all::<Vec<PeerValue>>(cluster, &request).await;
+            for peer_value in responses.into_iter().flatten() {
+                apply_peer_value(&local, peer_value).await;
             }
         }
     }
 }
 
 /// The last values that this node has of some rooms.
-pub(super) fn values(local: &Local, rooms: Vec<(String, String)>) -> Vec<Late> {
+pub(super) fn local_values(local: &LocalNode, rooms: Vec<(String, String)>) -> Vec<PeerValue> {
     let value = |(namespace, room): (String, String)| {
-        let number = local.board.namespaces.find(&namespace)?;
-        let value = local.board.latest.find(number, &room.as_str().into())?;
-        Some(Late {
-            age_ms: value.at.elapsed().as_millis() as u64,
+        let number = local.room_index.namespaces.find(&namespace)?;
+        let value = local
+            .room_index
+            .latest_values
+            .find(number, &room.as_str().into())?;
+        Some(PeerValue {
+            age_ms: value.accepted_at.elapsed().as_millis() as u64,
             event: value.emit.body.event().to_bytes().into(),
             namespace,
             room,
@@ -70,14 +73,20 @@ pub(super) fn values(local: &Local, rooms: Vec<(String, String)>) -> Vec<Late> {
     rooms.into_iter().filter_map(value).collect()
 }
 
-async fn take(local: &Local, late: Late) {
-    let at = Instant::now().checked_sub(Duration::from_millis(late.age_ms));
-    let (Some(at), Some(event)) = (at, Event::from_bytes(&late.event.into())) else {
+async fn apply_peer_value(local: &LocalNode, peer_value: PeerValue) {
+    let at = Instant::now().checked_sub(Duration::from_millis(peer_value.age_ms));
+    let (Some(at), Some(event)) = (at, Event::from_bytes(&peer_value.event.into())) else {
         return;
     };
     local
         .hub
-        .late_value(local, &late.namespace, late.room.into(), &event, at)
+        .apply_peer_value(
+            local,
+            &peer_value.namespace,
+            peer_value.room.into(),
+            &event,
+            at,
+        )
         .await;
 }
 
@@ -89,6 +98,6 @@ mod golden {
 
     #[test]
     fn wire_format_is_unchanged() {
-        Samples::load("cluster", "latest-value").assert_round_trip::<Late>();
+        Samples::load("cluster", "latest-value").assert_round_trip::<PeerValue>();
     }
 }

@@ -4,17 +4,17 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::Relay;
 use crate::{
-    event::length_prefixed::{put_list, take_list, text},
-    hub::Local,
-    linked_servers::{Backends, message::ToBackend},
+    event::length_prefixed::{into_string, put_list, take_list},
+    hub::LocalNode,
+    linked_servers::{LinkedServers, message::ToServer},
 };
 
 /// The first byte on the way between nodes. Forwarded emits begin with a smaller one.
-const WORD: u8 = 2;
+const MESSAGE_TAG: u8 = 2;
 
 /// What one backend says to another, or to all others.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Word {
+pub struct ServerMessage {
     /// Who says it.
     pub from: String,
     /// To whom; to all others, if nobody is named.
@@ -23,10 +23,10 @@ pub struct Word {
     pub body: Option<Bytes>,
 }
 
-impl Word {
+impl ServerMessage {
     /// Whether it is one, whole or not.
-    pub(super) fn is_one(bytes: &[u8]) -> bool {
-        bytes.first() == Some(&WORD)
+    pub(super) fn has_tag(bytes: &[u8]) -> bool {
+        bytes.first() == Some(&MESSAGE_TAG)
     }
 
     /// As it travels: a list of texts and bytes, those that are not there left empty, a flag before the
@@ -35,7 +35,7 @@ impl Word {
         let to = self.to.as_deref().unwrap_or_default();
         let body = self.body.as_deref().unwrap_or_default();
         let mut bytes = BytesMut::with_capacity(32 + self.from.len() + to.len() + body.len());
-        bytes.put_u8(WORD);
+        bytes.put_u8(MESSAGE_TAG);
         bytes.put_u8(u8::from(self.body.is_some()));
         let parts = [self.from.as_bytes(), to.as_bytes(), body];
         put_list(&mut bytes, parts.into_iter());
@@ -43,33 +43,33 @@ impl Word {
     }
 
     fn decode(bytes: &Bytes) -> Option<Self> {
-        let says = *bytes.get(1)? != 0;
+        let has_body = *bytes.get(1)? != 0;
         let parts = take_list(&mut bytes.slice(2..))?;
         let [from, to, body] = <[Bytes; 3]>::try_from(parts).ok()?;
         Some(Self {
-            from: text(from)?,
-            to: text(to).map(|to| Some(to).filter(|to| !to.is_empty()))?,
-            body: says.then_some(body),
+            from: into_string(from)?,
+            to: into_string(to).map(|to| Some(to).filter(|to| !to.is_empty()))?,
+            body: has_body.then_some(body),
         })
     }
 
     /// Says it to those that it is for, of the ones that are linked here.
-    fn tell(&self, backends: &Backends) {
-        let linked = backends.linked();
-        let is_here = linked.iter().any(|it| *it.about.id == *self.from);
+    fn deliver_locally(&self, servers: &LinkedServers) {
+        let linked = servers.linked();
+        let is_here = linked.iter().any(|it| *it.info.id == *self.from);
         if self.body.is_none() && is_here {
             // It was linked with several nodes and has lost one of them.
             return;
         }
-        for backend in linked {
-            let id = &*backend.about.id;
+        for server in linked {
+            let id = &*server.info.id;
             if *id == *self.from || self.to.as_ref().is_some_and(|to| **to != *id) {
                 continue;
             }
             let from = self.from.as_str().into();
-            backend.say(match &self.body {
-                Some(body) => ToBackend::Relayed(from, body.clone()),
-                None => ToBackend::Lost(from),
+            server.send(match &self.body {
+                Some(body) => ToServer::Relayed(from, body.clone()),
+                None => ToServer::ServerLost(from),
             });
         }
     }
@@ -77,15 +77,15 @@ impl Word {
 
 impl Relay {
     /// A backend that is linked here says something to others, here and at the peers. Never waits.
-    pub fn say_to_backends(&self, local: &Local, word: &Word) {
-        word.tell(&local.backends);
-        self.peers.forward_word(&word.encode());
+    pub fn send_to_servers(&self, local: &LocalNode, message: &ServerMessage) {
+        message.deliver_locally(&local.linked_servers);
+        self.peers.forward_server_message(&message.encode());
     }
 
     /// One that is linked with a peer does.
-    pub(super) fn heard_of_backend(&self, local: &Local, bytes: &Bytes) {
-        match Word::decode(bytes) {
-            Some(word) => word.tell(&local.backends),
+    pub(super) fn receive_server_message(&self, local: &LocalNode, bytes: &Bytes) {
+        match ServerMessage::decode(bytes) {
+            Some(message) => message.deliver_locally(&local.linked_servers),
             None => tracing::warn!("a peer passed on what no backend can have said"),
         }
     }
@@ -94,38 +94,38 @@ impl Relay {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{Strategy, any, prop_assert_eq, proptest};
-    use tidings_bounds::{spoilt, within};
+    use tidings_bounds::{assert_memory_bound, mutated};
 
     use super::*;
 
     proptest! {
         #[test]
-        fn words_come_back(
+        fn message_round_trips(
             from in "[a-z]{1,9}",
             to in proptest::option::of("[a-z]{1,9}"),
             body in proptest::option::of(proptest::collection::vec(any::<u8>(), 0..20)),
         ) {
-            let word = Word { from, to, body: body.map(Bytes::from) };
-            let bytes = word.encode();
-            assert!(Word::is_one(&bytes));
+            let message = ServerMessage { from, to, body: body.map(Bytes::from) };
+            let bytes = message.encode();
+            assert!(ServerMessage::has_tag(&bytes));
             for len in 0..bytes.len() {
-                prop_assert_eq!(Word::decode(&bytes.slice(..len)), None);
+                prop_assert_eq!(ServerMessage::decode(&bytes.slice(..len)), None);
             }
-            prop_assert_eq!(Word::decode(&bytes), Some(word));
+            prop_assert_eq!(ServerMessage::decode(&bytes), Some(message));
         }
 
         #[test]
-        fn whatever_comes_takes_little_memory(
-            bytes in spoilt(("[a-z]{0,9}", "[a-z]{0,9}").prop_map(|(from, body)| {
-                Word { from, to: None, body: Some(body.into()) }.encode().into()
+        fn decode_memory_is_bounded(
+            bytes in mutated(("[a-z]{0,9}", "[a-z]{0,9}").prop_map(|(from, body)| {
+                ServerMessage { from, to: None, body: Some(body.into()) }.encode().into()
             })),
         ) {
-            within(60, &bytes, || Word::decode(&Bytes::copy_from_slice(&bytes)).is_some());
+            assert_memory_bound(60, &bytes, || ServerMessage::decode(&Bytes::copy_from_slice(&bytes)).is_some());
         }
 
         #[test]
         fn never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
-            let _ = Word::decode(&bytes.into());
+            let _ = ServerMessage::decode(&bytes.into());
         }
     }
 }

@@ -12,131 +12,133 @@ use serde_json::{json, value::to_raw_value};
 
 use super::{
     Relay,
-    rpc::{Question, ask_some},
+    rpc::{PeerRequest, request_peers},
 };
 use crate::{
     event::{EmitRequest, Event},
-    hub::Local,
+    hub::LocalNode,
     random,
-    room_index::{Heard, Page, Person, Presence, Told},
+    room_index::{PeerProgress, Presence, PresenceEvent, PresencePage, RoomUser},
 };
 
 /// How often a peer is asked what it knows though nothing has changed: it may have taken this node for dead.
-const CHECK: Duration = Duration::from_secs(2);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Changes that come together are sent together.
-const TOGETHER: Duration = Duration::from_millis(20);
+const BATCH_DELAY: Duration = Duration::from_millis(20);
 
 /// How long a peer may take to answer.
-const ANSWER: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Relay {
     /// Tells peers and clients, for as long as the node lives.
-    pub async fn tell_presence(&self, local: Arc<Local>) {
-        tokio::join!(tell(&local), self.share(&local));
+    pub async fn run_presence(&self, local: Arc<LocalNode>) {
+        tokio::join!(notify_clients(&local), self.sync_presence_to_peers(&local));
     }
 
     /// Tells the peers who is here, each in its own time.
-    async fn share(&self, local: &Local) {
-        let presence = &local.board.presence;
+    async fn sync_presence_to_peers(&self, local: &LocalNode) {
+        let presence = &local.room_index.presence;
         let boot = u64::from_ne_bytes(random::bytes());
-        let mut peers: HashMap<Arc<str>, Listener> = HashMap::new();
-        let mut answers = FuturesUnordered::new();
+        let mut peers: HashMap<Arc<str>, PeerSync> = HashMap::new();
+        let mut responses = FuturesUnordered::new();
         loop {
             // All are cancel-safe.
             tokio::select! {
-                () = presence.moved.notified() => tokio::time::sleep(TOGETHER).await,
-                () = tokio::time::sleep(CHECK) => {}
-                Some((peer, answer)) = answers.next() => {
-                    if let Some(listener) = peers.get_mut(&peer) {
-                        listener.answered(answer);
+                () = presence.local_changed.notified() => tokio::time::sleep(BATCH_DELAY).await,
+                () = tokio::time::sleep(RESYNC_INTERVAL) => {}
+                Some((peer, response)) = responses.next() => {
+                    if let Some(sync) = peers.get_mut(&peer) {
+                        sync.on_response(response);
                     }
                 }
             }
             let Some(cluster) = self.cluster() else {
-                presence.heard_by_all(u64::MAX);
+                presence.prune_acked(u64::MAX);
                 continue;
             };
             let live = cluster.peers();
-            presence.only(&live);
+            presence.retain_peers(&live);
             peers.retain(|peer, _| live.contains(peer));
             for peer in live {
-                let listener = peers.entry(peer.clone()).or_default();
-                let Some(page) = listener.next(presence) else {
+                let sync = peers.entry(peer.clone()).or_default();
+                let Some(page) = sync.next_page(presence) else {
                     continue;
                 };
-                let question = Question::Presence {
+                let request = PeerRequest::Presence {
                     node: local.name().to_owned(),
                     boot,
                     page,
                 };
-                answers.push(async move {
-                    let asked = std::slice::from_ref(&peer);
-                    let (known, _) = ask_some::<u64>(cluster, asked, &question, ANSWER).await;
+                responses.push(async move {
+                    let recipients = std::slice::from_ref(&peer);
+                    let (known, _) =
+                        request_peers::<u64>(cluster, recipients, &request, REQUEST_TIMEOUT).await;
                     (peer, known.first().copied())
                 });
             }
             // Whoever comes later hears all that there is.
-            let by_all = peers.values().map(|listener| listener.heard.upto).min();
-            presence.heard_by_all(by_all.unwrap_or(u64::MAX));
+            let by_all = peers.values().map(|sync| sync.progress.upto).min();
+            presence.prune_acked(by_all.unwrap_or(u64::MAX));
         }
     }
 }
 
 /// A peer that is told who is here.
 #[derive(Default)]
-struct Listener {
-    heard: Heard,
+struct PeerSync {
+    progress: PeerProgress,
     /// Up to which number it is being told.
-    asked: Option<u64>,
+    in_flight_upto: Option<u64>,
     /// Until when it is left alone if there is nothing new.
-    quiet: Option<Instant>,
+    quiet_until: Option<Instant>,
     /// Whether it made nothing of the last, and is left alone in any case.
     is_stuck: bool,
 }
 
-impl Listener {
+impl PeerSync {
     /// What it is to hear now.
-    fn next(&mut self, presence: &Presence) -> Option<Page> {
-        let is_quiet = self.quiet.is_some_and(|until| until > Instant::now());
-        if self.asked.is_some() || self.is_stuck && is_quiet {
+    fn next_page(&mut self, presence: &Presence) -> Option<PresencePage> {
+        let is_quiet = self.quiet_until.is_some_and(|until| until > Instant::now());
+        if self.in_flight_upto.is_some() || self.is_stuck && is_quiet {
             return None;
         }
-        let (page, heard) = presence.page(self.heard);
-        let is_new = !page.changes.is_empty() || page.after != self.heard.upto;
+        let (page, progress) = presence.next_page(self.progress);
+        let is_new = !page.changes.is_empty() || page.after != self.progress.upto;
         if !is_new && (is_quiet || page.upto == 0) {
             return None;
         }
-        self.heard = heard;
-        self.asked = Some(page.upto);
+        self.progress = progress;
+        self.in_flight_upto = Some(page.upto);
         Some(page)
     }
 
     /// It says up to which number it knows the users here; nothing if it is silent.
-    fn answered(&mut self, known: Option<u64>) {
-        let asked = self.asked.take();
-        let has_moved = known.is_some_and(|known| Some(known) == asked || known != self.heard.upto);
+    fn on_response(&mut self, known: Option<u64>) {
+        let sent_upto = self.in_flight_upto.take();
+        let has_moved =
+            known.is_some_and(|known| Some(known) == sent_upto || known != self.progress.upto);
         self.is_stuck = !has_moved;
-        self.quiet = Some(Instant::now() + CHECK);
-        self.heard.upto = known.unwrap_or(self.heard.upto);
+        self.quiet_until = Some(Instant::now() + RESYNC_INTERVAL);
+        self.progress.upto = known.unwrap_or(self.progress.upto);
     }
 }
 
 /// Tells the clients who comes and goes.
-async fn tell(local: &Local) {
-    let presence = &local.board.presence;
+async fn notify_clients(local: &LocalNode) {
+    let presence = &local.room_index.presence;
     loop {
-        let next = match presence.due(Instant::now()) {
-            Ok(told) => {
-                emit(local, told).await;
+        let wake_at = match presence.next_event(Instant::now()) {
+            Ok(event) => {
+                emit(local, event).await;
                 continue;
             }
-            Err(next) => next,
+            Err(wake_at) => wake_at,
         };
-        let changed = presence.changed.notified();
-        match next {
-            Some(next) => {
-                let _ = tokio::time::timeout_at(next.into(), changed).await;
+        let changed = presence.view_changed.notified();
+        match wake_at {
+            Some(wake_at) => {
+                let _ = tokio::time::timeout_at(wake_at.into(), changed).await;
             }
             None => changed.await,
         }
@@ -144,15 +146,15 @@ async fn tell(local: &Local) {
 }
 
 /// Tells the clients of this node.
-async fn emit(local: &Local, told: Told) {
-    let of = |who: Person, name| {
+async fn emit(local: &LocalNode, event: PresenceEvent) {
+    let of = |who: RoomUser, name| {
         let arg = json!({ "room": who.room, "user": who.user });
         (who.room, who.namespace, name, arg)
     };
-    let (room, namespace, name, arg) = match told {
-        Told::Joined(who) => of(who, "presence:join"),
-        Told::Left(who) => of(who, "presence:leave"),
-        Told::Here {
+    let (room, namespace, name, arg) = match event {
+        PresenceEvent::Joined(who) => of(who, "presence:join"),
+        PresenceEvent::Left(who) => of(who, "presence:leave"),
+        PresenceEvent::UserList {
             socket,
             namespace,
             room,

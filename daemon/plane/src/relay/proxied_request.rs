@@ -5,35 +5,35 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::rpc::encode;
 use crate::{
-    event::length_prefixed::{put, take, take_text},
+    event::length_prefixed::{put, take, take_string},
     protocol::poll_response::Rejection,
 };
 
 /// First bytes of requests. Questions are JSON, which begins with neither.
-const POLL: u8 = 1;
-const POST: u8 = 2;
+const POLL_TAG: u8 = 1;
+const POST_TAG: u8 = 2;
 
 /// First bytes of answers.
-const DONE: u8 = 0;
-const REJECTED: u8 = 1;
+const OK_TAG: u8 = 0;
+const REJECTED_TAG: u8 = 1;
 
 /// A request of a client for its connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Request {
+pub(super) struct ProxiedRequest {
     /// The connection's id.
     pub(super) sid: String,
     /// The packets of a post; nothing is a poll.
     pub(super) body: Option<Bytes>,
 }
 
-impl Request {
+impl ProxiedRequest {
     /// As it travels. The parts have their lengths before them: a stream that breaks must not pass
     /// for a shorter request.
     pub(super) fn encode(&self) -> Bytes {
         let body = self.body.as_deref();
         let len = 1 + 4 + self.sid.len() + body.map_or(0, |body| 4 + body.len());
         let mut bytes = BytesMut::with_capacity(len);
-        bytes.put_u8(if body.is_some() { POST } else { POLL });
+        bytes.put_u8(if body.is_some() { POST_TAG } else { POLL_TAG });
         for part in [Some(self.sid.as_bytes()), body].into_iter().flatten() {
             put(&mut bytes, part);
         }
@@ -41,18 +41,18 @@ impl Request {
     }
 
     /// Whether it is one, whole or not.
-    pub(super) fn is_one(bytes: &[u8]) -> bool {
-        matches!(bytes.first(), Some(&(POLL | POST)))
+    pub(super) fn has_tag(bytes: &[u8]) -> bool {
+        matches!(bytes.first(), Some(&(POLL_TAG | POST_TAG)))
     }
 
     /// A whole request.
     pub(super) fn decode(bytes: &Bytes) -> Option<Self> {
         let mut rest = bytes.clone();
         let kind = rest.try_get_u8().ok()?;
-        let sid = take_text(&mut rest)?;
+        let sid = take_string(&mut rest)?;
         let body = match kind {
-            POLL => None,
-            POST => Some(take(&mut rest)?),
+            POLL_TAG => None,
+            POST_TAG => Some(take(&mut rest)?),
             _ => return None,
         };
         rest.is_empty().then_some(Self { sid, body })
@@ -60,19 +60,19 @@ impl Request {
 }
 
 /// The answer to a request: what a poll brings, nothing for a post.
-pub(super) fn encode_answer(answer: Result<Bytes, Rejection>) -> Bytes {
-    let (kind, rest) = match answer {
-        Ok(body) => (DONE, body),
-        Err(rejection) => (REJECTED, encode(&rejection)),
+pub(super) fn encode_response(response: Result<Bytes, Rejection>) -> Bytes {
+    let (kind, rest) = match response {
+        Ok(body) => (OK_TAG, body),
+        Err(rejection) => (REJECTED_TAG, encode(&rejection)),
     };
     [&[kind], &rest[..]].concat().into()
 }
 
 /// Reads what [`encode_answer`] gives.
-pub(super) fn decode_answer(bytes: &Bytes) -> Option<Result<Bytes, Rejection>> {
+pub(super) fn decode_response(bytes: &Bytes) -> Option<Result<Bytes, Rejection>> {
     match *bytes.first()? {
-        DONE => Some(Ok(bytes.slice(1..))),
-        REJECTED => serde_json::from_slice(&bytes[1..]).ok().map(Err),
+        OK_TAG => Some(Ok(bytes.slice(1..))),
+        REJECTED_TAG => serde_json::from_slice(&bytes[1..]).ok().map(Err),
         _ => None,
     }
 }
@@ -82,55 +82,55 @@ mod tests {
     use std::time::Duration;
 
     use proptest::prelude::{Strategy, any, prop_assert_eq, proptest};
-    use tidings_bounds::{spoilt, within};
+    use tidings_bounds::{assert_memory_bound, mutated};
 
     use super::*;
 
     #[test]
-    fn answers_come_back() {
-        for answer in [
+    fn response_round_trips() {
+        for response in [
             Ok(Bytes::new()),
             Ok(Bytes::from_static(b"4hello")),
             Err(Rejection::UnknownSid),
             Err(Rejection::RateLimited(Duration::from_millis(1500))),
         ] {
-            let encoded = encode_answer(answer.clone());
-            assert_eq!(decode_answer(&encoded), Some(answer));
+            let encoded = encode_response(response.clone());
+            assert_eq!(decode_response(&encoded), Some(response));
         }
-        assert_eq!(decode_answer(&Bytes::new()), None);
+        assert_eq!(decode_response(&Bytes::new()), None);
     }
 
     proptest! {
         #[test]
-        fn requests_come_back_whole_or_not_at_all(
+        fn request_round_trips_and_truncation_is_detected(
             sid in ".{0,40}",
             body in proptest::option::of(proptest::collection::vec(any::<u8>(), 0..100)),
             cut in 0_usize..200,
         ) {
-            let request = Request { sid, body: body.map(Bytes::from) };
+            let request = ProxiedRequest { sid, body: body.map(Bytes::from) };
             let encoded = request.encode();
-            assert!(Request::is_one(&encoded));
-            prop_assert_eq!(Request::decode(&encoded), Some(request));
+            assert!(ProxiedRequest::has_tag(&encoded));
+            prop_assert_eq!(ProxiedRequest::decode(&encoded), Some(request));
             if cut < encoded.len() {
-                prop_assert_eq!(Request::decode(&encoded.slice(..cut)), None);
+                prop_assert_eq!(ProxiedRequest::decode(&encoded.slice(..cut)), None);
             }
         }
 
         #[test]
-        fn whatever_comes_takes_little_memory(
-            bytes in spoilt(("[a-z]{0,9}", proptest::option::of("[a-z]{0,9}")).prop_map(
-                |(sid, body)| Request { sid, body: body.map(Bytes::from) }.encode().into())),
+        fn decode_memory_is_bounded(
+            bytes in mutated(("[a-z]{0,9}", proptest::option::of("[a-z]{0,9}")).prop_map(
+                |(sid, body)| ProxiedRequest { sid, body: body.map(Bytes::from) }.encode().into())),
             json in tidings_bounds::json(&["RateLimited", "secs", "nanos"]),
         ) {
-            let answer = Bytes::from([&[REJECTED], json.as_bytes()].concat());
-            within(10, &bytes, || Request::decode(&Bytes::copy_from_slice(&bytes)).is_some());
-            within(10, &answer, || decode_answer(&answer).is_some());
+            let response = Bytes::from([&[REJECTED_TAG], json.as_bytes()].concat());
+            assert_memory_bound(10, &bytes, || ProxiedRequest::decode(&Bytes::copy_from_slice(&bytes)).is_some());
+            assert_memory_bound(10, &response, || decode_response(&response).is_some());
         }
 
         #[test]
         fn never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
             let bytes = Bytes::from(bytes);
-            let _ = (Request::decode(&bytes), decode_answer(&bytes));
+            let _ = (ProxiedRequest::decode(&bytes), decode_response(&bytes));
         }
     }
 }

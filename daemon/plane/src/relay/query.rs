@@ -8,86 +8,113 @@ use serde_json::value::RawValue;
 
 use super::{
     Relay,
-    rpc::{Question, add_rooms, ask_every},
+    rpc::{PeerRequest, add_rooms, request_all},
 };
 use crate::{
-    hub::Local,
-    shard::target::{Act, SocketInfo, Target},
+    hub::LocalNode,
+    shard::target::{SocketAction, SocketInfo, Target},
 };
 
 /// What was found, and who did not answer.
 #[derive(Clone, Debug, Default)]
-pub struct Found<T> {
+pub struct ClusterResult<T> {
     /// What this node and the peers have.
     pub value: T,
     /// Peers that did not answer, by name.
-    pub silent: Vec<Arc<str>>,
+    pub unresponsive: Vec<Arc<str>>,
 }
 
 impl Relay {
     /// The sockets of a target, by id.
-    pub async fn sockets(&self, local: &Local, target: Target) -> Found<Vec<SocketInfo>> {
-        let question = Question::Sockets(target.clone());
-        let (mut value, (theirs, silent)) = self.both(local.hub.sockets(target), &question).await;
+    pub async fn sockets(
+        &self,
+        local: &LocalNode,
+        target: Target,
+    ) -> ClusterResult<Vec<SocketInfo>> {
+        let request = PeerRequest::Sockets(target.clone());
+        let (mut value, (theirs, unresponsive)) = self
+            .query_cluster(local.hub.sockets(target), &request)
+            .await;
         value.extend(theirs.into_iter().flatten());
         value.sort_by(|a, b| (&a.id, &a.namespace).cmp(&(&b.id, &b.namespace)));
-        Found { value, silent }
+        ClusterResult {
+            value,
+            unresponsive,
+        }
     }
 
     /// How many sockets a target has, and at least the first `limit` of them, by id, after `after`;
     /// all that there are, if fewer.
     pub async fn sockets_page(
         &self,
-        local: &Local,
+        local: &LocalNode,
         target: Target,
         after: Option<String>,
         limit: usize,
-    ) -> Found<(usize, Vec<SocketInfo>)> {
-        let question = Question::Page {
+    ) -> ClusterResult<(usize, Vec<SocketInfo>)> {
+        let request = PeerRequest::Page {
             target: target.clone(),
             after: after.clone(),
             limit,
         };
         let here = local.hub.sockets_page(target, after, limit);
-        let ((mut count, mut sockets), (theirs, silent)) = self.both(here, &question).await;
+        let ((mut count, mut sockets), (theirs, unresponsive)) =
+            self.query_cluster(here, &request).await;
         for (more, page) in theirs {
             count += more;
             sockets.extend(page);
         }
         sockets.sort_by(|a, b| a.id.cmp(&b.id));
-        Found {
+        ClusterResult {
             value: (count, sockets),
-            silent,
+            unresponsive,
         }
     }
 
     /// The rooms of a namespace and how many sockets are in each, by name.
-    pub async fn rooms(&self, local: &Local, namespace: &str) -> Found<BTreeMap<Arc<str>, usize>> {
-        let question = Question::Rooms {
+    pub async fn rooms(
+        &self,
+        local: &LocalNode,
+        namespace: &str,
+    ) -> ClusterResult<BTreeMap<Arc<str>, usize>> {
+        let request = PeerRequest::Rooms {
             namespace: namespace.to_owned(),
         };
-        let (mut value, (theirs, silent)) = self.both(local.hub.rooms(namespace), &question).await;
+        let (mut value, (theirs, unresponsive)) = self
+            .query_cluster(local.hub.rooms(namespace), &request)
+            .await;
         for rooms in theirs {
             add_rooms(&mut value, rooms);
         }
-        Found { value, silent }
+        ClusterResult {
+            value,
+            unresponsive,
+        }
     }
 
     /// Does something with the sockets of a target; returns how many there were. Where rooms were
     /// joined, what is emitted anywhere afterwards reaches the new members.
-    pub async fn act(&self, local: &Local, target: Target, act: Act) -> Found<usize> {
-        let question = Question::Act {
+    pub async fn socket_action(
+        &self,
+        local: &LocalNode,
+        target: Target,
+        act: SocketAction,
+    ) -> ClusterResult<usize> {
+        let request = PeerRequest::Act {
             target: target.clone(),
             act: act.clone(),
         };
         let here = async {
-            let count = local.hub.act(target, act).await;
-            self.peers.all_known().await;
+            let count = local.hub.socket_action(target, act).await;
+            self.peers.wait_for_all_interest_acks().await;
             count
         };
-        let (mut value, (theirs, silent)) = self.both(here, &question).await;
+        let (mut value, (theirs, unresponsive)) = self.query_cluster(here, &request).await;
         value += theirs.into_iter().sum::<usize>();
-        Found { value, silent }
+        ClusterResult {
+            value,
+            unresponsive,
+        }
     }
 
     /// Sends an event to the handlers of all other nodes; returns what they answered.
@@ -95,29 +122,29 @@ impl Relay {
         &self,
         event: &str,
         args: Vec<Box<RawValue>>,
-    ) -> Found<Vec<Box<RawValue>>> {
-        let question = Question::ServerEvent {
+    ) -> ClusterResult<Vec<Box<RawValue>>> {
+        let request = PeerRequest::ServerEvent {
             event: event.to_owned(),
             args,
         };
         // A handler does not send to itself.
         let here = std::future::ready(None::<Box<RawValue>>);
-        let (_, (theirs, silent)) = self.both(here, &question).await;
-        Found {
+        let (_, (theirs, unresponsive)) = self.query_cluster(here, &request).await;
+        ClusterResult {
             value: theirs.into_iter().flatten().collect(),
-            silent,
+            unresponsive,
         }
     }
 
     /// This node's answer and the peers'.
-    pub(super) async fn both<T: DeserializeOwned>(
+    pub(super) async fn query_cluster<T: DeserializeOwned>(
         &self,
         here: impl Future<Output = T>,
-        question: &Question,
+        request: &PeerRequest,
     ) -> (T, (Vec<T>, Vec<Arc<str>>)) {
         let there = async {
             match self.cluster() {
-                Some(cluster) => ask_every(cluster, question).await,
+                Some(cluster) => request_all(cluster, request).await,
                 None => (Vec::new(), Vec::new()),
             }
         };

@@ -31,7 +31,7 @@ use std::{
 };
 
 use tidings_cluster::{BoxFuture, Cluster};
-use tidings_storage::{AccountChange, SYNCHRONIZED, Store};
+use tidings_storage::{AccountChange, SYNCHRONIZED_KEY, Store};
 use tokio::{
     sync::{Mutex, RwLock, watch},
     task::JoinSet,
@@ -154,7 +154,7 @@ impl Relay {
             return;
         };
         let started_at = Instant::now();
-        let stored = store.meta(SYNCHRONIZED).await.ok().flatten();
+        let stored = store.meta(SYNCHRONIZED_KEY).await.ok().flatten();
         let is_returning = stored.as_deref().is_some_and(|it| it != COPYING);
         let mut members = self.replication.members.subscribe();
         if stored.is_some() && !is_returning {
@@ -227,7 +227,7 @@ impl Relay {
             biased;
             () = retrying => true,
             // Nothing can be read from it, and closing it fails.
-            () = store.silent() => true,
+            () = store.wait_until_unavailable() => true,
             () = sleep_until(deadline) => {
                 tracing::error!(
                     "no peer has confirmed this node's latest sessions, revocations, users and keys; \
@@ -269,7 +269,7 @@ impl Relay {
 
     /// Begins to replicate with a peer that came up.
     pub(super) fn replica_up(&self, peer: Arc<str>) {
-        let Some(relay) = self.me.upgrade() else {
+        let Some(relay) = self.weak_self.upgrade() else {
             return;
         };
         let signals = Arc::new(Signals::default());
@@ -310,7 +310,7 @@ impl Relay {
 }
 
 async fn store_progress(store: &Store, value: &[u8]) {
-    if let Err(error) = store.put_meta(SYNCHRONIZED, value.to_vec()).await {
+    if let Err(error) = store.put_meta(SYNCHRONIZED_KEY, value.to_vec()).await {
         tracing::warn!(%error, "failed to record whether the store is synchronized");
     }
 }

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use tidings_storage::{Record, Revocation, Session};
+use tidings_storage::{ReplicatedRecord, Revocation, Session};
 
 use super::Relay;
-use crate::{clock::now_ms, hub::Local};
+use crate::{clock::now_ms, hub::LocalNode};
 
 /// Sessions that have ended in the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "neither their sockets nor the other nodes know yet"]
-pub struct Ended {
+pub struct EndedSessions {
     /// Those that this node knew, all of one user.
     pub sessions: Vec<Session>,
     /// What ended them; also copies that other nodes have.
@@ -20,27 +20,27 @@ pub struct Ended {
 impl Relay {
     /// Closes the sockets of sessions that have ended, here and on the peers. Returns the peers that did not
     /// acknowledge it.
-    pub async fn end_sessions(&self, local: &Local, ended: Ended) -> Vec<Arc<str>> {
+    pub async fn end_sessions(&self, local: &LocalNode, ended: EndedSessions) -> Vec<Arc<str>> {
         let mut revocation = ended.revocation;
         // As the store has it, so that the digests agree.
         let expiries = ended.sessions.iter().map(|session| session.expires_ms);
         revocation.expires_ms = expiries.fold(revocation.expires_ms, u64::max);
-        let there = self.replicate(vec![Record::Revocation(revocation)]);
-        tokio::join!(close(local, ended.sessions), there).1
+        let replication = self.replicate(vec![ReplicatedRecord::Revocation(revocation)]);
+        tokio::join!(close_sockets(local, ended.sessions), replication).1
     }
 
     /// Applies the revocations of a peer whose release does not replicate. Returns the number of sockets that
     /// were closed, or `None` if the store failed.
-    pub(super) async fn take_revocations(
+    pub(super) async fn apply_legacy_revocations(
         &self,
-        local: &Local,
+        local: &LocalNode,
         revocations: Vec<Revocation>,
     ) -> Option<usize> {
         let store = self.store()?;
         let mut count = 0;
         for revocation in revocations {
             match store.revoke(revocation, now_ms()).await {
-                Ok(ended) => count += close(local, ended).await,
+                Ok(ended) => count += close_sockets(local, ended).await,
                 Err(error) => {
                     tracing::warn!(%error, "sessions that a peer ended could not be ended");
                     return None;
@@ -52,7 +52,7 @@ impl Relay {
 }
 
 /// Closes this node's sockets that live under sessions of one user.
-async fn close(local: &Local, ended: Vec<Session>) -> usize {
+async fn close_sockets(local: &LocalNode, ended: Vec<Session>) -> usize {
     let Some(user) = ended.first().map(|session| session.user.clone()) else {
         return 0;
     };

@@ -11,17 +11,17 @@ use tidings_storage::{Revocation, Session};
 
 use super::{Relay, replication::SyncRequest};
 use crate::{
-    hub::Local,
-    room_index::Page,
-    shard::target::{Act, Target},
+    hub::LocalNode,
+    room_index::PresencePage,
+    shard::target::{SocketAction, Target},
 };
 
 /// How long a peer may take to answer what is not about clients' acknowledgements.
-const ANSWER: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A question to a peer about its own clients and sessions, never passed on.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Question {
+pub(super) enum PeerRequest {
     /// The sockets of a target.
     Sockets(Target),
     /// How many sockets a target has, and the first of them.
@@ -33,13 +33,14 @@ pub(super) enum Question {
     /// The rooms of a namespace and their sizes.
     Rooms { namespace: String },
     /// Do something with the sockets of a target.
-    Act { target: Target, act: Act },
+    Act { target: Target, act: SocketAction },
     /// The session of this id, if it is a good one.
     Session { id: String },
     /// A request of replication.
     Sync(SyncRequest),
     /// A session was made, or given another end. From or to a release that does not replicate.
-    Made(Session),
+    #[serde(rename = "Made")]
+    SessionCreated(Session),
     /// Sessions have ended. From or to a release that does not replicate.
     Revoked(Vec<Revocation>),
     /// The last values of conflated rooms, by namespace and name.
@@ -47,111 +48,128 @@ pub(super) enum Question {
     /// Somebody looks by the admin UI: what is there to see?
     Watch,
     /// What is shown to those who look is not all right any more.
-    LookAgain,
+    #[serde(rename = "LookAgain")]
+    RefreshAdminView,
     /// An event for this node's handler.
     ServerEvent {
         event: String,
         args: Vec<Box<RawValue>>,
     },
     /// Which users came and went in rooms with presence. The answer is the number up to which they are known.
-    Presence { node: String, boot: u64, page: Page },
+    Presence {
+        node: String,
+        boot: u64,
+        page: PresencePage,
+    },
     /// The acknowledgements of an emit that was forwarded.
     Collect {
         from: String,
         call: u64,
-        patience_ms: u64,
+        #[serde(rename = "patience_ms")]
+        timeout_ms: u64,
     },
 }
 
 impl Relay {
     /// Answers a peer.
-    pub(super) async fn answer_question(&self, from: &Peer, question: Bytes) -> Bytes {
-        match (serde_json::from_slice(&question), self.local()) {
+    pub(super) async fn handle_rpc(&self, from: &Peer, request: Bytes) -> Bytes {
+        match (serde_json::from_slice(&request), self.local()) {
             // The store is there before the rest of the node.
-            (Ok(Question::Sync(request)), _) => self.respond(&from.name, request).await,
-            (Ok(question), Some(local)) => self.answer_locally(local, question).await,
+            (Ok(PeerRequest::Sync(request)), _) => self.respond(&from.name, request).await,
+            (Ok(request), Some(local)) => self.dispatch_rpc(local, request).await,
             // Nothing is no answer; the peer counts this node as silent.
             _ => Bytes::new(),
         }
     }
 
-    async fn answer_locally(&self, local: Arc<Local>, question: Question) -> Bytes {
+    async fn dispatch_rpc(&self, local: Arc<LocalNode>, request: PeerRequest) -> Bytes {
         let hub = &local.hub;
-        match question {
-            Question::Sync(_) => Bytes::new(),
-            Question::Sockets(target) => encode(&hub.sockets(target).await),
-            Question::Page {
+        match request {
+            PeerRequest::Sync(_) => Bytes::new(),
+            PeerRequest::Sockets(target) => encode(&hub.sockets(target).await),
+            PeerRequest::Page {
                 target,
                 after,
                 limit,
             } => encode(&hub.sockets_page(target, after, limit).await),
-            Question::Rooms { namespace } => encode(&hub.rooms(&namespace).await),
-            Question::Act { target, act } => {
-                let count = hub.act(target, act).await;
-                self.peers.all_known().await;
+            PeerRequest::Rooms { namespace } => encode(&hub.rooms(&namespace).await),
+            PeerRequest::Act { target, act } => {
+                let count = hub.socket_action(target, act).await;
+                self.peers.wait_for_all_interest_acks().await;
                 encode(&count)
             }
-            Question::Session { id } => self.show_session(&id).await,
-            Question::Made(session) => encode(&self.take_session(session).await),
-            Question::Revoked(revocations) => {
-                match self.take_revocations(&local, revocations).await {
+            PeerRequest::Session { id } => self.respond_with_session(&id).await,
+            PeerRequest::SessionCreated(session) => encode(&self.receive_session(session).await),
+            PeerRequest::Revoked(revocations) => {
+                match self.apply_legacy_revocations(&local, revocations).await {
                     Some(count) => encode(&count),
                     None => Bytes::new(),
                 }
             }
-            Question::Latest { rooms } => encode(&super::latest_values::values(&local, rooms)),
-            Question::Watch => match self.watch_here().await {
+            PeerRequest::Latest { rooms } => {
+                encode(&super::latest_values::local_values(&local, rooms))
+            }
+            PeerRequest::Watch => match self.watch_local().await {
                 Some(sockets) => encode(&sockets),
                 None => Bytes::new(),
             },
-            Question::LookAgain => {
-                self.look_again_here().await;
+            PeerRequest::RefreshAdminView => {
+                self.refresh_local_admin_view().await;
                 encode(&())
             }
-            Question::ServerEvent { event, args } => {
+            PeerRequest::ServerEvent { event, args } => {
                 encode(&local.handler.server_event(&event, &args))
             }
-            Question::Presence { node, boot, page } => {
-                encode(&local.board.presence.hear(&node, boot, page))
+            PeerRequest::Presence { node, boot, page } => {
+                encode(&local.room_index.presence.apply_page(&node, boot, page))
             }
-            Question::Collect {
+            PeerRequest::Collect {
                 from,
                 call,
-                patience_ms,
+                timeout_ms,
             } => {
-                let patience = Duration::from_millis(patience_ms);
-                encode(&self.calls.collected(&from, call, patience).await)
+                let timeout = Duration::from_millis(timeout_ms);
+                encode(
+                    &self
+                        .ack_collections
+                        .collected_acks(&from, call, timeout)
+                        .await,
+                )
             }
         }
     }
 }
 
 /// Asks all live peers; returns the answers that could be read and the names of the silent.
-pub(super) async fn ask_every<T: DeserializeOwned>(
+pub(super) async fn request_all<T: DeserializeOwned>(
     cluster: &Cluster,
-    question: &Question,
+    request: &PeerRequest,
 ) -> (Vec<T>, Vec<Arc<str>>) {
-    ask_some(cluster, &cluster.peers(), question, ANSWER).await
+    request_peers(cluster, &cluster.peers(), request, REQUEST_TIMEOUT).await
 }
 
 /// Asks some peers; returns the answers that could be read and the names of the silent.
-pub(super) async fn ask_some<T: DeserializeOwned>(
+pub(super) async fn request_peers<T: DeserializeOwned>(
     cluster: &Cluster,
     peers: &[Arc<str>],
-    question: &Question,
-    patience: Duration,
+    request: &PeerRequest,
+    timeout: Duration,
 ) -> (Vec<T>, Vec<Arc<str>>) {
-    let answers = cluster.ask_all(peers, encode(question), patience).await;
-    let mut silent: Vec<Arc<str>> = answers.missing.into_iter().map(|(name, _)| name).collect();
+    let responses = cluster.request_all(peers, encode(request), timeout).await;
+    let mut unresponsive: Vec<Arc<str>> = responses
+        .missing
+        .into_iter()
+        .map(|(name, _)| name)
+        .collect();
     let mut read = Vec::new();
-    for (name, answer) in answers.answers {
-        match serde_json::from_slice(&answer) {
-            Ok(answer) => read.push(answer),
-            Err(_) => silent.push(name),
+    for (name, response) in responses.responses {
+        match serde_json::from_slice(&response) {
+            Ok(response) => read.push(response),
+            Err(_) => unresponsive.push(name),
         }
     }
-    silent.sort();
-    (read, silent)
+    unresponsive.sort();
+    (read, unresponsive)
 }
 
 /// As it travels.
@@ -172,20 +190,20 @@ pub(super) fn add_rooms(into: &mut BTreeMap<Arc<str>, usize>, more: BTreeMap<Arc
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{Strategy, proptest};
-    use tidings_bounds::{json, within};
+    use tidings_bounds::{assert_memory_bound, json};
 
     use super::*;
 
     proptest! {
         #[test]
-        fn whatever_comes_takes_little_memory(
+        fn decode_memory_is_bounded(
             fields in json(&["target", "act", "rooms", "limit", "namespace", "id", "page", "args", "event", "Push", "records", "Records", "windows"]),
             kind in "(Sockets|Page|Rooms|Act|Session|Made|Revoked|Latest|ServerEvent|Presence|Sync)"
                 .prop_map(|kind| format!("{{\"{kind}\":")),
         ) {
-            let question = kind + &fields + "}";
-            within(60, question.as_bytes(), || {
-                serde_json::from_str::<Question>(&question).is_ok()
+            let request = kind + &fields + "}";
+            assert_memory_bound(60, request.as_bytes(), || {
+                serde_json::from_str::<PeerRequest>(&request).is_ok()
             });
         }
     }
@@ -200,8 +218,8 @@ mod golden {
     #[test]
     fn wire_format_is_unchanged() {
         Samples::load("cluster", "request")
-            .assert_round_trip::<Question>()
-            .assert_covers::<Act>()
+            .assert_round_trip::<PeerRequest>()
+            .assert_covers::<SocketAction>()
             .assert_covers::<Target>()
             .assert_covers::<SyncRequest>();
     }

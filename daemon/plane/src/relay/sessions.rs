@@ -10,94 +10,95 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tidings_storage::{Record, Revocation, Session, Store, StoreError};
+use tidings_storage::{ReplicatedRecord, Revocation, Session, Store, StoreError};
 use tokio::{sync::watch, task::JoinSet};
 
 use super::{
     Relay,
-    rpc::{Question, encode},
+    rpc::{PeerRequest, encode},
 };
-use crate::{clock::now_ms, hub::Local, locks::lock};
+use crate::{clock::now_ms, hub::LocalNode, locks::lock};
 
 /// How long a peer may take to say whether it has a session.
-const LOOK: Duration = Duration::from_secs(1);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Questions under way at once, each for another session; those beyond are to be tried again.
-const FLIGHTS: usize = 1024;
+const MAX_LOOKUPS_IN_FLIGHT: usize = 1024;
 
 /// How long it is remembered that nobody has a session. One that is made meanwhile is told.
-const MISSED_FOR: Duration = Duration::from_secs(2);
+const NEGATIVE_CACHE_TTL: Duration = Duration::from_secs(2);
 
 /// Of how many sessions that is remembered.
-const MISSES: usize = 4096;
+const NEGATIVE_CACHE_CAPACITY: usize = 4096;
 
 /// Why it is not known whether there is such a session. Worth trying again.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum LookError {
+pub enum SessionLookupError {
     /// The store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
     /// A node that may have it did not answer.
     #[error("not every node answered: {}", .0.join(", "))]
-    Silent(Vec<Arc<str>>),
+    Unresponsive(Vec<Arc<str>>),
     /// The session may exist on nodes that this one has not met or cannot reach.
     #[error("this node has not synchronized yet, or is cut off from most of its cluster")]
     Isolated,
     /// An application's sessions cannot be read from MongoDB.
     #[error("MongoDB: {0}")]
-    Shared(String),
+    Mongo(String),
     /// Too many are being asked for.
     #[error("too many sessions are being asked for")]
     Busy,
 }
 
 /// What came of asking.
-type Looked = Result<Option<Session>, LookError>;
+type LookupResult = Result<Option<Session>, SessionLookupError>;
 
 /// What this node keeps of the cluster's sessions.
 #[derive(Default)]
 pub(super) struct Sessions {
     store: OnceLock<Store>,
     /// Sessions that the peers are being asked for.
-    flights: Mutex<HashMap<Arc<str>, watch::Receiver<Option<Looked>>>>,
-    misses: Mutex<Misses>,
+    in_flight: Mutex<HashMap<Arc<str>, watch::Receiver<Option<LookupResult>>>>,
+    misses: Mutex<NegativeCache>,
 }
 
 /// Sessions that nobody has, and when that was found.
 #[derive(Default)]
-struct Misses {
-    at: HashMap<Arc<str>, Instant>,
+struct NegativeCache {
+    missed_at: HashMap<Arc<str>, Instant>,
     /// The same in order.
     order: VecDeque<(Instant, Arc<str>)>,
 }
 
-impl Misses {
-    fn has(&self, id: &str, now: Instant) -> bool {
-        let at = self.at.get(id);
-        at.is_some_and(|at| now < *at + MISSED_FOR)
+impl NegativeCache {
+    fn contains(&self, id: &str, now: Instant) -> bool {
+        let missed_at = self.missed_at.get(id);
+        missed_at.is_some_and(|missed_at| now < *missed_at + NEGATIVE_CACHE_TTL)
     }
 
     fn add(&mut self, id: Arc<str>, now: Instant) {
-        while let Some((at, first)) = self.order.front()
-            && (self.order.len() >= MISSES || now >= *at + MISSED_FOR)
+        while let Some((missed_at, first)) = self.order.front()
+            && (self.order.len() >= NEGATIVE_CACHE_CAPACITY
+                || now >= *missed_at + NEGATIVE_CACHE_TTL)
         {
-            if self.at.get(first) == Some(at) {
-                self.at.remove(first);
+            if self.missed_at.get(first) == Some(missed_at) {
+                self.missed_at.remove(first);
             }
             self.order.pop_front();
         }
-        self.at.insert(id.clone(), now);
+        self.missed_at.insert(id.clone(), now);
         self.order.push_back((now, id));
     }
 
-    fn forget(&mut self, id: &str) {
-        self.at.remove(id);
+    fn remove(&mut self, id: &str) {
+        self.missed_at.remove(id);
     }
 }
 
 impl Relay {
     /// Where the node's sessions are. To be called before clients come.
-    pub fn keep_sessions(&self, store: Store) {
+    pub fn set_session_store(&self, store: Store) {
         let _ = self.sessions.store.set(store);
     }
 
@@ -108,64 +109,64 @@ impl Relay {
 
     /// The session of this id, wherever it was made. One that has expired is given if no other is
     /// found; the caller judges.
-    pub async fn session(self: &Arc<Self>, id: &str) -> Looked {
+    pub async fn session(self: &Arc<Self>, id: &str) -> LookupResult {
         let Some(store) = self.store() else {
             return Ok(None);
         };
         let own = store.session(id).await?;
-        let is_good = own.as_ref().is_some_and(|own| own.expires_ms > now_ms());
-        if is_good || self.cluster().is_none() {
+        let is_valid = own.as_ref().is_some_and(|own| own.expires_ms > now_ms());
+        if is_valid || self.cluster().is_none() {
             return Ok(own);
         }
-        match self.look(id).await {
+        match self.look_up_on_peers(id).await {
             Ok(None) => Ok(own),
             Err(_) if own.is_some() => Ok(own),
             Err(_) if store.is_revoked(id).await? => Ok(None),
-            looked => looked,
+            lookup => lookup,
         }
     }
 
     /// A session was made, or given another end: the peers keep it too, and their sockets that live
     /// under it learn their new end. `superseded` revokes an earlier version that would have lasted longer.
-    pub async fn session_made(
+    pub async fn replicate_session(
         &self,
-        local: &Local,
+        local: &LocalNode,
         session: &Session,
         superseded: Option<Revocation>,
     ) {
         let hub = &local.hub;
         let here = hub.renew_session(&session.user, &session.id, session.expires_ms);
         // In this order the revocation closes no socket.
-        let mut records = vec![Record::Session(session.clone())];
-        records.extend(superseded.map(Record::Revocation));
+        let mut records = vec![ReplicatedRecord::Session(session.clone())];
+        records.extend(superseded.map(ReplicatedRecord::Revocation));
         tokio::join!(here, self.replicate(records));
     }
 
     /// A peer made a session.
-    pub(super) async fn take_session(&self, session: Session) {
-        if let Err(error) = self.keep(session).await {
+    pub(super) async fn receive_session(&self, session: Session) {
+        if let Err(error) = self.store_peer_session(session).await {
             tracing::warn!(%error, "a peer's session could not be kept");
         }
     }
 
     /// Keeps a peer's session, if it counts here; says whether it does.
-    async fn keep(&self, session: Session) -> Result<bool, StoreError> {
+    async fn store_peer_session(&self, session: Session) -> Result<bool, StoreError> {
         let (Some(store), Some(local)) = (self.store(), self.local()) else {
             return Ok(false);
         };
-        let counts = store.copy_session(session.clone()).await?;
-        if counts {
-            lock(&self.sessions.misses).forget(&session.id);
+        let is_accepted = store.merge_session(session.clone()).await?;
+        if is_accepted {
+            lock(&self.sessions.misses).remove(&session.id);
             // Also where one of the same id has just been ended.
             let hub = &local.hub;
             hub.renew_session(&session.user, &session.id, session.expires_ms)
                 .await;
         }
-        Ok(counts)
+        Ok(is_accepted)
     }
 
     /// Answers a peer that looks for a session; no answer if the store fails.
-    pub(super) async fn show_session(&self, id: &str) -> bytes::Bytes {
+    pub(super) async fn respond_with_session(&self, id: &str) -> bytes::Bytes {
         let Some(store) = self.store() else {
             return encode(&None::<Session>);
         };
@@ -176,77 +177,80 @@ impl Relay {
     }
 
     /// Asks the peers, once for all who ask at the same time.
-    async fn look(self: &Arc<Self>, id: &str) -> Looked {
-        if lock(&self.sessions.misses).has(id, Instant::now()) {
+    async fn look_up_on_peers(self: &Arc<Self>, id: &str) -> LookupResult {
+        if lock(&self.sessions.misses).contains(id, Instant::now()) {
             return Ok(None);
         }
-        let mut looked = self.flight(id)?;
-        let looked = looked.wait_for(Option::is_some).await;
+        let mut lookup = self.join_or_start_lookup(id)?;
+        let lookup = lookup.wait_for(Option::is_some).await;
         // The question's task says something before it ends, unless it panicked.
-        let looked = looked.ok().and_then(|looked| looked.clone());
-        looked.unwrap_or(Err(LookError::Busy))
+        let lookup = lookup.ok().and_then(|lookup| lookup.clone());
+        lookup.unwrap_or(Err(SessionLookupError::Busy))
     }
 
-    fn flight(self: &Arc<Self>, id: &str) -> Result<watch::Receiver<Option<Looked>>, LookError> {
-        let mut flights = lock(&self.sessions.flights);
-        if let Some(looked) = flights.get(id) {
-            return Ok(looked.clone());
+    fn join_or_start_lookup(
+        self: &Arc<Self>,
+        id: &str,
+    ) -> Result<watch::Receiver<Option<LookupResult>>, SessionLookupError> {
+        let mut in_flight = lock(&self.sessions.in_flight);
+        if let Some(lookup) = in_flight.get(id) {
+            return Ok(lookup.clone());
         }
-        if flights.len() >= FLIGHTS {
-            return Err(LookError::Busy);
+        if in_flight.len() >= MAX_LOOKUPS_IN_FLIGHT {
+            return Err(SessionLookupError::Busy);
         }
-        let (tell, looked) = watch::channel(None);
+        let (tx, lookup) = watch::channel(None);
         let id: Arc<str> = id.into();
-        flights.insert(id.clone(), looked.clone());
+        in_flight.insert(id.clone(), lookup.clone());
         tracing::debug!("asking the peers for a session");
         let relay = self.clone();
         tokio::spawn(async move {
-            let asked = relay.ask_around(&id).await;
+            let result = relay.query_peers_for_session(&id).await;
             // Remembered before the flight is gone, so that nobody asks in between.
-            if asked == Ok(None) {
+            if result == Ok(None) {
                 lock(&relay.sessions.misses).add(id.clone(), Instant::now());
             }
-            lock(&relay.sessions.flights).remove(&id);
-            let _ = tell.send(Some(asked));
+            lock(&relay.sessions.in_flight).remove(&id);
+            let _ = tx.send(Some(result));
         });
-        Ok(looked)
+        Ok(lookup)
     }
 
     /// Asks all live peers; the first that has a session that counts is enough.
-    async fn ask_around(&self, id: &str) -> Looked {
+    async fn query_peers_for_session(&self, id: &str) -> LookupResult {
         let Some(cluster) = self.cluster() else {
             return Ok(None);
         };
         let was_authoritative = self.is_authoritative();
-        let question = encode(&Question::Session { id: id.to_owned() });
-        let mut asked = JoinSet::new();
+        let request = encode(&PeerRequest::Session { id: id.to_owned() });
+        let mut requests = JoinSet::new();
         for peer in cluster.peers() {
-            let (cluster, question) = (cluster.clone(), question.clone());
-            asked.spawn(async move {
-                let answer = cluster.ask(&peer, question, LOOK).await;
-                let answer = answer.ok();
-                let found = answer.map(|found| serde_json::from_slice::<Option<Session>>(&found));
+            let (cluster, request) = (cluster.clone(), request.clone());
+            requests.spawn(async move {
+                let response = cluster.request(&peer, request, LOOKUP_TIMEOUT).await;
+                let response = response.ok();
+                let found = response.map(|found| serde_json::from_slice::<Option<Session>>(&found));
                 (peer, found)
             });
         }
-        let mut silent = Vec::new();
-        while let Some(answer) = asked.join_next().await {
-            match answer {
+        let mut unresponsive = Vec::new();
+        while let Some(response) = requests.join_next().await {
+            match response {
                 Ok((_, Some(Ok(Some(session))))) if *session.id == *id => {
                     // One that was ended here is not let in by a peer that has not heard of it.
-                    if self.keep(session.clone()).await? {
+                    if self.store_peer_session(session.clone()).await? {
                         return Ok(Some(session));
                     }
                 }
                 Ok((_, Some(Ok(_)))) | Err(_) => {}
-                Ok((peer, _)) => silent.push(peer),
+                Ok((peer, _)) => unresponsive.push(peer),
             }
         }
-        silent.sort();
-        match silent.is_empty() {
+        unresponsive.sort();
+        match unresponsive.is_empty() {
             true if was_authoritative && self.is_authoritative() => Ok(None),
-            true => Err(LookError::Isolated),
-            false => Err(LookError::Silent(silent)),
+            true => Err(SessionLookupError::Isolated),
+            false => Err(SessionLookupError::Unresponsive(unresponsive)),
         }
     }
 }
@@ -256,19 +260,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn misses_are_remembered_for_a_moment_and_bounded() {
-        let (mut misses, now) = (Misses::default(), Instant::now());
+    fn negative_cache_expires_and_is_bounded() {
+        let (mut misses, now) = (NegativeCache::default(), Instant::now());
         misses.add("a".into(), now);
-        assert!(misses.has("a", now) && !misses.has("b", now));
-        assert!(!misses.has("a", now + MISSED_FOR));
-        misses.forget("a");
-        assert!(!misses.has("a", now));
-        for number in 0..2 * MISSES {
+        assert!(misses.contains("a", now) && !misses.contains("b", now));
+        assert!(!misses.contains("a", now + NEGATIVE_CACHE_TTL));
+        misses.remove("a");
+        assert!(!misses.contains("a", now));
+        for number in 0..2 * NEGATIVE_CACHE_CAPACITY {
             misses.add(number.to_string().into(), now);
         }
-        assert_eq!((misses.at.len(), misses.order.len()), (MISSES, MISSES));
-        assert!(misses.has(&(2 * MISSES - 1).to_string(), now));
-        misses.add("b".into(), now + MISSED_FOR);
-        assert_eq!((misses.at.len(), misses.order.len()), (1, 1));
+        assert_eq!(
+            (misses.missed_at.len(), misses.order.len()),
+            (NEGATIVE_CACHE_CAPACITY, NEGATIVE_CACHE_CAPACITY)
+        );
+        assert!(misses.contains(&(2 * NEGATIVE_CACHE_CAPACITY - 1).to_string(), now));
+        misses.add("b".into(), now + NEGATIVE_CACHE_TTL);
+        assert_eq!((misses.missed_at.len(), misses.order.len()), (1, 1));
     }
 }

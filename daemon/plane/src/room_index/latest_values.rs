@@ -12,36 +12,36 @@ use std::{
 
 use crate::{
     event::{Emit, Event, NamespaceId},
-    locks::{Stripes, lock},
+    locks::{StripedLocks, lock},
 };
 
 /// Rooms remembered in each stripe, 128 Ki in all. Beyond it the one that was written to the
 /// longest ago gives way: its next subscriber starts without a last value.
-const ROOMS_PER_STRIPE: usize = 2048;
+const MAX_ROOMS_PER_STRIPE: usize = 2048;
 
 #[derive(Debug, Default)]
 struct Stripe {
     /// The last stamp given out. Stamps rise within a stripe, and so within a room, even for a
     /// room that was forgotten and came back.
     stamp: u64,
-    rooms: HashMap<(NamespaceId, Arc<str>), Value>,
+    rooms: HashMap<(NamespaceId, Arc<str>), LatestValue>,
 }
 
 /// A room's last value.
 #[derive(Clone, Debug)]
-pub(crate) struct Value {
+pub(crate) struct LatestValue {
     /// Its place among the room's values on this node.
     stamp: u64,
     /// When a node accepted it.
-    pub(crate) at: Instant,
+    pub(crate) accepted_at: Instant,
     pub(crate) emit: Arc<Emit>,
 }
 
 /// The last values.
 #[derive(Debug, Default)]
-pub(crate) struct Latest(Stripes<Mutex<Stripe>, 64>);
+pub(crate) struct LatestValues(StripedLocks<Mutex<Stripe>, 64>);
 
-impl Latest {
+impl LatestValues {
     /// Stamps a room's next value and remembers it.
     pub(crate) fn put(
         &self,
@@ -55,35 +55,35 @@ impl Latest {
     /// The same for a value that another node accepted a while ago, unless a later one is known, or
     /// the same: nodes measure an age from when a value reached them, so two that have one value
     /// disagree a little on its age.
-    pub(crate) fn put_late(
+    pub(crate) fn put_if_newer(
         &self,
         namespace: NamespaceId,
         room: &Arc<str>,
         event: &Event,
-        at: Instant,
+        accepted_at: Instant,
         make: impl FnOnce(u64) -> Emit,
     ) -> Option<Arc<Emit>> {
         let mut stripe = self.stripe(room);
         if let Some(known) = stripe.rooms.get_mut(&(namespace, room.clone())) {
-            if known.at >= at {
+            if known.accepted_at >= accepted_at {
                 return None;
             }
-            if known.emit.body.carries(event) {
-                known.at = at;
+            if known.emit.body.encodes(event) {
+                known.accepted_at = accepted_at;
                 return None;
             }
         }
-        Some(stripe.put(namespace, room, at, make))
+        Some(stripe.put(namespace, room, accepted_at, make))
     }
 
     /// A room's last value.
-    pub(crate) fn find(&self, namespace: NamespaceId, room: &Arc<str>) -> Option<Value> {
+    pub(crate) fn find(&self, namespace: NamespaceId, room: &Arc<str>) -> Option<LatestValue> {
         let stripe = self.stripe(room);
         stripe.rooms.get(&(namespace, room.clone())).cloned()
     }
 
     fn stripe(&self, room: &str) -> MutexGuard<'_, Stripe> {
-        lock(self.0.of(room))
+        lock(self.0.for_key(room))
     }
 }
 
@@ -92,28 +92,28 @@ impl Stripe {
         &mut self,
         namespace: NamespaceId,
         room: &Arc<str>,
-        at: Instant,
+        accepted_at: Instant,
         make: impl FnOnce(u64) -> Emit,
     ) -> Arc<Emit> {
         self.stamp += 1;
         let stamp = self.stamp;
         let emit = Arc::new(make(stamp));
-        let value = Value {
+        let value = LatestValue {
             stamp,
-            at,
+            accepted_at,
             emit: emit.clone(),
         };
         self.rooms.insert((namespace, room.clone()), value);
-        if self.rooms.len() > ROOMS_PER_STRIPE {
-            self.forget_oldest();
+        if self.rooms.len() > MAX_ROOMS_PER_STRIPE {
+            self.evict_oldest();
         }
         emit
     }
 
     /// Forgets the older half of a sixteenth: one look at all rooms for many insertions.
-    fn forget_oldest(&mut self) {
+    fn evict_oldest(&mut self) {
         let mut stamps: Vec<u64> = self.rooms.values().map(|value| value.stamp).collect();
-        let (_, bound, _) = stamps.select_nth_unstable(ROOMS_PER_STRIPE / 32);
+        let (_, bound, _) = stamps.select_nth_unstable(MAX_ROOMS_PER_STRIPE / 32);
         let bound = *bound;
         self.rooms.retain(|_, value| value.stamp > bound);
     }
@@ -134,16 +134,23 @@ mod tests {
                 interval,
                 key,
             };
-            Emit::of(event, "x", delivery)
+            Emit::for_test(event, "x", delivery)
         }
     }
 
     #[test]
-    fn takes_a_peers_value_only_if_it_is_another_and_a_later_one() {
-        let latest = Latest::default();
+    fn peer_value_is_accepted_only_if_newer_and_different() {
+        let latest = LatestValues::default();
         let room: Arc<str> = "x".into();
-        let (one, two) = (Event::of("price", &["1"]), Event::of("price", &["2"]));
-        let late = |event, at| latest.put_late(0, &room, event, at, emit(event)).is_some();
+        let (one, two) = (
+            Event::for_test("price", &["1"]),
+            Event::for_test("price", &["2"]),
+        );
+        let late = |event, accepted_at| {
+            latest
+                .put_if_newer(0, &room, event, accepted_at, emit(event))
+                .is_some()
+        };
         latest.put(0, &room, emit(&one));
         let now = Instant::now();
         let later = |ms| now + Duration::from_millis(ms);

@@ -14,101 +14,103 @@ use crate::event::NamespaceId;
 const MAX_NAMESPACES: usize = 10_000;
 
 /// The number of no namespace: nobody is in it.
-pub(crate) const NOWHERE: NamespaceId = 0;
+pub(crate) const NO_NAMESPACE: NamespaceId = 0;
 
 /// The namespaces that are used on this node.
 #[derive(Debug, Default)]
-pub(crate) struct Namespaces(RwLock<Known>);
+pub(crate) struct Namespaces(RwLock<NamespaceTable>);
 
 #[derive(Debug, Default)]
-struct Known {
-    by_name: HashMap<Arc<str>, Named>,
+struct NamespaceTable {
+    by_name: HashMap<Arc<str>, NamespaceEntry>,
     names: HashMap<NamespaceId, Arc<str>>,
     /// The latest number. None is given twice: what is on its way must not reach another namespace.
-    latest: NamespaceId,
+    last_id: NamespaceId,
 }
 
 #[derive(Debug)]
-struct Named {
-    number: NamespaceId,
+struct NamespaceEntry {
+    id: NamespaceId,
     /// Sockets in it; none of a namespace that stays.
-    guests: Option<usize>,
+    ref_count: Option<usize>,
 }
 
 impl Namespaces {
     /// The number of a name that is in use.
     pub(crate) fn find(&self, name: &str) -> Option<NamespaceId> {
-        self.read().by_name.get(name).map(|named| named.number)
+        self.read().by_name.get(name).map(|entry| entry.id)
     }
 
     /// The name of a number.
-    pub(crate) fn name(&self, number: NamespaceId) -> Option<Arc<str>> {
-        self.read().names.get(&number).cloned()
+    pub(crate) fn name(&self, id: NamespaceId) -> Option<Arc<str>> {
+        self.read().names.get(&id).cloned()
     }
 
     /// All of them.
     pub(crate) fn all(&self) -> Vec<(NamespaceId, Arc<str>)> {
-        let known = self.read();
-        let names = known.names.iter();
-        names
-            .map(|(number, name)| (*number, name.clone()))
-            .collect()
+        let table = self.read();
+        let names = table.names.iter();
+        names.map(|(id, name)| (*id, name.clone())).collect()
     }
 
     /// The number of a name that stays, new if need be; `None` when there are too many.
     pub(crate) fn intern(&self, name: &str) -> Option<NamespaceId> {
-        if let Some(number) = self.find(name) {
-            return Some(number);
+        if let Some(id) = self.find(name) {
+            return Some(id);
         }
-        self.write().named(name, None).map(|named| named.number)
+        self.write().get_or_insert(name, None).map(|entry| entry.id)
     }
 
     /// The same for a socket that comes into a namespace which may go with it.
-    pub(crate) fn enter(&self, name: &str) -> Option<NamespaceId> {
-        let mut known = self.write();
-        let named = known.named(name, Some(0))?;
-        named.guests = named.guests.map(|guests| guests + 1);
-        Some(named.number)
+    pub(crate) fn acquire(&self, name: &str) -> Option<NamespaceId> {
+        let mut table = self.write();
+        let entry = table.get_or_insert(name, Some(0))?;
+        entry.ref_count = entry.ref_count.map(|ref_count| ref_count + 1);
+        Some(entry.id)
     }
 
     /// A socket has gone, however it came.
-    pub(crate) fn leave(&self, name: &str) {
-        let may_go = |named: &Named| named.guests.is_some();
-        if !self.read().by_name.get(name).is_some_and(may_go) {
+    pub(crate) fn release(&self, name: &str) {
+        let is_dynamic = |entry: &NamespaceEntry| entry.ref_count.is_some();
+        if !self.read().by_name.get(name).is_some_and(is_dynamic) {
             return;
         }
-        let mut known = self.write();
-        let Some(named) = known.by_name.get_mut(name) else {
+        let mut table = self.write();
+        let Some(entry) = table.by_name.get_mut(name) else {
             return;
         };
-        named.guests = named.guests.map(|guests| guests.saturating_sub(1));
-        if named.guests == Some(0) {
-            let number = named.number;
-            known.by_name.remove(name);
-            known.names.remove(&number);
+        entry.ref_count = entry.ref_count.map(|ref_count| ref_count.saturating_sub(1));
+        if entry.ref_count == Some(0) {
+            let id = entry.id;
+            table.by_name.remove(name);
+            table.names.remove(&id);
         }
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, Known> {
+    fn read(&self) -> RwLockReadGuard<'_, NamespaceTable> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, Known> {
+    fn write(&self) -> RwLockWriteGuard<'_, NamespaceTable> {
         self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Known {
-    fn named(&mut self, name: &str, guests: Option<usize>) -> Option<&mut Named> {
+impl NamespaceTable {
+    fn get_or_insert(
+        &mut self,
+        name: &str,
+        ref_count: Option<usize>,
+    ) -> Option<&mut NamespaceEntry> {
         if !self.by_name.contains_key(name) {
-            let number = self.latest.checked_add(1)?;
+            let id = self.last_id.checked_add(1)?;
             if self.names.len() >= MAX_NAMESPACES {
                 return None;
             }
             let name: Arc<str> = name.into();
-            self.latest = number;
-            self.names.insert(number, name.clone());
-            self.by_name.insert(name, Named { number, guests });
+            self.last_id = id;
+            self.names.insert(id, name.clone());
+            self.by_name.insert(name, NamespaceEntry { id, ref_count });
         }
         self.by_name.get_mut(name)
     }
@@ -119,27 +121,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_clients_make_up_goes_with_them() {
+    fn dynamic_namespace_is_removed_with_its_last_socket() {
         let namespaces = Namespaces::default();
         let main = namespaces.intern("/");
         for n in 0..2 * MAX_NAMESPACES {
             let name = format!("/made-up-{n}");
-            let (one, other) = (namespaces.enter(&name), namespaces.enter(&name));
+            let (one, other) = (namespaces.acquire(&name), namespaces.acquire(&name));
             assert!(one.is_some() && one == other && one != main);
-            namespaces.leave(&name);
+            namespaces.release(&name);
             assert_eq!(namespaces.find(&name), one);
-            namespaces.leave(&name);
+            namespaces.release(&name);
             assert_eq!(namespaces.find(&name), None);
         }
         assert_eq!(namespaces.all(), [(main.unwrap(), "/".into())]);
     }
 
     #[test]
-    fn there_are_so_many_at_once() {
+    fn namespace_count_is_bounded() {
         let namespaces = Namespaces::default();
-        let entered = (0..=MAX_NAMESPACES).map(|n| namespaces.enter(&format!("/{n}")));
+        let entered = (0..=MAX_NAMESPACES).map(|n| namespaces.acquire(&format!("/{n}")));
         assert_eq!(entered.flatten().count(), MAX_NAMESPACES);
-        namespaces.leave("/0");
+        namespaces.release("/0");
         assert!(namespaces.intern("/stays").is_some());
     }
 }

@@ -20,14 +20,14 @@ use std::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
-use local_users::Own;
-pub(crate) use local_users::{Heard, Page};
-pub(crate) use view::Told;
-use view::View;
+use local_users::LocalUsers;
+pub(crate) use local_users::{PeerProgress, PresencePage};
+pub(crate) use view::PresenceEvent;
+use view::PresenceView;
 
 /// A user in a room.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Person {
+pub(crate) struct RoomUser {
     pub(crate) namespace: Arc<str>,
     pub(crate) room: Arc<str>,
     pub(crate) user: Arc<str>,
@@ -38,74 +38,77 @@ pub(crate) struct Person {
 pub(crate) struct Presence {
     state: Mutex<State>,
     /// Notified when members may have to be told.
-    pub(crate) changed: Notify,
+    pub(crate) view_changed: Notify,
     /// Notified when peers may have to be told.
-    pub(crate) moved: Notify,
+    pub(crate) local_changed: Notify,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    own: Own,
-    view: View,
+    local: LocalUsers,
+    view: PresenceView,
 }
 
 impl Presence {
     /// A socket of a user has come into a room.
-    pub(crate) fn enter(&self, person: Person, socket: &Arc<str>) {
+    pub(crate) fn enter(&self, room_user: RoomUser, socket: &Arc<str>) {
         let mut state = self.state();
-        if state.own.enter(&person) {
-            state.view.came(&person);
-            self.moved.notify_one();
+        if state.local.enter(&room_user) {
+            state.view.add_user(&room_user);
+            self.local_changed.notify_one();
         }
-        state.view.newcomer(&person, socket);
+        state.view.queue_user_list(&room_user, socket);
         drop(state);
-        self.changed.notify_one();
+        self.view_changed.notify_one();
     }
 
     /// One has left it.
-    pub(crate) fn leave(&self, person: &Person) {
+    pub(crate) fn leave(&self, room_user: &RoomUser) {
         let mut state = self.state();
-        if !state.own.leave(person) {
+        if !state.local.leave(room_user) {
             return;
         }
-        state.view.went(person, Instant::now());
+        state.view.remove_user(room_user, Instant::now());
         drop(state);
-        self.moved.notify_one();
-        self.changed.notify_one();
+        self.local_changed.notify_one();
+        self.view_changed.notify_one();
     }
 
     /// A socket was about to leave a room and stays: it may have forgotten who is there.
-    pub(crate) fn show(&self, person: &Person, socket: &Arc<str>) {
-        self.state().view.newcomer(person, socket);
-        self.changed.notify_one();
+    pub(crate) fn resend_user_list(&self, room_user: &RoomUser, socket: &Arc<str>) {
+        self.state().view.queue_user_list(room_user, socket);
+        self.view_changed.notify_one();
     }
 
     /// The next that members are to be told now, or when there may be more.
-    pub(crate) fn due(&self, now: Instant) -> Result<Told, Option<Instant>> {
-        self.state().view.due(now)
+    pub(crate) fn next_event(&self, now: Instant) -> Result<PresenceEvent, Option<Instant>> {
+        self.state().view.next_event(now)
     }
 
     /// What a peer is to hear next, and how much it has heard before.
-    pub(crate) fn page(&self, heard: Heard) -> (Page, Heard) {
-        self.state().own.page(heard)
+    pub(crate) fn next_page(&self, progress: PeerProgress) -> (PresencePage, PeerProgress) {
+        self.state().local.next_page(progress)
     }
 
     /// All peers have heard everything up to this number.
-    pub(crate) fn heard_by_all(&self, number: u64) {
-        self.state().own.forget(number);
+    pub(crate) fn prune_acked(&self, number: u64) {
+        self.state().local.prune(number);
     }
 
     /// A peer tells of its users; returns up to which number this node knows them.
-    pub(crate) fn hear(&self, node: &str, boot: u64, page: Page) -> u64 {
-        let known = self.state().view.hear(node, boot, page, Instant::now());
-        self.changed.notify_one();
+    pub(crate) fn apply_page(&self, node: &str, boot: u64, page: PresencePage) -> u64 {
+        let known = self
+            .state()
+            .view
+            .apply_page(node, boot, page, Instant::now());
+        self.view_changed.notify_one();
         known
     }
 
     /// These peers are there; what others had is gone.
-    pub(crate) fn only(&self, nodes: &[Arc<str>]) {
-        self.state().view.only(nodes, Instant::now());
-        self.changed.notify_one();
+    pub(crate) fn retain_peers(&self, nodes: &[Arc<str>]) {
+        self.state().view.retain_peers(nodes, Instant::now());
+        self.view_changed.notify_one();
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -124,8 +127,8 @@ mod tests {
 
     use super::*;
 
-    fn person(user: u8) -> Person {
-        Person {
+    fn room_user(user: u8) -> RoomUser {
+        RoomUser {
             namespace: "/".into(),
             room: "r".into(),
             user: format!("u{}", user % 16).into(),
@@ -133,14 +136,14 @@ mod tests {
     }
 
     /// Hands on what a node has said, as the relay does.
-    fn share(from: &Presence, to: &Presence, heard: &mut Heard) {
+    fn sync_pages(from: &Presence, to: &Presence, progress: &mut PeerProgress) {
         for _ in 0..1000 {
-            let (page, before) = from.page(*heard);
+            let (page, before) = from.next_page(*progress);
             let upto = page.upto;
             let is_last = page.changes.is_empty();
-            *heard = before;
-            heard.upto = to.hear("other", 1, page);
-            if is_last && heard.upto == upto {
+            *progress = before;
+            progress.upto = to.apply_page("other", 1, page);
+            if is_last && progress.upto == upto {
                 return;
             }
         }
@@ -151,20 +154,20 @@ mod tests {
         /// Two nodes, one of which hears of the other by messages that may be lost, and forgets it now
         /// and then. In the end it knows who is there, and its clients heard of each by turns.
         #[test]
-        fn what_a_client_hears_pairs_and_is_so_in_the_end(
+        fn joins_and_leaves_alternate_and_converge(
             steps in proptest::collection::vec((0u8..6, any::<u8>()), 0..80))
         {
             let (here, there) = (Presence::default(), Presence::default());
             let socket: Arc<str> = "s".into();
-            let mut counts: BTreeMap<Person, (u32, u32)> = BTreeMap::new();
+            let mut counts: BTreeMap<RoomUser, (u32, u32)> = BTreeMap::new();
             let mut known: BTreeSet<Arc<str>> = BTreeSet::new();
-            let (mut acked, mut now) = (Heard::default(), Instant::now());
+            let (mut acked, mut now) = (PeerProgress::default(), Instant::now());
             let mut listen = |now: Instant| {
-                while let Ok(told) = here.due(now) {
-                    match told {
-                        Told::Joined(who) => prop_assert!(known.insert(who.user)),
-                        Told::Left(who) => prop_assert!(known.remove(&who.user)),
-                        Told::Here { users, .. } => {
+                while let Ok(event) = here.next_event(now) {
+                    match event {
+                        PresenceEvent::Joined(who) => prop_assert!(known.insert(who.user)),
+                        PresenceEvent::Left(who) => prop_assert!(known.remove(&who.user)),
+                        PresenceEvent::UserList { users, .. } => {
                             let users: BTreeSet<_> = users.into_iter().collect();
                             prop_assert_eq!(&users, &known);
                         }
@@ -172,24 +175,24 @@ mod tests {
                 }
                 Ok(())
             };
-            for (what, user) in steps {
-                let who = person(user);
+            for (op, user) in steps {
+                let who = room_user(user);
                 let count = counts.entry(who.clone()).or_default();
-                match what {
+                match op {
                     0 => { here.enter(who, &socket); count.0 += 1; }
                     1 if count.0 > 0 => { here.leave(&who); count.0 -= 1; }
                     2 => { there.enter(who, &socket); count.1 += 1; }
                     3 if count.1 > 0 => { there.leave(&who); count.1 -= 1; }
-                    4 => share(&there, &here, &mut acked),
-                    5 if user < 40 => { here.only(&[]); now += Duration::from_secs(1); }
+                    4 => sync_pages(&there, &here, &mut acked),
+                    5 if user < 40 => { here.retain_peers(&[]); now += Duration::from_secs(1); }
                     // An answer that was lost.
-                    5 if user < 80 => { here.hear("other", 1, there.page(acked).0); }
-                    5 if user < 120 => there.heard_by_all(acked.upto),
+                    5 if user < 80 => { here.apply_page("other", 1, there.next_page(acked).0); }
+                    5 if user < 120 => there.prune_acked(acked.upto),
                     _ => now += Duration::from_millis(u64::from(user) * 20),
                 }
                 listen(now)?;
             }
-            share(&there, &here, &mut acked);
+            sync_pages(&there, &here, &mut acked);
             listen(Instant::now() + Duration::from_secs(3600))?;
             let there: BTreeSet<_> = counts
                 .into_iter()

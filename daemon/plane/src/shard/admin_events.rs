@@ -9,112 +9,132 @@ use std::{sync::Arc, time::Instant};
 use super::{
     command::{ConnectionKey, SocketKey},
     rooms::SocketIndex,
-    state::State,
+    state::ShardState,
 };
 use crate::{
-    admin_events::{Bucket, Named, Note, Notes, SHOWN, Seen, What, shown_data, shown_event},
+    admin_events::{
+        AdminEvent, AdminEventKind, AdminEventQueue, AdminSocketView, MAX_LISTED_SOCKETS,
+        SocketName, TokenBucket, truncated_data, truncated_event,
+    },
     clock::now_ms,
-    event::{EVERYBODY, Emit, Event, NamespaceId},
+    event::{BROADCAST_ROOM, Emit, Event, NamespaceId},
     handler::Effect,
     protocol::reason::Reason,
 };
 
 /// Events of clients and to clients that a shard tells in a second.
-const EVENTS: u32 = 100;
+const EVENTS_PER_SECOND: u32 = 100;
 
 /// Changes of sockets and rooms that a shard tells in a second, and at once.
-const CHANGES: (u32, u32) = (250, 1000);
+const CHANGE_RATE_AND_BURST: (u32, u32) = (250, 1000);
 
 /// Somebody looks.
-pub(super) struct Watched {
-    notes: Arc<Notes>,
+pub(super) struct AdminWatch {
+    queue: Arc<AdminEventQueue>,
     /// The admin UI's own namespace, of which no events are told: each would lead to another.
-    own: Option<NamespaceId>,
-    events: Bucket,
-    changes: Bucket,
+    admin_namespace: Option<NamespaceId>,
+    event_limiter: TokenBucket,
+    change_limiter: TokenBucket,
 }
 
-impl State {
+impl ShardState {
     /// Somebody looks: some of the sockets that there are. What happens to them from here on is told.
-    pub fn begin_watch(&mut self, notes: &Arc<Notes>) -> Vec<Seen> {
-        if self.watched.is_none() {
+    pub fn start_admin_watch(&mut self, queue: &Arc<AdminEventQueue>) -> Vec<AdminSocketView> {
+        if self.admin_watch.is_none() {
             let now = Instant::now();
-            self.watched = Some(Box::new(Watched {
-                notes: notes.clone(),
-                own: self.plane.board.namespaces.intern(&notes.namespace),
-                events: Bucket::new(EVENTS, EVENTS, now),
-                changes: Bucket::new(CHANGES.0, CHANGES.1, now),
+            self.admin_watch = Some(Box::new(AdminWatch {
+                queue: queue.clone(),
+                admin_namespace: self.plane.room_index.namespaces.intern(&queue.namespace),
+                event_limiter: TokenBucket::new(EVENTS_PER_SECOND, EVENTS_PER_SECOND, now),
+                change_limiter: TokenBucket::new(
+                    CHANGE_RATE_AND_BURST.0,
+                    CHANGE_RATE_AND_BURST.1,
+                    now,
+                ),
             }));
         }
-        let visible = self.sockets.iter().filter(|(_, it)| it.held.is_none());
+        let visible = self
+            .sockets
+            .iter()
+            .filter(|(_, it)| it.connect_buffer.is_none());
         let indexes: Vec<SocketIndex> = visible
-            .take(SHOWN)
+            .take(MAX_LISTED_SOCKETS)
             .map(|(index, _)| index as SocketIndex)
             .collect();
-        let seen = indexes.into_iter();
-        seen.filter_map(|index| self.seen(index)).collect()
+        let remaining = indexes.into_iter();
+        remaining
+            .filter_map(|index| self.admin_socket_view(index))
+            .collect()
     }
 
     /// Nobody looks any more.
-    pub fn end_watch(&mut self) {
-        self.watched = None;
+    pub fn stop_admin_watch(&mut self) {
+        self.admin_watch = None;
     }
 
     /// Has something carried out for each member of a room.
     pub fn apply_to_members(&mut self, namespace: &str, room: &str, effect: impl Fn() -> Effect) {
-        let Some(namespace) = self.plane.board.namespaces.find(namespace) else {
+        let Some(namespace) = self.plane.room_index.namespaces.find(namespace) else {
             return;
         };
         for index in self.rooms.members(namespace, room).to_vec() {
             if self.sockets.contains(index as usize) {
                 let key = self.socket_key(index);
-                self.apply(key, vec![effect()]);
+                self.apply_effects(key, vec![effect()]);
             }
         }
     }
 
     /// How many sockets of this shard are in each namespace.
     pub fn namespace_sizes(&self) -> Vec<(Arc<str>, usize)> {
-        let namespaces = &self.plane.board.namespaces;
+        let namespaces = &self.plane.room_index.namespaces;
         let named = namespaces.all().into_iter();
-        let sized = named.map(|(number, name)| (name, self.rooms.members(number, EVERYBODY).len()));
+        let sized =
+            named.map(|(number, name)| (name, self.rooms.members(number, BROADCAST_ROOM).len()));
         sized.filter(|(_, sockets)| *sockets > 0).collect()
     }
 
     /// A socket is in.
-    pub(super) fn note_connected(&mut self, index: SocketIndex) {
-        if self.watched.is_some()
-            && let Some(seen) = self.seen(index)
+    pub(super) fn report_connected(&mut self, index: SocketIndex) {
+        if self.admin_watch.is_some()
+            && let Some(view) = self.admin_socket_view(index)
         {
-            self.change(What::Connected(Box::new(seen)));
+            self.push_admin_change(AdminEventKind::Connected(Box::new(view)));
         }
     }
 
     /// A socket is about to leave its rooms and go.
-    pub(super) fn note_gone(&mut self, index: SocketIndex, reason: Reason) {
-        if self.watched.is_some() {
+    pub(super) fn report_disconnected(&mut self, index: SocketIndex, reason: Reason) {
+        if self.admin_watch.is_some() {
             let rooms = self.named_rooms(index);
-            self.change(What::Gone(self.named(index), rooms, reason));
+            self.push_admin_change(AdminEventKind::Disconnected(
+                self.socket_name(index),
+                rooms,
+                reason,
+            ));
         }
     }
 
     /// A socket has joined a room.
-    pub(super) fn note_joined(&mut self, index: SocketIndex, room: &Arc<str>) {
-        if self.watched.is_some() {
-            self.change(What::Joined(self.named(index), room.clone()));
+    pub(super) fn report_joined(&mut self, index: SocketIndex, room: &Arc<str>) {
+        if self.admin_watch.is_some() {
+            self.push_admin_change(AdminEventKind::Joined(
+                self.socket_name(index),
+                room.clone(),
+            ));
         }
     }
 
     /// A socket has left a room.
-    pub(super) fn note_left(&mut self, index: SocketIndex, room: &str) {
-        if self.watched.is_some() {
-            self.change(What::Left(self.named(index), room.into()));
+    pub(super) fn report_left(&mut self, index: SocketIndex, room: &str) {
+        if self.admin_watch.is_some() {
+            self.push_admin_change(AdminEventKind::Left(self.socket_name(index), room.into()));
         }
     }
 
     /// A connection has changed over to another transport.
-    pub(super) fn note_moved(&mut self, key: ConnectionKey) {
-        if self.watched.is_none() {
+    pub(super) fn report_upgraded(&mut self, key: ConnectionKey) {
+        if self.admin_watch.is_none() {
             return;
         }
         let Some(connection) = self.connection(key) else {
@@ -122,86 +142,92 @@ impl State {
         };
         let transport = connection.machine.transport();
         for (_, index) in connection.sockets.clone() {
-            self.change(What::Moved(self.named(index), transport));
+            self.push_admin_change(AdminEventKind::Upgraded(self.socket_name(index), transport));
         }
     }
 
     /// A client sent an event.
-    pub(super) fn note_received(&mut self, index: SocketIndex, data: &str) {
+    pub(super) fn report_received(&mut self, index: SocketIndex, data: &str) {
         let namespace = self.sockets[index as usize].namespace;
-        if self.may_tell(namespace, 1) > 0 {
-            self.event(What::Received(self.named(index), shown_data(data)));
+        if self.take_event_budget(namespace, 1) > 0 {
+            self.push_admin_event(AdminEventKind::Received(
+                self.socket_name(index),
+                truncated_data(data),
+            ));
         }
     }
 
     /// A handler sends a socket an event of its own.
-    pub(super) fn note_answered(&mut self, key: SocketKey, event: &Event) {
+    pub(super) fn report_handler_emit(&mut self, key: SocketKey, event: &Event) {
         let Some(socket) = self.socket(key) else {
             return;
         };
         let namespace = socket.namespace;
-        if self.may_tell(namespace, 1) > 0 {
-            self.event(What::Answered(self.named(key.index), shown_event(event)));
+        if self.take_event_budget(namespace, 1) > 0 {
+            self.push_admin_event(AdminEventKind::SentByHandler(
+                self.socket_name(key.index),
+                truncated_event(event),
+            ));
         }
     }
 
     /// Sockets of one namespace are sent emits.
-    pub(super) fn note_sent(&mut self, targets: &[SocketIndex], emits: &[Arc<Emit>]) {
-        if self.watched.is_none() || targets.is_empty() {
+    pub(super) fn report_sent(&mut self, targets: &[SocketIndex], emits: &[Arc<Emit>]) {
+        if self.admin_watch.is_none() || targets.is_empty() {
             return;
         }
         for emit in emits {
-            let told = self.may_tell(emit.namespace, targets.len());
-            let told = targets[..told].iter();
-            let sockets = told.filter_map(|index| self.sockets.get(*index as usize));
+            let allowed = self.take_event_budget(emit.namespace, targets.len());
+            let allowed = targets[..allowed].iter();
+            let sockets = allowed.filter_map(|index| self.sockets.get(*index as usize));
             let ids: Vec<Arc<str>> = sockets.map(|socket| socket.id.clone()).collect();
-            let namespace = self.plane.board.namespaces.name(emit.namespace);
+            let namespace = self.plane.room_index.namespaces.name(emit.namespace);
             if let Some(namespace) = namespace.filter(|_| !ids.is_empty()) {
-                self.event(What::Sent(namespace, ids, emit.clone()));
+                self.push_admin_event(AdminEventKind::Sent(namespace, ids, emit.clone()));
             }
         }
     }
 
     /// How many of so many events of a namespace may be told; the others are counted.
-    fn may_tell(&mut self, namespace: NamespaceId, wanted: usize) -> usize {
-        let Some(watched) = &mut self.watched else {
+    fn take_event_budget(&mut self, namespace: NamespaceId, requested: usize) -> usize {
+        let Some(watch) = &mut self.admin_watch else {
             return 0;
         };
-        if watched.own == Some(namespace) {
+        if watch.admin_namespace == Some(namespace) {
             return 0;
         }
-        let told = match watched.notes.is_idle() {
-            true => watched.events.take(wanted, Instant::now()),
+        let allowed = match watch.queue.has_spare_capacity() {
+            true => watch.event_limiter.take(requested, Instant::now()),
             false => 0,
         };
-        self.tally.unshown += (wanted - told) as u64;
-        told
+        self.counters.admin_events_dropped += (requested - allowed) as u64;
+        allowed
     }
 
-    fn event(&mut self, what: What) {
-        if let Some(watched) = &self.watched
-            && !watched.notes.tell(now(what))
+    fn push_admin_event(&mut self, kind: AdminEventKind) {
+        if let Some(watch) = &self.admin_watch
+            && !watch.queue.try_send(timestamped(kind))
         {
-            self.tally.unshown += 1;
+            self.counters.admin_events_dropped += 1;
         }
     }
 
-    fn change(&mut self, what: What) {
-        let Some(watched) = &mut self.watched else {
+    fn push_admin_change(&mut self, kind: AdminEventKind) {
+        let Some(watch) = &mut self.admin_watch else {
             return;
         };
-        let may = watched.changes.take(1, Instant::now()) > 0;
-        if !may || !watched.notes.tell(now(what)) {
-            watched.notes.lose();
+        let is_allowed = watch.change_limiter.take(1, Instant::now()) > 0;
+        if !is_allowed || !watch.queue.try_send(timestamped(kind)) {
+            watch.queue.mark_overflowed();
         }
     }
 
-    fn seen(&self, index: SocketIndex) -> Option<Seen> {
+    fn admin_socket_view(&self, index: SocketIndex) -> Option<AdminSocketView> {
         let socket = self.sockets.get(index as usize)?;
         let connection = self.connections.get(socket.connection as u32 as usize)?;
-        let age = connection.opened.elapsed().as_millis() as u64;
+        let age = connection.opened_at.elapsed().as_millis() as u64;
         let rooms = self.named_rooms(index);
-        self.with_view(index, |view| Seen {
+        self.with_view(index, |view| AdminSocketView {
             id: view.id.clone(),
             namespace: view.namespace.clone(),
             connection: view.connection.clone(),
@@ -214,19 +240,22 @@ impl State {
     }
 
     /// The namespace and the id of a socket that exists.
-    fn named(&self, index: SocketIndex) -> Named {
+    fn socket_name(&self, index: SocketIndex) -> SocketName {
         let socket = &self.sockets[index as usize];
         (socket.namespace_name.clone(), socket.id.clone())
     }
 
     /// The rooms of a socket that have names.
     pub(super) fn named_rooms(&self, index: SocketIndex) -> Vec<Arc<str>> {
-        let rooms = self.rooms.of(index).filter(|room| ***room != *EVERYBODY);
+        let rooms = self
+            .rooms
+            .of(index)
+            .filter(|room| ***room != *BROADCAST_ROOM);
         rooms.cloned().collect()
     }
 }
 
-fn now(what: What) -> Note {
+fn timestamped(kind: AdminEventKind) -> AdminEvent {
     let at_ms = now_ms();
-    Note { at_ms, what }
+    AdminEvent { at_ms, kind }
 }

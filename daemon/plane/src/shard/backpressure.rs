@@ -11,95 +11,99 @@ use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use super::{
     command::ConnectionKey,
-    state::{State, connection_of},
-    timers::Due,
+    state::{ShardState, connection_of},
+    timers::TimerKey,
 };
 use crate::{
     linked_servers::message::ClientNumber,
-    protocol::{poll_response::PostAnswer, reason::Reason},
-    transport::reader::Received,
+    protocol::{poll_response::PostResponse, reason::Reason},
+    transport::reader::WsMessage,
 };
 
 /// Why a client is not read, and what it has said.
 #[derive(Default)]
-pub(super) struct Pause {
+pub(super) struct ReadPause {
     /// Whether its backend has to make room first.
-    needs_room: bool,
+    awaits_queue_space: bool,
     /// Whether the shard has to look first at what it asked for: it may be in a namespace by then.
-    needs_look: bool,
+    awaits_connect_start: bool,
     /// Before when it may not go on in any case.
     not_before: Option<Instant>,
     /// In order.
-    unread: VecDeque<Unread>,
+    unread: VecDeque<UnreadInput>,
 }
 
 /// What nobody has looked at.
-pub(super) enum Unread {
+pub(super) enum UnreadInput {
     /// A message, and the WebSocket that it came by.
-    Message(u64, Received),
+    Message(u64, WsMessage),
     /// Packets that were posted.
-    Post(Post),
+    Post(PendingPost),
 }
 
 /// Packets of one POST.
-pub(super) struct Post {
+pub(super) struct PendingPost {
     pub(super) body: Utf8Bytes,
     /// Where those begin that were not looked at.
-    pub(super) at: usize,
+    pub(super) offset: usize,
     /// Gets the answer.
-    pub(super) reply: oneshot::Sender<PostAnswer>,
+    pub(super) reply: oneshot::Sender<PostResponse>,
 }
 
-impl Pause {
+impl ReadPause {
     /// Whether a POST waits.
     pub(super) fn has_post(&self) -> bool {
         let mut unread = self.unread.iter();
-        unread.any(|said| matches!(said, Unread::Post(_)))
+        unread.any(|input| matches!(input, UnreadInput::Post(_)))
     }
 
     /// Whether a POST will be answered in a moment: it waits for nothing but the shard.
-    pub(super) fn is_about_to_answer(&self) -> bool {
-        self.needs_look && !self.needs_room && self.not_before.is_none() && self.has_post()
+    pub(super) fn is_post_about_to_complete(&self) -> bool {
+        self.awaits_connect_start
+            && !self.awaits_queue_space
+            && self.not_before.is_none()
+            && self.has_post()
     }
 }
 
-impl State {
+impl ShardState {
     /// A client is not read on before its backend has room for it.
-    pub(super) fn wait_for_room(&mut self, key: ConnectionKey) {
-        if let Some(pause) = self.pause(key) {
-            pause.needs_room = true;
+    pub(super) fn pause_for_queue_space(&mut self, key: ConnectionKey) {
+        if let Some(pause) = self.begin_pause(key) {
+            pause.awaits_queue_space = true;
         }
     }
 
     /// A client that has asked for a namespace is not read on before the shard has looked at that.
-    pub(super) fn wait_for_look(&mut self, key: ConnectionKey) {
-        if let Some(pause) = self.pause(key) {
-            pause.needs_look = true;
+    pub(super) fn pause_for_connect(&mut self, key: ConnectionKey) {
+        if let Some(pause) = self.begin_pause(key) {
+            pause.awaits_connect_start = true;
         }
     }
 
     /// The shard has looked at what a client asked for.
-    pub(super) fn has_looked(&mut self, key: ConnectionKey) {
+    pub(super) fn resume_after_connect(&mut self, key: ConnectionKey) {
         let connection = self.connection(key);
         if let Some(pause) = connection.and_then(|connection| connection.pause.as_mut()) {
-            pause.needs_look = false;
-            self.read_on(key, Instant::now());
+            pause.awaits_connect_start = false;
+            self.try_resume(key, Instant::now());
             // A poll may have waited for this.
             self.mark_dirty(key);
         }
     }
 
     /// A client is not read on before a time.
-    pub(super) fn wait_until(&mut self, key: ConnectionKey, at: Instant) {
-        if let Some(pause) = self.pause(key) {
+    pub(super) fn pause_until(&mut self, key: ConnectionKey, at: Instant) {
+        if let Some(pause) = self.begin_pause(key) {
             pause.not_before = pause.not_before.max(Some(at));
-            self.timers.rearm(Due::Unread(key), None, Some(at));
+            self.timers
+                .rearm(TimerKey::ResumeReading(key), None, Some(at));
         }
     }
 
-    fn pause(&mut self, key: ConnectionKey) -> Option<&mut Pause> {
+    fn begin_pause(&mut self, key: ConnectionKey) -> Option<&mut ReadPause> {
         let connection = self.connection(key)?;
-        connection.machine.leave_unread();
+        connection.machine.pause();
         Some(&mut **connection.pause.get_or_insert_default())
     }
 
@@ -109,47 +113,53 @@ impl State {
     }
 
     /// Keeps what a paused client has said.
-    pub(super) fn leave_unread(&mut self, key: ConnectionKey, said: impl Iterator<Item = Unread>) {
+    pub(super) fn buffer_unread(
+        &mut self,
+        key: ConnectionKey,
+        input: impl Iterator<Item = UnreadInput>,
+    ) {
         let connection = self.connection(key);
         if let Some(pause) = connection.and_then(|connection| connection.pause.as_mut()) {
-            pause.unread.extend(said);
+            pause.unread.extend(input);
         }
     }
 
     /// Backends have room again for these clients.
-    pub(crate) fn have_room(&mut self, clients: &[ClientNumber]) {
+    pub(crate) fn resume_clients(&mut self, clients: &[ClientNumber]) {
         for client in clients {
-            if let Some(&key) = self.clients.get(client) {
-                self.has_room(key);
+            if let Some(&key) = self.by_client_number.get(client) {
+                self.resume_after_queue_space(key);
             }
         }
     }
 
     /// The backend of a client has room for it.
-    pub(super) fn has_room(&mut self, key: ConnectionKey) {
+    pub(super) fn resume_after_queue_space(&mut self, key: ConnectionKey) {
         let connection = self.connection(key);
         if let Some(pause) = connection.and_then(|connection| connection.pause.as_mut()) {
-            pause.needs_room = false;
-            self.read_on(key, Instant::now());
+            pause.awaits_queue_space = false;
+            self.try_resume(key, Instant::now());
         }
     }
 
     /// Looks at what a client has said, and reads on, if nothing speaks against it any more.
-    pub(super) fn read_on(&mut self, key: ConnectionKey, now: Instant) {
+    pub(super) fn try_resume(&mut self, key: ConnectionKey, now: Instant) {
         let timing = self.plane.settings.timing;
         let Some(connection) = self.connection(key) else {
             return;
         };
-        let is_over = |pause: &mut Box<Pause>| {
-            !pause.needs_room && !pause.needs_look && pause.not_before.is_none_or(|at| at <= now)
+        let can_resume = |pause: &mut Box<ReadPause>| {
+            !pause.awaits_queue_space
+                && !pause.awaits_connect_start
+                && pause.not_before.is_none_or(|at| at <= now)
         };
-        let Some(pause) = connection.pause.take_if(is_over) else {
+        let Some(pause) = connection.pause.take_if(can_resume) else {
             return;
         };
-        connection.machine.read_on(&timing, now);
+        connection.machine.resume(&timing, now);
         let mut unread = pause.unread;
-        while let Some(said) = unread.pop_front() {
-            self.hear(key, said);
+        while let Some(input) = unread.pop_front() {
+            self.process_unread(key, input);
             let connection = connection_of(&mut self.connections, key);
             if let Some(pause) = connection.and_then(|connection| connection.pause.as_mut()) {
                 pause.unread.append(&mut unread);
@@ -163,17 +173,19 @@ impl State {
         }
     }
 
-    fn hear(&mut self, key: ConnectionKey, said: Unread) {
-        match said {
-            Unread::Message(websocket, message) => self.heard(key, websocket, message),
-            Unread::Post(post) => self.read_post(key, post),
+    fn process_unread(&mut self, key: ConnectionKey, input: UnreadInput) {
+        match input {
+            UnreadInput::Message(websocket, message) => {
+                self.handle_message(key, websocket, message)
+            }
+            UnreadInput::Post(post) => self.read_post(key, post),
         }
     }
 
     /// A connection is about to end. What its client had said before it went is still heard, however much
     /// that is.
-    pub(super) fn hear_out(&mut self, key: ConnectionKey, reason: Reason) {
-        let is_heard = matches!(
+    pub(super) fn drain_unread(&mut self, key: ConnectionKey, reason: Reason) {
+        let should_process = matches!(
             reason,
             Reason::TransportClose | Reason::TransportError | Reason::ShuttingDown
         );
@@ -184,9 +196,9 @@ impl State {
                 unread = pause.unread;
             }
             match unread.pop_front() {
-                Some(said) if is_heard => self.hear(key, said),
-                Some(Unread::Post(post)) => drop(post.reply.send(PostAnswer::ok().0)),
-                Some(Unread::Message(..)) => {}
+                Some(input) if should_process => self.process_unread(key, input),
+                Some(UnreadInput::Post(post)) => drop(post.reply.send(PostResponse::ok().0)),
+                Some(UnreadInput::Message(..)) => {}
                 None => return,
             }
         }

@@ -11,39 +11,39 @@ use std::{
 };
 
 use super::{
-    command::{Connected, ConnectionKey, SocketKey},
+    command::{ConnectOutcome, ConnectionKey, SocketKey},
     connection::Connection,
     rooms::SocketIndex,
-    state::{LastWords, State},
-    timers::Due,
+    state::{FinalResponses, ShardState},
+    timers::TimerKey,
 };
 use crate::{
     event::AckReport,
     protocol::{
         engine,
-        poll_response::{PollAnswer, Rejection},
+        poll_response::{PollResponse, Rejection},
         reason::{Reason, Transport},
     },
     rejection_log::{self, Cause},
-    transport::outbox::{Keep, Outbox},
+    transport::outbox::{DropPolicy, Outbox},
 };
 
 /// Polling clients that were closed get their last packets if they poll once more within this.
-const LAST_WORDS: std::time::Duration = std::time::Duration::from_secs(10);
+const FINAL_POLL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// How old a connection must be for its loss to let a recovery pass beyond its address's limit: a
 /// client that connects and drops in a loop earns nothing.
-const SETTLED: std::time::Duration = std::time::Duration::from_secs(3);
+const MIN_AGE_FOR_RECONNECT_ALLOWANCE: std::time::Duration = std::time::Duration::from_secs(3);
 
-impl State {
+impl ShardState {
     /// Ends a connection: its sockets, its transport, its traces.
     pub(crate) fn close(&mut self, key: ConnectionKey, reason: Reason) {
-        let is_ours = matches!(reason, Reason::Unavailable | Reason::ShuttingDown);
-        if is_ours && !self.may_recover(key) {
+        let is_node_fault = matches!(reason, Reason::Unavailable | Reason::ShuttingDown);
+        if is_node_fault && !self.may_recover(key) {
             // It is to come again, which is not its fault.
             self.refund_handshake(key);
         }
-        self.hear_out(key, reason);
+        self.drain_unread(key, reason);
         let Some(connection) = self.connection(key) else {
             return;
         };
@@ -56,26 +56,29 @@ impl State {
         let slot = key as u32 as usize;
         let mut connection = self.connections.remove(slot);
         if connection.machine.transport() == Transport::Polling {
-            self.tally.polling = self.tally.polling.saturating_sub(1);
+            self.counters.polling = self.counters.polling.saturating_sub(1);
         }
         self.timers
-            .rearm(Due::Connection(key), connection.armed, None);
+            .rearm(TimerKey::Connection(key), connection.timer_at, None);
         self.by_sid.remove(&connection.sid);
-        self.load.connections.fetch_sub(1, Relaxed);
-        self.load.closed(reason);
+        self.metrics.connections.fetch_sub(1, Relaxed);
+        self.metrics.record_close(reason);
         let ip = connection.handshake.ip;
         match reason {
-            Reason::RateLimited => rejection_log::crowded(ip),
-            Reason::SlowReader => rejection_log::refused(Cause::SlowReader, || ip.to_string()),
+            Reason::RateLimited => rejection_log::log_rate_limited_ip(ip),
+            Reason::SlowReader => {
+                rejection_log::log_rejection(Cause::SlowReader, || ip.to_string())
+            }
             _ => {}
         }
-        if let Some(line) = connection.line.take() {
-            self.end_line(&line, connection.shown(), reason);
+        if let Some(binding) = connection.server_binding.take() {
+            self.unbind_server(&binding, connection.info(), reason);
         }
-        self.tally.waiting(connection.outbox.bytes(), 0);
+        self.counters
+            .update_outbox_bytes(connection.outbox.bytes(), 0);
         // All clients come back at once from a stream that merely ends.
-        let is_told = connection.handshake.hears_why || !reason.is_passing();
-        let told = is_told.then(|| reason.close_code());
+        let sends_close_frame = connection.handshake.reads_close_frame || !reason.is_transient();
+        let close_code = sends_close_frame.then(|| reason.close_code());
         if let Some(probe) = connection.probe.take() {
             let (websocket, outbox) = *probe;
             match is_upgrading {
@@ -85,10 +88,10 @@ impl State {
                         true => connection.outbox.clone(),
                         false => Outbox::default(),
                     };
-                    self.goodbyes
-                        .say_when_upgraded(websocket, outbox, last, told);
+                    self.closing_websockets
+                        .close_after_upgrade(websocket, outbox, last, close_code);
                 }
-                false => self.goodbyes.say(websocket, outbox, None),
+                false => self.closing_websockets.close(websocket, outbox, None),
             }
         }
         match connection.websocket.take() {
@@ -96,9 +99,10 @@ impl State {
                 let mut outbox = connection.outbox;
                 // A slow reader would not read it, and one that was replaced gets it elsewhere.
                 if matches!(reason, Reason::SlowReader | Reason::Replaced) {
-                    outbox.keep_started();
+                    outbox.discard_unstarted();
                 }
-                self.goodbyes.say(*websocket, outbox, told);
+                self.closing_websockets
+                    .close(*websocket, outbox, close_code);
             }
             None => self.end_polling(connection, reason),
         }
@@ -107,22 +111,23 @@ impl State {
     /// Whether a client is in that can recover: it comes back without being counted.
     fn may_recover(&self, key: ConnectionKey) -> bool {
         let mut sockets = self.sockets_of(key);
-        sockets.any(|socket| socket.held.is_none() && socket.has_record())
+        sockets.any(|socket| socket.connect_buffer.is_none() && socket.has_record())
     }
 
     fn end_polling(&mut self, mut connection: Connection, reason: Reason) {
         /// The whole window of the address's limit.
-        const MINUTE: std::time::Duration = std::time::Duration::from_secs(60);
-        let payload = self.plane.settings.payload;
-        let mut answers = VecDeque::new();
+        const RATE_LIMIT_WINDOW: std::time::Duration = std::time::Duration::from_secs(60);
+        let payload = self.plane.settings.max_payload_bytes;
+        let mut responses = VecDeque::new();
         // Packets and the end come in answers of their own: a client handles packets later than
         // the end of the transport, and would not know why it was closed.
-        while leaves_last_words(reason) && !connection.outbox.is_empty() {
+        while keeps_final_responses(reason) && !connection.outbox.is_empty() {
             let last = connection.take_poll(payload);
-            answers.push_back(PollAnswer::Packets(last, None));
+            responses.push_back(PollResponse::Packets(last, None));
         }
         // A poll that was on its way when the client said goodbye.
-        let is_crossed = connection.machine.has_left() && connection.poll.is_none();
+        let poll_crossed_close =
+            connection.machine.is_closed_by_client() && connection.poll.is_none();
         // python-socketio takes a close packet for a wish to stay away; an error makes every client
         // come back.
         let rejection = match reason {
@@ -130,34 +135,41 @@ impl State {
             Reason::Unavailable => Some(Rejection::Unavailable),
             _ => None,
         };
-        let end = |packet| PollAnswer::Packets(engine::encode_payload(&[packet]), None);
+        let end = |packet| PollResponse::Packets(engine::encode_payload(&[packet]), None);
         match reason {
             _ if rejection.is_some() => {}
-            Reason::TransportClose => answers.push_back(end(engine::noop())),
+            Reason::TransportClose => responses.push_back(end(engine::noop())),
             Reason::RateLimited => {
-                answers.push_back(PollAnswer::Rejected(Rejection::RateLimited(MINUTE)));
+                responses.push_back(PollResponse::Rejected(Rejection::RateLimited(
+                    RATE_LIMIT_WINDOW,
+                )));
             }
-            _ => answers.push_back(end(engine::close())),
+            _ => responses.push_back(end(engine::close())),
         }
         if let Some(poll) = connection.poll.take() {
-            let unsaid = || PollAnswer::Rejected(rejection.unwrap_or(Rejection::UnknownSid));
-            let _ = poll.send(answers.pop_front().unwrap_or_else(unsaid));
+            let fallback = || PollResponse::Rejected(rejection.unwrap_or(Rejection::UnknownSid));
+            let _ = poll.send(responses.pop_front().unwrap_or_else(fallback));
         }
-        if (is_crossed || leaves_last_words(reason)) && !answers.is_empty() {
-            let until = Instant::now() + LAST_WORDS;
-            self.last_words
-                .insert(connection.sid, LastWords { answers, until });
+        if (poll_crossed_close || keeps_final_responses(reason)) && !responses.is_empty() {
+            let expires_at = Instant::now() + FINAL_POLL_TIMEOUT;
+            self.final_responses.insert(
+                connection.sid,
+                FinalResponses {
+                    responses,
+                    expires_at,
+                },
+            );
         }
     }
 
     /// What a closed polling connection still has to be told, one answer at a time.
-    pub(crate) fn take_last_words(&mut self, sid: &str) -> Option<PollAnswer> {
-        let words = self.last_words.get_mut(sid)?;
-        let answer = words.answers.pop_front();
-        if words.answers.is_empty() {
-            self.last_words.remove(sid);
+    pub(crate) fn take_final_response(&mut self, sid: &str) -> Option<PollResponse> {
+        let pending = self.final_responses.get_mut(sid)?;
+        let response = pending.responses.pop_front();
+        if pending.responses.is_empty() {
+            self.final_responses.remove(sid);
         }
-        answer
+        response
     }
 
     /// Ends a socket: out of its rooms, told to the handler, kept for recovery or not.
@@ -165,50 +177,57 @@ impl State {
         let Some(socket) = self.sockets.get(index as usize) else {
             return;
         };
-        let was_shown = socket.held.is_none();
-        if !was_shown && reason.is_passing() {
-            self.load.asked(Connected::PutOff);
+        let was_connected = socket.connect_buffer.is_none();
+        if !was_connected && reason.is_transient() {
+            self.metrics.record_connect(ConnectOutcome::Deferred);
         }
-        if socket.standing.is_told() {
+        if socket.phase.is_known_to_app() {
             let handler = self.plane.handler.clone();
-            let told = self.with_view(index, |view| {
+            let result = self.with_view(index, |view| {
                 catch_unwind(AssertUnwindSafe(|| handler.disconnected(&view, reason)))
             });
-            if told.is_some_and(|told| told.is_err()) {
-                self.tally.panics += 1;
+            if result.is_some_and(|result| result.is_err()) {
+                self.counters.panics += 1;
             }
         }
-        if was_shown {
-            self.note_gone(index, reason);
+        if was_connected {
+            self.report_disconnected(index, reason);
         }
-        self.tell_gone(index, reason);
+        self.notify_disconnect(index, reason);
         for room in self.rooms.of(index) {
-            if let Some((person, _)) = self.present(index, room) {
-                self.plane.board.presence.leave(&person);
+            if let Some((room_user, _)) = self.presence_entry(index, room) {
+                self.plane.room_index.presence.leave(&room_user);
             }
         }
         for (namespace, room) in self.rooms.leave_all(index) {
-            self.room_emptied(namespace, &room);
+            self.on_room_emptied(namespace, &room);
         }
         let socket = self.sockets.remove(index as usize);
-        self.load.sockets.fetch_sub(1, Relaxed);
-        self.plane.board.namespaces.leave(&socket.namespace_name);
+        self.metrics.sockets.fetch_sub(1, Relaxed);
+        self.plane
+            .room_index
+            .namespaces
+            .release(&socket.namespace_name);
         if self.by_id.get(&socket.id) == Some(&index) {
             self.by_id.remove(&socket.id);
         }
         for call in socket.acks.into_values() {
-            let _ = call.reports.send(AckReport::Gone(socket.id.clone()));
+            let _ = call
+                .reports
+                .send(AckReport::Disconnected(socket.id.clone()));
         }
-        if let Some(held) = socket.following.and_then(|following| following.held) {
-            self.by_home.remove(&held.home.connection);
-            self.leave_record(held.key(), reason);
+        if let Some(record) = socket.recovery.and_then(|following| following.record) {
+            self.by_record_owner.remove(&record.owner.connection);
+            self.release_record(record.key(), reason);
             if reason.is_recoverable()
                 && let Some(connection) = self.connection(socket.connection)
-                && connection.opened.elapsed() >= SETTLED
+                && connection.opened_at.elapsed() >= MIN_AGE_FOR_RECONNECT_ALLOWANCE
             {
                 let ip = connection.handshake.ip;
                 let recovery = &self.plane.recovery;
-                recovery.lost().expect_back(ip, recovery.window());
+                recovery
+                    .reconnect_allowance()
+                    .expect_reconnect(ip, recovery.window());
             }
         }
         if let Some(connection) = self.connection(socket.connection) {
@@ -222,7 +241,7 @@ impl State {
             return;
         };
         let (connection, name) = (socket.connection, socket.namespace_name.clone());
-        if socket.held.is_some() {
+        if socket.connect_buffer.is_some() {
             // A client that has no answer to its CONNECT does not take this for one, and would wait for ever. Its next
             // try is answered.
             return self.close(connection, Reason::Unavailable);
@@ -230,7 +249,7 @@ impl State {
         self.send(
             connection,
             &[crate::protocol::socket::disconnect(&name)],
-            Keep::Always,
+            DropPolicy::Never,
         );
         if self.socket(key).is_some() {
             self.end_socket(key.index, Reason::ServerDisconnect);
@@ -242,7 +261,7 @@ impl State {
 }
 
 /// Whether a polling client that is away just now shall still learn why it was closed.
-fn leaves_last_words(reason: Reason) -> bool {
+fn keeps_final_responses(reason: Reason) -> bool {
     matches!(
         reason,
         Reason::ForcedClose

@@ -14,43 +14,43 @@ use bytes::{Bytes, BytesMut};
 
 use super::{
     rooms::SocketIndex,
-    state::{State, connection_of},
+    state::{ShardState, connection_of},
 };
 use crate::{
-    event::{Body, Delivery, Emit},
-    protocol::frame::{Frame, bytes_of},
+    event::{Delivery, Emit, EncodedEvent},
+    protocol::frame::{Frame, total_ws_len},
 };
 
 /// Bytes in one joined buffer. Longer runs are delivered in parts: a slow reader is noticed
 /// between two of them, and the kernel takes no more at once anyway.
-const MAX_JOINED: usize = 64 << 10;
+const MAX_BATCH_BYTES: usize = 64 << 10;
 
 /// Emits that wait, within one turn, for others to the same room.
 #[derive(Default)]
-pub(super) struct Run {
+pub(super) struct EmitBatch {
     emits: Vec<Arc<Emit>>,
     bytes: usize,
 }
 
 /// The frames of a run, joined.
-struct JoinedFrames {
+struct CoalescedFrames {
     /// For clients without a `pid`.
     plain: Bytes,
     /// For clients with one; the same bytes where no event ends in a string.
-    guarded: Bytes,
+    with_pid: Bytes,
 }
 
-impl Run {
+impl EmitBatch {
     /// Adds an emit; false if it has to be delivered after what waits.
     pub(super) fn add(&mut self, emit: &Arc<Emit>) -> bool {
-        let bytes = bytes_of(emit.body.guarded());
+        let bytes = total_ws_len(emit.body.pid_frames());
         let fits = match self.emits.first() {
-            None => is_joinable(emit),
+            None => can_coalesce(emit),
             Some(first) => {
-                is_joinable(emit)
+                can_coalesce(emit)
                     && first.namespace == emit.namespace
                     && first.rooms == emit.rooms
-                    && self.bytes + bytes <= MAX_JOINED
+                    && self.bytes + bytes <= MAX_BATCH_BYTES
             }
         };
         if fits {
@@ -61,83 +61,89 @@ impl Run {
     }
 }
 
-impl State {
+impl ShardState {
     /// Takes an emit in; it is delivered at the latest by the next [`State::end_run`].
-    pub(super) fn take_emit(&mut self, emit: &Arc<Emit>) {
-        if self.run.add(emit) {
+    pub(super) fn batch_emit(&mut self, emit: &Arc<Emit>) {
+        if self.emit_batch.add(emit) {
             return;
         }
-        self.end_run();
-        if !self.run.add(emit) {
+        self.deliver_batch();
+        if !self.emit_batch.add(emit) {
             self.emit(emit);
         }
     }
 
     /// Delivers what waits in the run. Called before anything else is done to the shard.
-    pub(super) fn end_run(&mut self) {
-        let mut run = std::mem::take(&mut self.run);
-        match &run.emits[..] {
+    pub(super) fn deliver_batch(&mut self) {
+        let mut batch = std::mem::take(&mut self.emit_batch);
+        match &batch.emits[..] {
             [] => {}
             [emit] => self.emit(emit),
             emits => {
-                let before = self.tally.deliveries;
-                let targets = self.collect(&emits[0]);
-                let joined = JoinedFrames::of(emits);
-                self.note_sent(&targets, emits);
+                let before = self.counters.deliveries;
+                let targets = self.collect_targets(&emits[0]);
+                let coalesced = CoalescedFrames::from_emits(emits);
+                self.report_sent(&targets, emits);
                 for index in &targets {
-                    self.deliver_run(*index, emits, &joined);
+                    self.deliver_batch_to(*index, emits, &coalesced);
                 }
                 self.targets = targets;
-                self.is_on_its_way(before, emits);
+                self.track_unflushed(before, emits);
             }
         }
-        run.emits.clear();
-        run.bytes = 0;
+        batch.emits.clear();
+        batch.bytes = 0;
         // For its capacity.
-        self.run = run;
+        self.emit_batch = batch;
     }
 
-    fn deliver_run(&mut self, index: SocketIndex, emits: &[Arc<Emit>], joined: &JoinedFrames) {
-        let room = self.room();
+    fn deliver_batch_to(
+        &mut self,
+        index: SocketIndex,
+        emits: &[Arc<Emit>],
+        coalesced: &CoalescedFrames,
+    ) {
+        let limits = self.outbox_limits();
         let Some(socket) = self.sockets.get(index as usize) else {
             return;
         };
         let key = socket.connection;
         let bytes = match socket.has_record() {
-            true => &joined.guarded,
-            false => &joined.plain,
+            true => &coalesced.with_pid,
+            false => &coalesced.plain,
         };
-        let is_held = socket.held.is_some() || socket.settling.is_some();
+        let is_held = socket.connect_buffer.is_some() || socket.snapshot_buffer.is_some();
         let connection = connection_of(&mut self.connections, key);
         let Some(connection) = connection.filter(|it| !is_held && it.websocket.is_some()) else {
             // Answers to polls are made of single packets, and so is what is held back.
             return emits.iter().for_each(|emit| self.deliver_to(index, emit));
         };
         let before = connection.outbox.bytes();
-        let queued = connection.queue(room, |outbox, limit| {
-            outbox.push_joined(bytes.clone(), limit)
+        let queued = connection.queue(limits, |outbox, limit| {
+            outbox.push_coalesced(bytes.clone(), limit)
         });
-        self.tally.waiting(before, connection.outbox.bytes());
-        self.tally.deliveries += emits.len() as u64;
-        self.tally.packets_out += emits.len() as u64;
-        self.queued(key, queued.err());
+        self.counters
+            .update_outbox_bytes(before, connection.outbox.bytes());
+        self.counters.deliveries += emits.len() as u64;
+        self.counters.packets_out += emits.len() as u64;
+        self.after_enqueue(key, queued.err());
     }
 }
 
-impl JoinedFrames {
-    fn of(emits: &[Arc<Emit>]) -> Self {
-        let plain = join(emits, Body::plain);
-        let differs = emits.iter().any(|emit| emit.body.is_guarded());
-        let guarded = if differs {
-            join(emits, Body::guarded)
+impl CoalescedFrames {
+    fn from_emits(emits: &[Arc<Emit>]) -> Self {
+        let plain = concat_frames(emits, EncodedEvent::plain_frames);
+        let differs = emits.iter().any(|emit| emit.body.has_distinct_pid_frames());
+        let with_pid = if differs {
+            concat_frames(emits, EncodedEvent::pid_frames)
         } else {
             plain.clone()
         };
-        Self { plain, guarded }
+        Self { plain, with_pid }
     }
 }
 
-fn join(emits: &[Arc<Emit>], frames: impl Fn(&Body) -> &[Frame]) -> Bytes {
+fn concat_frames(emits: &[Arc<Emit>], frames: impl Fn(&EncodedEvent) -> &[Frame]) -> Bytes {
     let frames = || emits.iter().flat_map(|emit| frames(&emit.body));
     let mut bytes = BytesMut::with_capacity(frames().map(Frame::ws_len).sum());
     frames().for_each(|frame| bytes.extend_from_slice(frame.ws()));
@@ -145,7 +151,7 @@ fn join(emits: &[Arc<Emit>], frames: impl Fn(&Body) -> &[Frame]) -> Bytes {
 }
 
 /// Whether an emit is the same for all members of one room and must reach each.
-fn is_joinable(emit: &Emit) -> bool {
+fn can_coalesce(emit: &Emit) -> bool {
     matches!(emit.delivery, Delivery::Live) && emit.rooms.len() == 1 && emit.except.is_empty()
 }
 
@@ -155,7 +161,11 @@ mod tests {
     use crate::event::Event;
 
     fn emit(room: &str, arg: &str, delivery: Delivery) -> Arc<Emit> {
-        Arc::new(Emit::of(&Event::of("quote", &[arg]), room, delivery))
+        Arc::new(Emit::for_test(
+            &Event::for_test("quote", &[arg]),
+            room,
+            delivery,
+        ))
     }
 
     fn live(room: &str, arg: &str) -> Arc<Emit> {
@@ -163,38 +173,38 @@ mod tests {
     }
 
     #[test]
-    fn joins_neighbours_of_one_room_only() {
-        let mut run = Run::default();
-        assert!(run.add(&live("a", "1")));
-        assert!(run.add(&live("a", "2")));
-        assert!(!run.add(&live("b", "3")));
-        assert!(!run.add(&emit("a", "3", Delivery::Volatile)));
+    fn coalesces_only_adjacent_live_emits_to_one_room() {
+        let mut batch = EmitBatch::default();
+        assert!(batch.add(&live("a", "1")));
+        assert!(batch.add(&live("a", "2")));
+        assert!(!batch.add(&live("b", "3")));
+        assert!(!batch.add(&emit("a", "3", Delivery::Volatile)));
         let mut except = live("a", "3");
         Arc::get_mut(&mut except).unwrap().except = vec!["b".into()];
-        assert!(!run.add(&except));
+        assert!(!batch.add(&except));
         let mut elsewhere = live("a", "3");
         Arc::get_mut(&mut elsewhere).unwrap().namespace = 1;
-        assert!(!run.add(&elsewhere));
-        assert_eq!(run.emits.len(), 2);
+        assert!(!batch.add(&elsewhere));
+        assert_eq!(batch.emits.len(), 2);
     }
 
     #[test]
-    fn a_run_is_bounded_in_bytes() {
-        let mut run = Run::default();
-        let long = format!("\"{}\"", "x".repeat(MAX_JOINED * 2 / 3));
-        assert!(run.add(&live("a", &long)), "one alone may be longer");
-        assert!(!run.add(&live("a", &long)));
+    fn batch_is_bounded_in_bytes() {
+        let mut batch = EmitBatch::default();
+        let long = format!("\"{}\"", "x".repeat(MAX_BATCH_BYTES * 2 / 3));
+        assert!(batch.add(&live("a", &long)), "one alone may be longer");
+        assert!(!batch.add(&live("a", &long)));
     }
 
     #[test]
-    fn frames_stand_in_order_and_strings_are_guarded_for_clients_with_a_pid() {
+    fn frames_keep_order_and_pid_clients_get_a_trailing_null() {
         let emits = [live("a", "1"), live("a", "\"s\"")];
-        let joined = JoinedFrames::of(&emits);
+        let coalesced = CoalescedFrames::from_emits(&emits);
         let frames = |texts: [&str; 2]| texts.map(|text| Frame::text(text).ws().to_vec()).concat();
         let plain = frames(["42[\"quote\",1]", "42[\"quote\",\"s\"]"]);
-        let guarded = frames(["42[\"quote\",1]", "42[\"quote\",\"s\",null]"]);
+        let with_pid = frames(["42[\"quote\",1]", "42[\"quote\",\"s\",null]"]);
         // An Engine.IO message has its type in front.
-        assert_eq!(joined.plain, plain);
-        assert_eq!(joined.guarded, guarded);
+        assert_eq!(coalesced.plain, plain);
+        assert_eq!(coalesced.with_pid, with_pid);
     }
 }

@@ -14,17 +14,17 @@ use std::{
 use bytes::Bytes;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::{inline_delivery::Loan, state::State};
+use super::{inline_delivery::ParkedState, state::ShardState};
 use crate::{
     event::Emit,
     handler::{BoxFuture, Effect},
     histogram::Histogram,
-    linked_servers::message::{ClientNumber, FromBackend},
+    linked_servers::message::{ClientCommand, ClientNumber},
     protocol::{
-        poll_response::{PollAnswer, PostAnswer},
+        poll_response::{PollResponse, PostResponse},
         reason::Reason,
     },
-    transport::websocket::Detached,
+    transport::websocket::DetachedWebSocket,
 };
 
 /// Commands waiting for a shard. When it is full the sender waits: an API call, a link; the
@@ -46,7 +46,7 @@ pub struct SocketKey {
 
 /// How a client's stream came to the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum Ingress {
     /// By the public listener.
     Tcp,
     /// By QUIC, which is encrypted: of that, the shard has the end of a local pair.
@@ -56,23 +56,23 @@ pub enum Way {
 /// One thing for a shard to do.
 pub enum Command {
     /// A connection to serve, of the client at this address.
-    Accept(std::net::TcpStream, SocketAddr, Way),
+    Accept(std::net::TcpStream, SocketAddr, Ingress),
     /// A WebSocket whose connection lives here.
     Adopt {
         /// The connection's id.
         sid: Arc<str>,
         /// The stream, on no shard yet.
-        websocket: Box<Detached>,
+        websocket: Box<DetachedWebSocket>,
     },
     /// A poll for a connection that lives here.
     Poll {
         /// The connection's id.
         sid: Arc<str>,
         /// Gets the answer, once there is something to say.
-        reply: oneshot::Sender<PollAnswer>,
+        reply: oneshot::Sender<PollResponse>,
     },
     /// The client of a waiting poll went away.
-    PollGone {
+    PollAborted {
         /// The connection's id.
         sid: Arc<str>,
     },
@@ -83,7 +83,7 @@ pub enum Command {
         /// The packets.
         body: Bytes,
         /// Gets the answer.
-        reply: oneshot::Sender<PostAnswer>,
+        reply: oneshot::Sender<PostResponse>,
     },
     /// An emit with members here.
     Emit(Arc<Emit>),
@@ -94,17 +94,17 @@ pub enum Command {
         /// What it asks for.
         effects: Vec<Effect>,
         /// The work's number, if something is held back for it.
-        settled: Option<u64>,
+        snapshot_id: Option<u64>,
     },
     /// What a backend asks for its clients here.
-    Linked {
+    ClientCommands {
         /// Its number.
-        backend: u64,
+        server: u64,
         /// What, in order.
-        wishes: Vec<(ClientNumber, FromBackend)>,
+        commands: Vec<(ClientNumber, ClientCommand)>,
     },
     /// A question, an act of an operator, or what follows from work of the control plane.
-    Run(Box<dyn FnOnce(&mut State) + Send>),
+    Run(Box<dyn FnOnce(&mut ShardState) + Send>),
     /// Tell the clients to move, spread over the given time, then say when all are gone.
     Drain {
         /// Over which time.
@@ -116,7 +116,7 @@ pub enum Command {
 
 impl Command {
     /// Has this done with what the shard owns.
-    pub(crate) fn run(act: impl FnOnce(&mut State) + Send + 'static) -> Self {
+    pub(crate) fn run(act: impl FnOnce(&mut ShardState) + Send + 'static) -> Self {
         Self::Run(Box::new(act))
     }
 }
@@ -129,21 +129,21 @@ pub struct ShardHandle {
     /// Notified when the shard has something to look at that is no command.
     pub wake: Arc<Notify>,
     /// Its figures.
-    pub load: Arc<Load>,
+    pub metrics: Arc<ShardMetrics>,
     /// Its state, while it sleeps.
-    pub loan: Arc<Loan>,
+    pub parked_state: Arc<ParkedState>,
 }
 
 impl ShardHandle {
     /// Streams that it has or is about to get.
-    pub fn open(&self) -> usize {
-        self.load.streams.load(Relaxed) + self.load.connections.load(Relaxed)
+    pub fn open_streams(&self) -> usize {
+        self.metrics.streams.load(Relaxed) + self.metrics.connections.load(Relaxed)
     }
 }
 
 /// A shard's own figures. Written by whoever has its state, but for `streams`.
 #[derive(Debug, Default)]
-pub struct Load {
+pub struct ShardMetrics {
     /// Files that are open for clients beside those of connections: accepted TCP connections, and
     /// what carries clients between nodes.
     pub streams: AtomicUsize,
@@ -156,7 +156,7 @@ pub struct Load {
     /// Bytes that wait in outboxes.
     pub outbox_bytes: AtomicUsize,
     /// Bytes that wait in outboxes, those of one connection counting up to `EACH`.
-    pub(crate) lag: AtomicUsize,
+    pub(crate) lag_bytes: AtomicUsize,
     /// Event frames queued to clients.
     pub deliveries: AtomicU64,
     /// Bytes written to clients, before TLS and HTTP.
@@ -173,7 +173,7 @@ pub struct Load {
     pub panics: AtomicU64,
     /// From when the node began to send an event until it was written to those of its clients here
     /// that could be written to. What waits for its interval is not in it.
-    pub written: Histogram,
+    pub write_latency: Histogram,
     /// Connections that poll.
     pub polling: AtomicUsize,
     /// Engine.IO packets from clients.
@@ -183,26 +183,26 @@ pub struct Load {
     /// Bytes of messages from clients.
     pub bytes_in: AtomicU64,
     /// Events that whoever looks by the admin UI was not shown.
-    pub unshown: AtomicU64,
+    pub admin_events_dropped: AtomicU64,
     /// Messages of backends that put sockets into rooms, and that it has yet to deal with.
-    joining: AtomicUsize,
+    pending_joins: AtomicUsize,
     /// Whether the shard is to take its commands without a rest.
-    hurried: AtomicBool,
+    urgent: AtomicBool,
     /// Connections that ended, by [`Reason::ALL`].
     closes: [AtomicU64; Reason::ALL.len()],
     /// What became of clients that asked for a namespace, by [`Connected::ALL`].
-    connects: [AtomicU64; Connected::ALL.len()],
+    connects: [AtomicU64; ConnectOutcome::ALL.len()],
 }
 
 tidings_base::named! {
     /// What became of a client that asked for a namespace.
-    pub enum Connected {
+    pub enum ConnectOutcome {
         /// It is in.
         Accepted = "accepted",
         /// It was refused for good.
         Refused = "refused",
         /// It is to try again: a limit, or something that did not answer.
-        PutOff = "put_off",
+        Deferred = "put_off",
     }
 
     /// Its name in metrics.
@@ -211,10 +211,10 @@ tidings_base::named! {
 
 /// A shard's figures as it counts them: plain numbers, as a delivery must not pay for an atomic.
 #[derive(Debug, Default)]
-pub(super) struct Tally {
+pub(super) struct LocalCounters {
     pub(super) outbox_bytes: usize,
     /// The same, each connection counting up to `Load::EACH`.
-    pub(super) lag: usize,
+    pub(super) lag_bytes: usize,
     pub(super) deliveries: u64,
     pub(super) written_bytes: u64,
     pub(super) events: u64,
@@ -226,21 +226,21 @@ pub(super) struct Tally {
     pub(super) packets_in: u64,
     pub(super) packets_out: u64,
     pub(super) bytes_in: u64,
-    pub(super) unshown: u64,
+    pub(super) admin_events_dropped: u64,
 }
 
-impl Tally {
+impl LocalCounters {
     /// An outbox that held `before` bytes holds `after`.
-    pub(super) fn waiting(&mut self, before: usize, after: usize) {
+    pub(super) fn update_outbox_bytes(&mut self, before: usize, after: usize) {
         self.outbox_bytes = (self.outbox_bytes + after).saturating_sub(before);
-        let lag = |bytes: usize| bytes.min(Load::EACH);
-        self.lag = (self.lag + lag(after)).saturating_sub(lag(before));
+        let lag_bytes = |bytes: usize| bytes.min(ShardMetrics::MAX_LAG_PER_CONNECTION);
+        self.lag_bytes = (self.lag_bytes + lag_bytes(after)).saturating_sub(lag_bytes(before));
     }
 }
 
-impl Load {
+impl ShardMetrics {
     /// A connection ended.
-    pub(super) fn closed(&self, reason: Reason) {
+    pub(super) fn record_close(&self, reason: Reason) {
         self.closes[reason as usize].fetch_add(1, Relaxed);
     }
 
@@ -250,88 +250,89 @@ impl Load {
     }
 
     /// A client asked for a namespace.
-    pub(super) fn asked(&self, outcome: Connected) {
+    pub(super) fn record_connect(&self, outcome: ConnectOutcome) {
         self.connects[outcome as usize].fetch_add(1, Relaxed);
     }
 
     /// Clients of which this became.
-    pub fn connects(&self, outcome: Connected) -> u64 {
+    pub fn connects(&self, outcome: ConnectOutcome) -> u64 {
         self.connects[outcome as usize].load(Relaxed)
     }
 
     /// A backend puts sockets into rooms: its message is about to be in the mailbox.
-    pub(crate) fn begin_joining(&self) {
-        self.joining.fetch_add(1, AcqRel);
+    pub(crate) fn begin_join(&self) {
+        self.pending_joins.fetch_add(1, AcqRel);
     }
 
     /// Clients wait for what a backend has put into the mailbox: the shard shall not rest.
-    pub(crate) fn hurry(&self) {
-        self.hurried.store(true, Relaxed);
+    pub(crate) fn mark_urgent(&self) {
+        self.urgent.store(true, Relaxed);
     }
 
     /// They are in the rooms.
-    pub(super) fn end_joining(&self) {
-        self.joining.fetch_sub(1, AcqRel);
+    pub(super) fn end_join(&self) {
+        self.pending_joins.fetch_sub(1, AcqRel);
     }
 
     /// Whether the registry may lack rooms of this shard that backends have asked for.
-    pub(crate) fn is_joining(&self) -> bool {
-        self.joining.load(Acquire) > 0
+    pub(crate) fn has_pending_joins(&self) -> bool {
+        self.pending_joins.load(Acquire) > 0
     }
 
     /// Whether somebody has waited since it was asked last.
-    pub(super) fn is_hurried(&self) -> bool {
-        self.hurried.load(Relaxed) && self.hurried.swap(false, Relaxed)
+    pub(super) fn take_urgent(&self) -> bool {
+        self.urgent.load(Relaxed) && self.urgent.swap(false, Relaxed)
     }
 
     /// Lets the rest of the node see the figures.
-    pub(super) fn publish(&self, tally: &Tally) {
-        self.outbox_bytes.store(tally.outbox_bytes, Relaxed);
-        self.lag.store(tally.lag, Relaxed);
-        self.deliveries.store(tally.deliveries, Relaxed);
-        self.written_bytes.store(tally.written_bytes, Relaxed);
-        self.events.store(tally.events, Relaxed);
-        self.dropped.store(tally.dropped, Relaxed);
-        self.conflated.store(tally.conflated, Relaxed);
-        self.slow_readers.store(tally.slow_readers, Relaxed);
-        self.panics.store(tally.panics, Relaxed);
-        self.polling.store(tally.polling, Relaxed);
-        self.packets_in.store(tally.packets_in, Relaxed);
-        self.packets_out.store(tally.packets_out, Relaxed);
-        self.bytes_in.store(tally.bytes_in, Relaxed);
-        self.unshown.store(tally.unshown, Relaxed);
+    pub(super) fn publish(&self, counters: &LocalCounters) {
+        self.outbox_bytes.store(counters.outbox_bytes, Relaxed);
+        self.lag_bytes.store(counters.lag_bytes, Relaxed);
+        self.deliveries.store(counters.deliveries, Relaxed);
+        self.written_bytes.store(counters.written_bytes, Relaxed);
+        self.events.store(counters.events, Relaxed);
+        self.dropped.store(counters.dropped, Relaxed);
+        self.conflated.store(counters.conflated, Relaxed);
+        self.slow_readers.store(counters.slow_readers, Relaxed);
+        self.panics.store(counters.panics, Relaxed);
+        self.polling.store(counters.polling, Relaxed);
+        self.packets_in.store(counters.packets_in, Relaxed);
+        self.packets_out.store(counters.packets_out, Relaxed);
+        self.bytes_in.store(counters.bytes_in, Relaxed);
+        self.admin_events_dropped
+            .store(counters.admin_events_dropped, Relaxed);
     }
 
     /// Bytes that a connection may have waiting before it counts as fully behind.
-    const EACH: usize = 64 << 10;
+    const MAX_LAG_PER_CONNECTION: usize = 64 << 10;
 
     /// Whether most clients of the shard are behind. What waits for a connection counts only up to
     /// a bound, so that a few slow readers do not hold up emits to the others.
-    pub(crate) fn is_behind(&self) -> bool {
+    pub(crate) fn is_lagging(&self) -> bool {
         /// Bytes that may wait in any case: a hundred connections fully behind.
-        const FLOOR: usize = 100 * Load::EACH;
-        let bound = self.connections.load(Relaxed) * Self::EACH / 2;
-        self.lag.load(Relaxed) > bound.max(FLOOR)
+        const MIN_LAG_THRESHOLD: usize = 100 * ShardMetrics::MAX_LAG_PER_CONNECTION;
+        let bound = self.connections.load(Relaxed) * Self::MAX_LAG_PER_CONNECTION / 2;
+        self.lag_bytes.load(Relaxed) > bound.max(MIN_LAG_THRESHOLD)
     }
 }
 
 /// One of [`Load::streams`], for as long as it lives.
-pub struct OpenStream(Arc<Load>);
+pub struct OpenStreamGuard(Arc<ShardMetrics>);
 
-impl OpenStream {
+impl OpenStreamGuard {
     /// Counts one more.
-    pub fn new(load: Arc<Load>) -> Self {
-        load.streams.fetch_add(1, Relaxed);
-        Self(load)
+    pub fn new(metrics: Arc<ShardMetrics>) -> Self {
+        metrics.streams.fetch_add(1, Relaxed);
+        Self(metrics)
     }
 
     /// One that the acceptor has counted.
-    pub fn counted(load: Arc<Load>) -> Self {
-        Self(load)
+    pub fn already_counted(metrics: Arc<ShardMetrics>) -> Self {
+        Self(metrics)
     }
 }
 
-impl Drop for OpenStream {
+impl Drop for OpenStreamGuard {
     fn drop(&mut self) {
         self.0.streams.fetch_sub(1, Relaxed);
     }
@@ -341,8 +342,8 @@ impl Drop for OpenStream {
 pub type Job = BoxFuture<()>;
 
 /// Work that the control plane has no room for yet.
-pub(super) struct Waiting {
+pub(super) struct QueuedJob {
     pub(super) work: Job,
     /// The connection without which it is for nothing.
-    pub(super) only_for: Option<ConnectionKey>,
+    pub(super) connection: Option<ConnectionKey>,
 }

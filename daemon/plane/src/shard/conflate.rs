@@ -21,15 +21,15 @@ use crate::event::NamespaceId;
 
 /// Ends of intervals fall on so many points of each, but not closer than `FINEST` or farther apart
 /// than `COARSEST`.
-const POINTS: u32 = 8;
-const FINEST: Duration = Duration::from_millis(1);
-const COARSEST: Duration = Duration::from_millis(50);
+const GRID_POINTS_PER_INTERVAL: u32 = 8;
+const MIN_GRID_STEP: Duration = Duration::from_millis(1);
+const MAX_GRID_STEP: Duration = Duration::from_millis(50);
 
 /// The part of an interval by which a delivery may be late and the next one still on time.
-const LATE: u32 = 16;
+const LATENESS_TOLERANCE_DIVISOR: u32 = 16;
 
 #[derive(Debug)]
-struct State<T> {
+struct RoomState<T> {
     namespace: NamespaceId,
     room: Arc<str>,
     /// The stamp of the newest value seen.
@@ -38,18 +38,18 @@ struct State<T> {
     delivered: Option<T>,
     interval: Duration,
     /// When the interval ends that the last delivery opened.
-    ends: Option<Instant>,
+    interval_ends_at: Option<Instant>,
     /// The value that waits for that.
-    waiting: Option<T>,
+    pending: Option<T>,
 }
 
 /// What to do with a value that arrived.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Arrival {
+pub(crate) enum ConflateOutcome {
     /// Deliver it now.
-    Now,
+    DeliverNow,
     /// It waits; arm the room's timer.
-    Later {
+    Deferred {
         /// The room's number for its timer.
         room: u64,
         /// When its interval ends.
@@ -63,14 +63,14 @@ pub(crate) enum Arrival {
 
 /// The conflated rooms of one shard that have members.
 #[derive(Debug)]
-pub(crate) struct Conflations<T> {
+pub(crate) struct Conflator<T> {
     /// Where the points are counted from.
     origin: Instant,
-    states: Slab<State<T>>,
+    states: Slab<RoomState<T>>,
     by_name: HashMap<NamespaceId, HashMap<Arc<str>, usize>>,
 }
 
-impl<T> Conflations<T> {
+impl<T> Conflator<T> {
     /// No rooms yet; ends of intervals are counted from `origin`.
     pub(crate) fn new(origin: Instant) -> Self {
         Self {
@@ -81,9 +81,9 @@ impl<T> Conflations<T> {
     }
 }
 
-impl<T: Clone> Conflations<T> {
+impl<T: Clone> Conflator<T> {
     /// Takes in a value.
-    pub(crate) fn arrive(
+    pub(crate) fn offer(
         &mut self,
         namespace: NamespaceId,
         room: &Arc<str>,
@@ -91,45 +91,51 @@ impl<T: Clone> Conflations<T> {
         value: &T,
         interval: Duration,
         now: Instant,
-    ) -> Arrival {
-        let number = self.number(namespace, room);
+    ) -> ConflateOutcome {
+        let number = self.room_slot(namespace, room);
         let state = &mut self.states[number];
         if stamp <= state.stamp {
-            return Arrival::Stale;
+            return ConflateOutcome::Stale;
         }
         state.stamp = stamp;
         state.interval = interval;
-        if let Some(waiting) = &mut state.waiting {
-            *waiting = value.clone();
-            return Arrival::Replaced;
+        if let Some(pending) = &mut state.pending {
+            *pending = value.clone();
+            return ConflateOutcome::Replaced;
         }
-        match state.ends {
+        match state.interval_ends_at {
             Some(at) if at > now => {
-                state.waiting = Some(value.clone());
-                Arrival::Later {
+                state.pending = Some(value.clone());
+                ConflateOutcome::Deferred {
                     room: number as u64,
                     at,
                 }
             }
             _ => {
                 state.delivered = Some(value.clone());
-                state.ends = Some(point(self.origin, now + interval, interval));
-                Arrival::Now
+                state.interval_ends_at = Some(align_to_grid(self.origin, now + interval, interval));
+                ConflateOutcome::DeliverNow
             }
         }
     }
 
     /// The interval of a room ended: the value to deliver.
-    pub(crate) fn due(&mut self, room: u64, now: Instant) -> Option<(NamespaceId, Arc<str>, T)> {
+    pub(crate) fn take_due(
+        &mut self,
+        room: u64,
+        now: Instant,
+    ) -> Option<(NamespaceId, Arc<str>, T)> {
         let state = self.states.get_mut(room as usize)?;
-        let value = state.waiting.take()?;
+        let value = state.pending.take()?;
         // From when it ended, as the shard looks a little late; not if that made the next one short.
-        let ends = match state.ends {
-            Some(ended) if now < ended + state.interval / LATE => ended + state.interval,
-            _ => point(self.origin, now + state.interval, state.interval),
+        let ends = match state.interval_ends_at {
+            Some(ended) if now < ended + state.interval / LATENESS_TOLERANCE_DIVISOR => {
+                ended + state.interval
+            }
+            _ => align_to_grid(self.origin, now + state.interval, state.interval),
         };
         state.delivered = Some(value.clone());
-        state.ends = Some(ends);
+        state.interval_ends_at = Some(ends);
         Some((state.namespace, state.room.clone(), value))
     }
 
@@ -140,29 +146,36 @@ impl<T: Clone> Conflations<T> {
     }
 
     /// Forgets a room without members; returns its number and armed timer.
-    pub(crate) fn forget(&mut self, namespace: NamespaceId, room: &str) -> Option<(u64, Instant)> {
+    pub(crate) fn remove_room(
+        &mut self,
+        namespace: NamespaceId,
+        room: &str,
+    ) -> Option<(u64, Instant)> {
         let names = self.by_name.get_mut(&namespace)?;
         let number = names.remove(room)?;
         if names.is_empty() {
             self.by_name.remove(&namespace);
         }
         let state = self.states.remove(number);
-        state.waiting.and(state.ends).map(|at| (number as u64, at))
+        state
+            .pending
+            .and(state.interval_ends_at)
+            .map(|at| (number as u64, at))
     }
 
-    fn number(&mut self, namespace: NamespaceId, room: &Arc<str>) -> usize {
+    fn room_slot(&mut self, namespace: NamespaceId, room: &Arc<str>) -> usize {
         let names = self.by_name.entry(namespace).or_default();
         if let Some(number) = names.get(&**room) {
             return *number;
         }
-        let number = self.states.insert(State {
+        let number = self.states.insert(RoomState {
             namespace,
             room: room.clone(),
             stamp: 0,
             delivered: None,
             interval: Duration::ZERO,
-            ends: None,
-            waiting: None,
+            interval_ends_at: None,
+            pending: None,
         });
         names.insert(room.clone(), number);
         number
@@ -170,8 +183,10 @@ impl<T: Clone> Conflations<T> {
 }
 
 /// The first point that is not before `time`; points are counted from `origin`.
-fn point(origin: Instant, time: Instant, interval: Duration) -> Instant {
-    let apart = (interval / POINTS).clamp(FINEST, COARSEST).as_nanos();
+fn align_to_grid(origin: Instant, time: Instant, interval: Duration) -> Instant {
+    let apart = (interval / GRID_POINTS_PER_INTERVAL)
+        .clamp(MIN_GRID_STEP, MAX_GRID_STEP)
+        .as_nanos();
     let since = time.saturating_duration_since(origin).as_nanos();
     let to_go = since.next_multiple_of(apart) - since;
     time + Duration::from_nanos(to_go as u64)
@@ -188,39 +203,45 @@ mod tests {
     }
 
     #[test]
-    fn first_at_once_then_the_newest_per_interval() {
+    fn delivers_first_value_then_newest_per_interval() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let room = room();
-        let mut rooms = Conflations::new(start);
-        let arrive = |rooms: &mut Conflations<_>, stamp, ms| {
-            rooms.arrive(0, &room, stamp, &stamp, INTERVAL, at(ms))
+        let mut rooms = Conflator::new(start);
+        let arrive = |rooms: &mut Conflator<_>, stamp, ms| {
+            rooms.offer(0, &room, stamp, &stamp, INTERVAL, at(ms))
         };
-        let later = |ms| Arrival::Later {
+        let later = |ms| ConflateOutcome::Deferred {
             room: 0,
             at: at(ms),
         };
-        assert_eq!(arrive(&mut rooms, 1, 0), Arrival::Now);
+        assert_eq!(arrive(&mut rooms, 1, 0), ConflateOutcome::DeliverNow);
         assert_eq!(arrive(&mut rooms, 2, 100), later(250));
-        assert_eq!(arrive(&mut rooms, 4, 150), Arrival::Replaced);
-        assert_eq!(arrive(&mut rooms, 3, 160), Arrival::Stale);
+        assert_eq!(arrive(&mut rooms, 4, 150), ConflateOutcome::Replaced);
+        assert_eq!(arrive(&mut rooms, 3, 160), ConflateOutcome::Stale);
         assert_eq!(rooms.delivered(0, "quote:AAPL"), Some(&1));
-        assert_eq!(rooms.due(0, at(250)).map(|(_, _, value)| value), Some(4));
-        assert_eq!(rooms.due(0, at(251)), None);
+        assert_eq!(
+            rooms.take_due(0, at(250)).map(|(_, _, value)| value),
+            Some(4)
+        );
+        assert_eq!(rooms.take_due(0, at(251)), None);
         assert_eq!(arrive(&mut rooms, 5, 499), later(500));
-        assert_eq!(rooms.due(0, at(500)).map(|(_, _, value)| value), Some(5));
-        assert_eq!(arrive(&mut rooms, 6, 750), Arrival::Now);
+        assert_eq!(
+            rooms.take_due(0, at(500)).map(|(_, _, value)| value),
+            Some(5)
+        );
+        assert_eq!(arrive(&mut rooms, 6, 750), ConflateOutcome::DeliverNow);
     }
 
     #[test]
-    fn ends_of_intervals_fall_together() {
+    fn interval_ends_align_to_the_grid() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
-        let mut rooms = Conflations::new(start);
-        let arrive = |rooms: &mut Conflations<_>, room: &str, stamp, ms| {
+        let mut rooms = Conflator::new(start);
+        let arrive = |rooms: &mut Conflator<_>, room: &str, stamp, ms| {
             let room = Arc::from(room);
-            match rooms.arrive(0, &room, stamp, &stamp, INTERVAL, at(ms)) {
-                Arrival::Later { at, .. } => Some(at - start),
+            match rooms.offer(0, &room, stamp, &stamp, INTERVAL, at(ms)) {
+                ConflateOutcome::Deferred { at, .. } => Some(at - start),
                 _ => None,
             }
         };
@@ -230,26 +251,29 @@ mod tests {
             ends.extend(arrive(&mut rooms, room, 2, ms + 1));
         }
         // Points are an eighth of the interval apart: 31.25 ms.
-        let points = [8, 9, 9, 10].map(|point| Duration::from_micros(31_250) * point);
+        let points = [8, 9, 9, 10].map(|grid_point| Duration::from_micros(31_250) * grid_point);
         assert_eq!(ends, points);
         // From there on each interval has its own length, though the shard looks a little late.
-        rooms.due(1, at(284));
+        rooms.take_due(1, at(284));
         let ends = arrive(&mut rooms, "b", 3, 290);
         assert_eq!(ends, Some(points[1] + INTERVAL));
         // After a stall a whole interval passes.
-        rooms.due(1, at(2000));
+        rooms.take_due(1, at(2000));
         let ends = arrive(&mut rooms, "b", 4, 2001);
         assert!(ends >= Some(Duration::from_millis(2250)));
     }
 
     #[test]
-    fn a_forgotten_room_returns_its_timer() {
+    fn removed_room_returns_its_timer() {
         let start = Instant::now();
-        let mut rooms = Conflations::new(start);
-        rooms.arrive(0, &room(), 1, &1, INTERVAL, start);
-        rooms.arrive(0, &room(), 2, &2, INTERVAL, start);
-        assert_eq!(rooms.forget(0, "quote:AAPL"), Some((0, start + INTERVAL)));
-        assert_eq!(rooms.forget(0, "quote:AAPL"), None);
+        let mut rooms = Conflator::new(start);
+        rooms.offer(0, &room(), 1, &1, INTERVAL, start);
+        rooms.offer(0, &room(), 2, &2, INTERVAL, start);
+        assert_eq!(
+            rooms.remove_room(0, "quote:AAPL"),
+            Some((0, start + INTERVAL))
+        );
+        assert_eq!(rooms.remove_room(0, "quote:AAPL"), None);
         assert_eq!(rooms.delivered(0, "quote:AAPL"), None);
     }
 }

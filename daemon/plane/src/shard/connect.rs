@@ -16,81 +16,85 @@ use tokio::sync::oneshot;
 
 use super::{
     admit,
-    app_admission::Standing,
-    command::{Connected, ConnectionKey, SocketKey},
-    connection::Terms,
-    interest_barrier::Then,
-    linked_clients::Linked,
+    app_admission::ConnectPhase,
+    command::{ConnectOutcome, ConnectionKey, SocketKey},
+    connection::RateLimitClass,
+    interest_barrier::BarrierAction,
+    linked_clients::LinkedSocket,
     rooms::SocketIndex,
-    state::{HeldBack, Socket, State},
-    state_cell::Shared,
+    state::{ConnectBuffer, ShardState, Socket},
+    state_cell::StateCell,
 };
 use crate::{
-    event::EVERYBODY,
-    handler::{Admission, ConnectRequest, Refusal},
+    event::BROADCAST_ROOM,
+    handler::{Admission, ConnectError, ConnectRequest},
     protocol::{reason::Reason, socket},
-    recovery::socket_state::{Following, HeldRecord, Opened, Returning},
+    recovery::socket_state::{OwnedRecord, RecoveryState, ReturningClient, SocketStart},
     rejection_log::{self, Cause},
-    transport::outbox::Keep,
+    transport::outbox::DropPolicy,
 };
 
 /// Namespaces that one connection may join.
 const MAX_NAMESPACES: usize = 64;
 
 /// What is decided over a client that asks for a namespace, and how its socket starts.
-type Outcome = Result<(Admission, Opened), Refusal>;
+type AdmissionResult = Result<(Admission, SocketStart), ConnectError>;
 
 /// Lets a client in. `None` if it had another answer, or is gone.
-async fn come_in(state: Shared, connection: ConnectionKey, request: ConnectRequest) -> Option<()> {
+async fn run_connect(
+    state: StateCell,
+    connection: ConnectionKey,
+    request: ConnectRequest,
+) -> Option<()> {
     let namespace = request.namespace.clone();
     let keeps_auth = state.borrow().plane.handler.keeps_auth();
     let auth = request.auth.clone().filter(|_| keeps_auth);
-    let mut outcome = admitted(&state, connection, request).await?;
+    let mut outcome = decide_admission(&state, connection, request).await?;
     loop {
-        let (admission, opened) = state
+        let (admission, start) = state
             .borrow_mut()
-            .decided(connection, &namespace, outcome)?;
+            .apply_admission(connection, &namespace, outcome)?;
         let entered = (namespace.clone(), auth.clone());
         let (socket, returning) = state
             .borrow_mut()
-            .enter(connection, entered, admission, opened)?;
+            .create_socket(connection, entered, admission, start)?;
         let missed = match returning {
             None => {
-                state.borrow_mut().keep_record(socket);
-                kept(&state, socket).await?;
+                state.borrow_mut().write_record(socket);
+                wait_for_record_commit(&state, socket).await?;
                 None
             }
             Some(returning) => {
-                known(&state, socket).await?;
+                wait_for_peer_acks(&state, socket).await?;
                 match state.read_missed(socket, returning).await? {
                     Ok(missed) => Some(missed),
                     // Nothing proves what it has missed: it comes in as a new one.
-                    Err(anew) => {
-                        outcome = Ok(anew);
+                    Err(fresh_start) => {
+                        outcome = Ok(fresh_start);
                         continue;
                     }
                 }
             }
         };
-        let decision = state.borrow_mut().ask_application(socket);
+        let decision = state.borrow_mut().request_approval(socket);
         if let Some(decision) = decision {
             decision.await.ok()?;
             // It may have been put into rooms meanwhile.
-            kept(&state, socket).await?;
+            wait_for_record_commit(&state, socket).await?;
         }
         state
             .borrow_mut()
-            .step(|state| state.welcome(socket, missed));
+            .step(|state| state.complete_connect(socket, missed));
         return Some(());
     }
 }
 
 /// Whether and as whom a client may come in: what the shard can say at once, or else the control plane.
-async fn admitted(
-    state: &Shared,
+async fn decide_admission(
+    state: &StateCell,
     connection: ConnectionKey,
     request: ConnectRequest,
-) -> Option<Outcome> {
+) -> Option<AdmissionResult> {
     let plane = state.borrow().plane.clone();
     match catch_unwind(AssertUnwindSafe(|| admit::admit_now(&plane, &request))) {
         Ok(Some(outcome)) => return Some(outcome),
@@ -98,65 +102,65 @@ async fn admitted(
             .borrow_mut()
             .connection(connection)?
             .machine
-            .deciding(),
+            .on_admission_started(),
         Err(_) => {
-            state.borrow_mut().tally.panics += 1;
+            state.borrow_mut().counters.panics += 1;
             state.borrow_mut().close(connection, Reason::Unavailable);
             return None;
         }
     }
     let work = async move { admit::admit(&plane, request).await };
-    state.ask_control(connection, work).await
+    state.run_on_control_plane(connection, work).await
 }
 
 /// Waits until the rooms of a socket are fed and its record is kept, as far as it has such, and until the peers
 /// know of its rooms.
-async fn kept(state: &Shared, socket: SocketKey) -> Option<()> {
+async fn wait_for_record_commit(state: &StateCell, socket: SocketKey) -> Option<()> {
     loop {
-        let written = state.borrow_mut().written(socket)?;
-        match written {
+        let write_done = state.borrow_mut().write_waiter(socket)?;
+        match write_done {
             // Told by the drop.
-            Some(written) => drop(written.await),
-            None => return known(state, socket).await,
+            Some(write_done) => drop(write_done.await),
+            None => return wait_for_peer_acks(state, socket).await,
         }
     }
 }
 
 /// Waits until the peers know of a socket's rooms: an emit may be accepted anywhere.
-async fn known(state: &Shared, socket: SocketKey) -> Option<()> {
-    let (waiting, told) = oneshot::channel();
+async fn wait_for_peer_acks(state: &StateCell, socket: SocketKey) -> Option<()> {
+    let (tx, rx) = oneshot::channel();
     state
         .borrow_mut()
-        .when_registered(socket, Then::Tell(waiting));
-    told.await.ok()
+        .run_after_barrier(socket, BarrierAction::Wake(tx));
+    rx.await.ok()
 }
 
-impl Shared {
+impl StateCell {
     /// Has the control plane do something for a client that waits. It is to try again if that cannot be done.
-    pub(super) fn ask_control<T: Send + 'static>(
+    pub(super) fn run_on_control_plane<T: Send + 'static>(
         &self,
         connection: ConnectionKey,
         work: impl Future<Output = T> + Send + 'static,
     ) -> impl Future<Output = Option<T>> {
-        let (answer, answered) = oneshot::channel();
+        let (result, result_rx) = oneshot::channel();
         // Not a part of what waits: that is to be small, as thousands may come at once.
-        let work = Box::pin(async move { drop(answer.send(work.await)) });
-        let is_taken = self.borrow_mut().job(work, Some(connection));
+        let work = Box::pin(async move { drop(result.send(work.await)) });
+        let is_queued = self.borrow_mut().submit_job(work, Some(connection));
         let state = self.clone();
         async move {
-            let answer = match is_taken {
-                true => answered.await.ok(),
+            let result = match is_queued {
+                true => result_rx.await.ok(),
                 false => None,
             };
-            if answer.is_none() {
+            if result.is_none() {
                 state.borrow_mut().close(connection, Reason::Unavailable);
             }
-            answer
+            result
         }
     }
 }
 
-impl State {
+impl ShardState {
     /// The client asks for a namespace.
     pub(super) fn handle_connect(
         &mut self,
@@ -169,13 +173,16 @@ impl State {
             return self.close(key, Reason::ShuttingDown);
         }
         if plane.handler.namespace(&namespace).is_none() {
-            self.load.asked(Connected::Refused);
+            self.metrics.record_connect(ConnectOutcome::Refused);
             if let Some(connection) = self.connection(key) {
-                let (name, ip) = (rejection_log::shown(&namespace), connection.handshake.ip);
-                rejection_log::refused(Cause::Namespace, || format!("{name} from {ip}"));
+                let (name, ip) = (
+                    rejection_log::redact_path(&namespace),
+                    connection.handshake.ip,
+                );
+                rejection_log::log_rejection(Cause::Namespace, || format!("{name} from {ip}"));
             }
-            let refusal = socket::connect_error(&namespace, "Invalid namespace", None);
-            return self.send(key, &[refusal], Keep::Always);
+            let error_frame = socket::connect_error(&namespace, "Invalid namespace", None);
+            return self.send(key, &[error_frame], DropPolicy::Never);
         }
         let joined = self.socket_in(key, &namespace).is_some();
         let Some(connection) = self.connection(key) else {
@@ -186,8 +193,8 @@ impl State {
             return self.close(key, Reason::Unavailable);
         }
         let joining = connection.joining.iter().any(|other| **other == *namespace);
-        let known = connection.sockets.len() + connection.joining.len();
-        if joined || joining || known >= MAX_NAMESPACES {
+        let namespace_count = connection.sockets.len() + connection.joining.len();
+        if joined || joining || namespace_count >= MAX_NAMESPACES {
             return self.close(key, Reason::ParseError);
         }
         let namespace: Arc<str> = namespace.into();
@@ -200,125 +207,132 @@ impl State {
             auth,
             handshake,
         };
-        if let Some(state) = self.shared() {
+        if let Some(state) = self.state_cell() {
             tokio::task::spawn_local(async move {
-                let mut coming = pin!(come_in(state.clone(), key, request));
-                let looked = poll_fn(|cx| Poll::Ready(coming.as_mut().poll(cx))).await;
-                state.borrow_mut().step(|state| state.has_looked(key));
-                if looked.is_pending() {
-                    coming.await;
+                let mut connecting = pin!(run_connect(state.clone(), key, request));
+                let first_poll = poll_fn(|cx| Poll::Ready(connecting.as_mut().poll(cx))).await;
+                state
+                    .borrow_mut()
+                    .step(|state| state.resume_after_connect(key));
+                if first_poll.is_pending() {
+                    connecting.await;
                 }
             });
         }
     }
 
     /// Hears what was decided over a client that asks for a namespace. `None` if it had its answer with that.
-    fn decided(
+    fn apply_admission(
         &mut self,
         key: ConnectionKey,
         namespace: &Arc<str>,
-        outcome: Outcome,
-    ) -> Option<(Admission, Opened)> {
+        outcome: AdmissionResult,
+    ) -> Option<(Admission, SocketStart)> {
         let connection = self.connection(key);
-        let asking = connection.and_then(|connection| {
+        let connecting = connection.and_then(|connection| {
             let at = connection.joining.iter().position(|it| it == namespace)?;
             connection.joining.swap_remove(at);
             Some(connection)
         });
-        let Some(connection) = asking else {
+        let Some(connection) = connecting else {
             // It has gone, or does not want to come in any more.
-            if let Ok((admission, opened)) = &outcome {
-                self.let_go((admission, opened));
+            if let Ok((admission, start)) = &outcome {
+                self.abandon_takeover((admission, start));
             }
             return None;
         };
-        let terms = connection.terms;
-        let (admission, opened) = match outcome {
-            Ok(admitted) => admitted,
-            Err(Refusal::Final { message, data }) => {
-                self.load.asked(Connected::Refused);
+        let rate_limit_class = connection.rate_limit_class;
+        let (admission, start) = match outcome {
+            Ok(accepted) => accepted,
+            Err(ConnectError::Permanent { message, data }) => {
+                self.metrics.record_connect(ConnectOutcome::Refused);
                 let data = data.as_deref().map(RawValue::get);
-                let refusal = socket::connect_error(namespace, &message, data);
-                self.send(key, &[refusal], Keep::Always);
-                self.stays_out(key);
+                let error_frame = socket::connect_error(namespace, &message, data);
+                self.send(key, &[error_frame], DropPolicy::Never);
+                self.arm_rejection_timeout(key);
                 return None;
             }
-            Err(Refusal::Passing(reason)) => {
-                self.load.asked(Connected::PutOff);
+            Err(ConnectError::Transient(reason)) => {
+                self.metrics.record_connect(ConnectOutcome::Deferred);
                 self.close(key, reason);
                 return None;
             }
         };
-        let put_off = if self.has_ended(&admission) {
+        let defer_reason = if self.has_session_ended(&admission) {
             // Its session ended while it was being let in; the next try says so.
             Some(Reason::Unavailable)
         } else {
-            let is_returning = matches!(opened, Opened::Returning(_));
-            (terms == Terms::RecoveryOnly && !is_returning).then_some(Reason::RateLimited)
+            let is_returning = matches!(start, SocketStart::Returning(_));
+            (rate_limit_class == RateLimitClass::RecoveryOnly && !is_returning)
+                .then_some(Reason::RateLimited)
         };
-        if let Some(reason) = put_off {
-            self.load.asked(Connected::PutOff);
-            self.let_go((&admission, &opened));
+        if let Some(reason) = defer_reason {
+            self.metrics.record_connect(ConnectOutcome::Deferred);
+            self.abandon_takeover((&admission, &start));
             self.close(key, reason);
             return None;
         }
-        self.connection(key)?.machine.joined();
+        self.connection(key)?.machine.on_joined();
         self.rearm(key);
-        Some((admission, opened))
+        Some((admission, start))
     }
 
-    fn has_ended(&self, admission: &Admission) -> bool {
+    fn has_session_ended(&self, admission: &Admission) -> bool {
         let session = admission.session.as_deref();
-        let ended = session.and_then(|session| self.ended.get(session));
+        let ended = session.and_then(|session| self.ended_sessions.get(session));
         ended
             .is_some_and(|(_, user)| user.is_none() || user.as_deref() != admission.user.as_deref())
     }
 
     /// Makes a client's socket, in its rooms; also returns what it comes back with, if it does.
-    fn enter(
+    fn create_socket(
         &mut self,
         connection: ConnectionKey,
         (name, auth): (Arc<str>, Option<Box<RawValue>>),
         admission: Admission,
-        opened: Opened,
-    ) -> Option<(SocketKey, Option<Box<Returning>>)> {
-        let namespaces = &self.plane.board.namespaces;
+        start: SocketStart,
+    ) -> Option<(SocketKey, Option<Box<ReturningClient>>)> {
+        let namespaces = &self.plane.room_index.namespaces;
         let rules = self.plane.handler.namespace(&name);
-        let namespace = match rules.is_some_and(|rules| rules.lasts) {
+        let namespace = match rules.is_some_and(|rules| rules.is_static) {
             true => namespaces.intern(&name),
-            false => namespaces.enter(&name),
+            false => namespaces.acquire(&name),
         };
         let Some(namespace) = namespace else {
-            self.load.asked(Connected::PutOff);
-            self.let_go((&admission, &opened));
+            self.metrics.record_connect(ConnectOutcome::Deferred);
+            self.abandon_takeover((&admission, &start));
             self.close(connection, Reason::Unavailable);
             return None;
         };
         let user = admission.user.as_deref();
-        let (id, held, rooms) = match &opened {
-            Opened::Plain => (self.plane.ids.socket(), None, admission.rooms),
-            Opened::Fresh { pid, home, stale } => {
-                let held = HeldRecord::fresh(pid.clone(), *home, user, stale.clone());
-                (self.plane.ids.socket(), Some(held), admission.rooms)
+        let (id, record, rooms) = match &start {
+            SocketStart::NoRecovery => (self.plane.ids.socket(), None, admission.rooms),
+            SocketStart::Fresh {
+                pid,
+                owner,
+                stale_offset,
+            } => {
+                let record = OwnedRecord::fresh(pid.clone(), *owner, user, stale_offset.clone());
+                (self.plane.ids.socket(), Some(record), admission.rooms)
             }
-            Opened::Returning(returning) => {
-                let held = HeldRecord::taken(returning, user);
+            SocketStart::Returning(returning) => {
+                let record = OwnedRecord::taken_over(returning, user);
                 let rooms = returning.rooms.iter();
                 let rooms = rooms.map(|room| Arc::from(room.as_str())).collect();
-                (Arc::from(returning.sid.as_str()), Some(held), rooms)
+                (Arc::from(returning.sid.as_str()), Some(record), rooms)
             }
         };
         let linked = self.plane.handler.is_linked(&name);
         let linked = linked.then(|| {
-            let backends = &self.plane.backends;
-            let events = backends.rules.events;
-            Box::new(match &opened {
-                Opened::Returning(_) => Linked::back(events, backends, &id),
-                _ => Linked::new(events),
+            let servers = &self.plane.linked_servers;
+            let events = servers.settings.events_per_second;
+            Box::new(match &start {
+                SocketStart::Returning(_) => LinkedSocket::recovered(events, servers, &id),
+                _ => LinkedSocket::new(events),
             })
         });
         let generation = self.next_generation();
-        let home = held.as_ref().map(|held| held.home.connection);
+        let owner = record.as_ref().map(|record| record.owner.connection);
         let index = self.sockets.insert(Socket {
             generation,
             id: id.clone(),
@@ -329,35 +343,35 @@ impl State {
             session: admission.session,
             expires_ms: admission.expires_ms,
             recovered: false,
-            following: held.map(|held| Box::new(Following::of(held))),
-            announced: 0,
-            held: Some(HeldBack::default()),
-            settling: None,
+            recovery: record.map(|record| Box::new(RecoveryState::with_record(record))),
+            interest_seq: 0,
+            connect_buffer: Some(ConnectBuffer::default()),
+            snapshot_buffer: None,
             acks: HashMap::new(),
             auth,
-            standing: Standing::Unasked,
+            phase: ConnectPhase::Preparing,
             linked,
         }) as SocketIndex;
-        self.load.sockets.fetch_add(1, Relaxed);
+        self.metrics.sockets.fetch_add(1, Relaxed);
         self.by_id.insert(id, index);
-        if let Some(home) = home {
-            self.by_home.insert(home, index);
+        if let Some(owner) = owner {
+            self.by_record_owner.insert(owner, index);
         }
         self.connection(connection)?
             .sockets
             .push((namespace, index));
-        self.join(index, &Arc::from(EVERYBODY));
+        self.join(index, &Arc::from(BROADCAST_ROOM));
         for room in &rooms {
             self.join(index, room);
         }
-        self.follow_own(index);
+        self.follow_own_room(index);
         let key = self.socket_key(index);
-        let Opened::Returning(returning) = opened else {
+        let SocketStart::Returning(returning) = start else {
             return Some((key, None));
         };
         // From here on: a record that was written before what was missed is read would let the rooms begin
         // anew.
-        self.following(key)?.begin_reading();
+        self.recovery_state(key)?.begin_reading();
         Some((key, Some(returning)))
     }
 }

@@ -9,100 +9,114 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    app_admission::Standing,
-    command::{Connected, ConnectionKey, SocketKey},
-    connection::Terms,
+    app_admission::ConnectPhase,
+    command::{ConnectOutcome, ConnectionKey, SocketKey},
+    connection::RateLimitClass,
     rooms::SocketIndex,
-    state::{HeldBack, HeldItem, State},
+    state::{BufferedItem, ConnectBuffer, ShardState},
 };
 use crate::{
     cursor::slot::Position,
-    event::{Body, Delivery},
+    event::{Delivery, EncodedEvent},
     limits::window::WINDOW_MS,
     protocol::{reason::Reason, socket},
-    recovery::socket_state::Back,
-    transport::outbox::Keep,
+    recovery::socket_state::Replay,
+    transport::outbox::DropPolicy,
 };
 
-impl State {
+impl ShardState {
     /// A client is in.
-    pub(super) fn welcome(&mut self, key: SocketKey, missed: Option<Box<Back>>) {
+    pub(super) fn complete_connect(&mut self, key: SocketKey, missed: Option<Box<Replay>>) {
         match missed {
-            Some(missed) => self.welcome_back(key, *missed),
+            Some(missed) => self.complete_recovery(key, *missed),
             None => {
-                self.answer_connect(key);
-                self.let_in(key);
+                self.send_connect_reply(key);
+                self.activate_socket(key);
             }
         }
     }
 
-    fn answer_connect(&mut self, key: SocketKey) {
+    fn send_connect_reply(&mut self, key: SocketKey) {
         let Some(socket) = self.socket(key) else {
             return;
         };
         let own = || socket.linked.as_ref().and_then(|linked| linked.pid.clone());
-        let pid = socket.record().map(|held| held.pid.clone()).or_else(own);
-        let answer = socket::connect(&socket.namespace_name, &socket.id, pid.as_deref());
+        let pid = socket
+            .record()
+            .map(|record| record.pid.clone())
+            .or_else(own);
+        let reply = socket::connect(&socket.namespace_name, &socket.id, pid.as_deref());
         let connection = socket.connection;
-        self.send(connection, &[answer], Keep::Always);
+        self.send(connection, &[reply], DropPolicy::Never);
     }
 
     /// Answers CONNECT with the same ids, then what was missed, then what was held.
-    fn welcome_back(&mut self, key: SocketKey, back: Back) {
-        let Back {
-            before,
+    fn complete_recovery(&mut self, key: SocketKey, replay: Replay) {
+        let Replay {
+            cursor_before,
             entries,
-            after,
-            had,
-            seen,
+            cursor_after,
+            received_copies,
+            replayed_upto,
             ..
-        } = back;
+        } = replay;
         let Some(socket) = self.socket(key) else {
             return;
         };
         let user = socket.user.clone().unwrap_or_default();
         let connection = socket.connection;
-        if let Some(following) = &mut socket.following {
-            following.begin(before);
+        if let Some(recovery) = &mut socket.recovery {
+            recovery.reset_cursor(cursor_before);
         }
-        self.answer_connect(key);
+        self.send_connect_reply(key);
         for missed in entries {
             let Some(socket) = self.socket(key) else {
                 return;
             };
-            let Some(following) = &mut socket.following else {
+            let Some(recovery) = &mut socket.recovery else {
                 return;
             };
-            following.go_to(missed.offset);
-            let body = Body::new(&socket.namespace_name, &missed.event, None);
-            let frames = body.with_cursor(following.cursor());
+            recovery.set_position(missed.offset);
+            let body = EncodedEvent::new(&socket.namespace_name, &missed.event, None);
+            let frames = body.frames_with_cursor(recovery.cursor());
             self.send_replay(connection, frames);
         }
-        let Some(following) = self.following(key) else {
+        let Some(recovery) = self.recovery_state(key) else {
             return;
         };
-        following.caught_up(after, seen);
-        self.note_had(key.index, &had);
-        if self.plane.recovery.lost().is_free(&user) {
+        recovery.finish_replay(cursor_after, replayed_upto);
+        self.mark_copies_received(key.index, &received_copies);
+        if self
+            .plane
+            .recovery
+            .reconnect_allowance()
+            .try_free_recovery(&user)
+        {
             self.refund_handshake(connection);
         } else if self
             .connection(connection)
-            .is_some_and(|c| c.terms == Terms::RecoveryOnly)
+            .is_some_and(|c| c.rate_limit_class == RateLimitClass::RecoveryOnly)
         {
             return self.close(connection, Reason::RateLimited);
         }
-        self.let_in(key);
+        self.activate_socket(key);
     }
 
     /// A socket has these emits to many rooms: it is to get no other copy.
-    fn note_had(&mut self, index: SocketIndex, had: &[(Bytes, (Arc<str>, Position))]) {
+    fn mark_copies_received(
+        &mut self,
+        index: SocketIndex,
+        received_copies: &[(Bytes, (Arc<str>, Position))],
+    ) {
         let socket = self.sockets.get_mut(index as usize);
-        let Some(following) = socket.and_then(|socket| socket.following.as_mut()) else {
+        let Some(recovery) = socket.and_then(|socket| socket.recovery.as_mut()) else {
             return;
         };
-        for (id, (room, position)) in had {
-            let number = self.copies.number(id, room, *position, Instant::now());
-            following.had.insert(number, self.copies.oldest());
+        for (id, (room, position)) in received_copies {
+            let number = self.copies.emit_number(id, room, *position, Instant::now());
+            recovery
+                .received_copies
+                .insert(number, self.copies.oldest());
         }
     }
 
@@ -112,8 +126,11 @@ impl State {
             return;
         };
         // Later it counts no more, and another one would be taken back.
-        let counts = connection.opened.elapsed() < Duration::from_millis(WINDOW_MS);
-        if std::mem::replace(&mut connection.terms, Terms::Free) == Terms::Counted && counts {
+        let counts = connection.opened_at.elapsed() < Duration::from_millis(WINDOW_MS);
+        if std::mem::replace(&mut connection.rate_limit_class, RateLimitClass::Exempt)
+            == RateLimitClass::Counted
+            && counts
+        {
             let ip = connection.handshake.ip;
             self.plane
                 .limits
@@ -122,20 +139,23 @@ impl State {
     }
 
     /// Lets out what was held back, and tells the handler.
-    fn let_in(&mut self, key: SocketKey) {
+    fn activate_socket(&mut self, key: SocketKey) {
         let Some(socket) = self.socket(key) else {
             return;
         };
         let connection = socket.connection;
-        socket.standing = Standing::In;
-        let HeldBack { items, leave, .. } = socket.held.take().unwrap_or_default();
-        self.load.asked(Connected::Accepted);
+        socket.phase = ConnectPhase::Admitted;
+        let ConnectBuffer {
+            items, disconnect, ..
+        } = socket.connect_buffer.take().unwrap_or_default();
+        self.metrics.record_connect(ConnectOutcome::Accepted);
         for item in items {
             match item {
                 // A conflated room's value follows by catching up.
-                HeldItem::Emit(emit) if matches!(emit.delivery, Delivery::Conflated { .. }) => {}
-                HeldItem::Emit(emit) => self.deliver_to(key.index, &emit),
-                HeldItem::Frames(frames) => self.send(connection, &frames, Keep::Always),
+                BufferedItem::Emit(emit) if matches!(emit.delivery, Delivery::Conflated { .. }) => {
+                }
+                BufferedItem::Emit(emit) => self.deliver_to(key.index, &emit),
+                BufferedItem::Frames(frames) => self.send(connection, &frames, DropPolicy::Never),
             }
             if self.socket(key).is_none() {
                 return;
@@ -144,20 +164,20 @@ impl State {
         let namespace = self.sockets[key.index as usize].namespace;
         let rooms: Vec<Arc<str>> = self.rooms.of(key.index).cloned().collect();
         for room in rooms {
-            self.catch_up(key.index, namespace, &room);
+            self.send_latest_value(key.index, namespace, &room);
             if self.socket(key).is_none() {
                 return;
             }
         }
-        self.note_connected(key.index);
+        self.report_connected(key.index);
         let handler = self.plane.handler.clone();
-        self.consult(key.index, |context| handler.connected(context));
-        if let Some(leave) = leave {
-            self.send(connection, &[leave], Keep::Always);
+        self.call_handler(key.index, |context| handler.connected(context));
+        if let Some(leave) = disconnect {
+            self.send(connection, &[leave], DropPolicy::Never);
             if self.socket(key).is_some() {
                 self.end_socket(key.index, Reason::ServerDisconnect);
             }
         }
-        self.close_if_over(connection);
+        self.close_if_requested(connection);
     }
 }

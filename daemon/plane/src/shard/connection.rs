@@ -6,30 +6,31 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::{
-    backpressure::Pause, linked_clients::Line, rooms::SocketIndex, state_machine::Machine,
+    backpressure::ReadPause, linked_clients::ServerBinding, rooms::SocketIndex,
+    state_machine::ConnectionMachine,
 };
 use crate::{
     event::NamespaceId,
     handler::Handshake,
-    linked_servers::message::Opened,
+    linked_servers::message::ConnectionInfo,
     protocol::{
         engine,
-        poll_response::{PollAnswer, Unwritten},
+        poll_response::{PollResponse, PostWrittenRx},
         reason::Reason,
     },
     transport::{
-        outbox::{Outbox, Pushed},
-        websocket::{WebSocket, Written},
+        outbox::{Outbox, PushOutcome},
+        websocket::{WebSocket, WriteStatus},
     },
 };
 
 /// On what terms a connection was opened, given its address's limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Terms {
+pub enum RateLimitClass {
     /// It counts against its address.
     Counted,
     /// It does not count: it has been a valid recovery, or there is no limit.
-    Free,
+    Exempt,
     /// The limit was reached; it may stay only as a valid recovery.
     RecoveryOnly,
 }
@@ -39,51 +40,51 @@ pub(crate) struct Connection {
     /// Tells it from earlier users of its slot.
     pub(super) generation: u32,
     pub(super) sid: Arc<str>,
-    pub(super) machine: Machine,
+    pub(super) machine: ConnectionMachine,
     pub(super) outbox: Outbox,
     /// The WebSocket that carries it.
     pub(super) websocket: Option<Box<WebSocket>>,
     /// The WebSocket that wants to carry it.
     pub(super) probe: Option<Box<(WebSocket, Outbox)>>,
     /// The poll that waits for packets.
-    pub(super) poll: Option<oneshot::Sender<PollAnswer>>,
+    pub(super) poll: Option<oneshot::Sender<PollResponse>>,
     /// The last answer to a POST, which the next to a poll must not overtake.
-    pub(super) post: Option<Unwritten>,
+    pub(super) unwritten_post: Option<PostWrittenRx>,
     /// Its sockets, one per namespace.
     pub(super) sockets: Vec<(NamespaceId, SocketIndex)>,
     /// Namespaces asked for and not yet decided.
     pub(super) joining: Vec<Arc<str>>,
     /// Its backend, if any of its namespaces needs one.
-    pub(super) line: Option<Box<Line>>,
+    pub(super) server_binding: Option<Box<ServerBinding>>,
     /// Present while its client is not read.
-    pub(super) pause: Option<Box<Pause>>,
+    pub(super) pause: Option<Box<ReadPause>>,
     /// For which time its timer is armed.
-    pub(super) armed: Option<Instant>,
+    pub(super) timer_at: Option<Instant>,
     /// Whether it waits in the list of connections to flush.
     pub(super) dirty: bool,
     pub(super) handshake: Arc<Handshake>,
     /// On what terms its address may have it.
-    pub(super) terms: Terms,
-    pub(super) opened: Instant,
+    pub(super) rate_limit_class: RateLimitClass,
+    pub(super) opened_at: Instant,
     /// Bytes written outside of a flush, which counts them.
-    pub(super) written_early: usize,
+    pub(super) bytes_written_early: usize,
     /// Since when more waits than may wait for long, and its reader has taken nothing.
-    pub(super) behind: Option<Instant>,
+    pub(super) over_limit_since: Option<Instant>,
 }
 
 /// How much may wait for a client, in bytes.
 #[derive(Clone, Copy)]
-pub(super) struct Room {
+pub(super) struct OutboxLimits {
     /// For as long as it likes; 0 for no limit.
-    pub(super) limit: usize,
+    pub(super) soft: usize,
     /// While it reads.
-    pub(super) most: usize,
+    pub(super) hard: usize,
 }
 
 impl Connection {
     /// What backends are told of it.
-    pub(super) fn shown(&self) -> Opened {
-        Opened {
+    pub(super) fn info(&self) -> ConnectionInfo {
+        ConnectionInfo {
             handshake: self.handshake.clone(),
             transport: self.machine.transport(),
         }
@@ -95,61 +96,61 @@ impl Connection {
     /// more may wait. An error says why the connection has to be closed.
     pub(super) fn queue(
         &mut self,
-        room: Room,
-        mut push: impl FnMut(&mut Outbox, usize) -> Pushed,
-    ) -> Result<Pushed, Reason> {
+        limits: OutboxLimits,
+        mut push: impl FnMut(&mut Outbox, usize) -> PushOutcome,
+    ) -> Result<PushOutcome, Reason> {
         if self.websocket.as_ref().is_some_and(|it| it.is_closing()) {
-            return Ok(Pushed::Queued);
+            return Ok(PushOutcome::Queued);
         }
-        let pushed = push(&mut self.outbox, room.limit);
-        if pushed != Pushed::Overflow {
+        let pushed = push(&mut self.outbox, limits.soft);
+        if pushed != PushOutcome::Overflow {
             return Ok(pushed);
         }
         if let Some(websocket) = self.websocket.as_mut().filter(|it| !it.is_blocked()) {
             let before = self.outbox.bytes();
             let written = websocket.write(&mut self.outbox);
-            self.written_early += before.saturating_sub(self.outbox.bytes());
-            if written == Written::Broken {
+            self.bytes_written_early += before.saturating_sub(self.outbox.bytes());
+            if written == WriteStatus::Broken {
                 return Err(Reason::TransportClose);
             }
-            let pushed = push(&mut self.outbox, room.limit);
-            if pushed != Pushed::Overflow {
+            let pushed = push(&mut self.outbox, limits.soft);
+            if pushed != PushOutcome::Overflow {
                 return Ok(pushed);
             }
         }
         let now = Instant::now();
-        self.behind.get_or_insert(now);
+        self.over_limit_since.get_or_insert(now);
         if self.is_slow(now) {
             return Err(Reason::SlowReader);
         }
-        match push(&mut self.outbox, room.most) {
-            Pushed::Overflow => Err(Reason::SlowReader),
+        match push(&mut self.outbox, limits.hard) {
+            PushOutcome::Overflow => Err(Reason::SlowReader),
             pushed => Ok(pushed),
         }
     }
 
     /// The body of the answer to a poll, with at most `payload` bytes beyond the first packet.
     pub(super) fn take_poll(&mut self, payload: usize) -> Bytes {
-        let most = match self.handshake.reads_all {
+        let max_packets = match self.handshake.accepts_unlimited_packets {
             true => usize::MAX,
             false => engine::MAX_POLL_PACKETS,
         };
-        engine::encode_payload(&self.outbox.take_poll(payload, most))
+        engine::encode_payload(&self.outbox.take_poll(payload, max_packets))
     }
 
     /// Whether too much has waited for too long, and nothing of it was taken.
     pub(super) fn is_slow(&self, now: Instant) -> bool {
         /// Longer than a client takes from one poll to the next.
-        const PATIENCE: std::time::Duration = std::time::Duration::from_secs(5);
-        self.behind
-            .is_some_and(|since| now.saturating_duration_since(since) >= PATIENCE)
+        const SLOW_READER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
+        self.over_limit_since
+            .is_some_and(|since| now.saturating_duration_since(since) >= SLOW_READER_TIMEOUT)
     }
 
     /// Some of what waited was taken, if it is less than before.
-    pub(super) fn has_taken(&mut self, before: usize, limit: usize) {
+    pub(super) fn record_read_progress(&mut self, before: usize, limit: usize) {
         let left = self.outbox.bytes();
-        if self.behind.is_some() && left < before {
-            self.behind = (left > limit).then(Instant::now);
+        if self.over_limit_since.is_some() && left < before {
+            self.over_limit_since = (left > limit).then(Instant::now);
         }
     }
 

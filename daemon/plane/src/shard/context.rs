@@ -16,13 +16,14 @@ use super::{
     state_machine::Timing,
 };
 use crate::{
-    event::EmitRequest, handler::Handler, ids::Ids, limits::Limits, linked_servers::Backends,
-    peers::Peers, recovery::service::Desk, room_index::Board,
+    event::EmitRequest, handler::Handler, ids::IdGenerator, limits::Limits,
+    linked_servers::LinkedServers, peers::Peers, recovery::service::RecoveryService,
+    room_index::RoomIndex,
 };
 
 /// What shards need of the configuration.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct ShardSettings {
     /// The node's name.
     pub name: String,
     /// The timers of its connections.
@@ -30,9 +31,9 @@ pub struct Settings {
     /// Transports that clients who poll may change over to.
     pub upgrades: Vec<&'static str>,
     /// Bytes in one packet from a client.
-    pub payload: usize,
+    pub max_payload_bytes: usize,
     /// Bytes that may wait for one client.
-    pub outbox: usize,
+    pub max_outbox_bytes: usize,
 }
 
 /// How far a node's life has come.
@@ -50,21 +51,21 @@ pub enum Phase {
 }
 
 /// The data plane of a node.
-pub struct Plane {
+pub struct DataPlane {
     /// What shards need of the configuration.
-    pub settings: Settings,
+    pub settings: ShardSettings,
     /// Decides over clients.
     pub handler: Arc<dyn Handler>,
     /// The way to each shard.
     pub shards: Arc<[ShardHandle]>,
     /// What all shards know of rooms.
-    pub board: Arc<Board>,
+    pub room_index: Arc<RoomIndex>,
     /// The application's own processes that are linked to the node.
-    pub backends: Backends,
+    pub linked_servers: LinkedServers,
     /// What clients are held to.
     pub limits: Limits,
     /// Where recovery is asked for.
-    pub recovery: Desk,
+    pub recovery: RecoveryService,
     /// The other nodes.
     pub peers: Arc<Peers>,
     /// Work that shards leave to the control plane; bounded, further jobs wait on the shards.
@@ -72,31 +73,31 @@ pub struct Plane {
     /// Emits of handlers, in order; bounded, refused when full.
     pub emits: mpsc::Sender<EmitRequest>,
     /// Makes the names of connections and sockets.
-    pub ids: Ids,
+    pub ids: IdGenerator,
     /// How its life goes.
-    pub life: Life,
+    pub status: NodeStatus,
 }
 
 /// How a node's life goes.
 #[derive(Debug)]
-pub struct Life {
-    started: Instant,
+pub struct NodeStatus {
+    started_at: Instant,
     phase: AtomicU8,
     /// Whether a part of it does not answer.
     stuck: AtomicBool,
 }
 
-impl Default for Life {
+impl Default for NodeStatus {
     fn default() -> Self {
         Self {
-            started: Instant::now(),
+            started_at: Instant::now(),
             phase: AtomicU8::new(Phase::Starting as u8),
             stuck: AtomicBool::new(false),
         }
     }
 }
 
-impl Plane {
+impl DataPlane {
     /// The node's name.
     pub fn name(&self) -> &str {
         &self.settings.name
@@ -104,12 +105,12 @@ impl Plane {
 
     /// How long the node has been up.
     pub fn uptime(&self) -> Duration {
-        self.life.started.elapsed()
+        self.status.started_at.elapsed()
     }
 
     /// How far the node's life has come.
     pub fn phase(&self) -> Phase {
-        match self.life.phase.load(Ordering::Acquire) {
+        match self.status.phase.load(Ordering::Acquire) {
             0 => Phase::Starting,
             1 => Phase::Ready,
             2 => Phase::Draining,
@@ -118,8 +119,8 @@ impl Plane {
     }
 
     /// The node's life goes on.
-    pub fn enter(&self, phase: Phase) {
-        self.life.phase.fetch_max(phase as u8, Ordering::AcqRel);
+    pub fn advance_phase(&self, phase: Phase) {
+        self.status.phase.fetch_max(phase as u8, Ordering::AcqRel);
     }
 
     /// Whether new clients are refused.
@@ -134,17 +135,17 @@ impl Plane {
 
     /// Whether a shard or the control plane has not answered in time.
     pub fn is_stuck(&self) -> bool {
-        self.life.stuck.load(Ordering::Relaxed)
+        self.status.stuck.load(Ordering::Relaxed)
     }
 
     /// A part does not answer in time, or all do again.
     pub fn set_stuck(&self, stuck: bool) {
-        self.life.stuck.store(stuck, Ordering::Relaxed);
+        self.status.stuck.store(stuck, Ordering::Relaxed);
     }
 
     /// Engine.IO connections on this node.
     pub fn connections(&self) -> usize {
-        let count = |shard: &ShardHandle| shard.load.connections.load(Ordering::Relaxed);
+        let count = |shard: &ShardHandle| shard.metrics.connections.load(Ordering::Relaxed);
         self.shards.iter().map(count).sum()
     }
 }

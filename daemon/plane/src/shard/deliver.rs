@@ -4,35 +4,35 @@
 use std::{sync::Arc, time::Instant};
 
 use super::{
-    conflate::Arrival,
+    conflate::ConflateOutcome,
     rooms::SocketIndex,
-    state::{HELD_LIMIT, HeldItem, State},
-    timers::Due,
+    state::{BufferedItem, MAX_BUFFERED_BYTES, ShardState},
+    timers::TimerKey,
 };
 use crate::{
     event::{AckReport, Delivery, Emit, NamespaceId},
-    protocol::{frame::bytes_of, reason::Reason},
-    transport::outbox::Keep,
+    protocol::{frame::total_ws_len, reason::Reason},
+    transport::outbox::DropPolicy,
 };
 
-impl State {
+impl ShardState {
     /// An emit arrived.
     pub(super) fn emit(&mut self, emit: &Arc<Emit>) {
-        let before = self.tally.deliveries;
-        self.deliver_as_it_asks(emit);
-        self.is_on_its_way(before, std::slice::from_ref(emit));
+        let before = self.counters.deliveries;
+        self.dispatch_emit(emit);
+        self.track_unflushed(before, std::slice::from_ref(emit));
     }
 
     /// Emits were dealt with, before which there were so many deliveries: if there are more now, a
     /// flush will write them.
-    pub(super) fn is_on_its_way(&mut self, before: u64, emits: &[Arc<Emit>]) {
-        if self.tally.deliveries > before {
-            let since = emits.iter().map(|emit| emit.body.since());
-            self.unwritten.extend(since);
+    pub(super) fn track_unflushed(&mut self, before: u64, emits: &[Arc<Emit>]) {
+        if self.counters.deliveries > before {
+            let since = emits.iter().map(|emit| emit.body.started_at());
+            self.unflushed_emit_times.extend(since);
         }
     }
 
-    fn deliver_as_it_asks(&mut self, emit: &Arc<Emit>) {
+    fn dispatch_emit(&mut self, emit: &Arc<Emit>) {
         match &emit.delivery {
             Delivery::Conflated {
                 stamp, interval, ..
@@ -42,7 +42,7 @@ impl State {
             }
             Delivery::Acknowledged(call) => {
                 let call = call.clone();
-                let sent = self.deliver_asking(emit);
+                let sent = self.deliver_with_ack(emit);
                 let _ = call.reports.send(AckReport::Sent(sent));
             }
             Delivery::Live | Delivery::Volatile | Delivery::Recoverable { .. } => {
@@ -62,22 +62,22 @@ impl State {
             if self.rooms.members(emit.namespace, room).is_empty() {
                 continue;
             }
-            let conflations = &mut self.conflations;
-            match conflations.arrive(emit.namespace, room, stamp, emit, interval, now) {
-                Arrival::Now => self.deliver(emit),
-                Arrival::Later { room, at } => {
-                    self.timers.rearm(Due::Room(room), None, Some(at));
+            let conflations = &mut self.conflator;
+            match conflations.offer(emit.namespace, room, stamp, emit, interval, now) {
+                ConflateOutcome::DeliverNow => self.deliver(emit),
+                ConflateOutcome::Deferred { room, at } => {
+                    self.timers.rearm(TimerKey::Room(room), None, Some(at));
                 }
-                Arrival::Replaced | Arrival::Stale => {
-                    self.tally.conflated += 1;
+                ConflateOutcome::Replaced | ConflateOutcome::Stale => {
+                    self.counters.conflated += 1;
                 }
             }
         }
     }
 
     /// A conflated room's interval ended.
-    pub(super) fn conflated_due(&mut self, room: u64, now: Instant) {
-        if let Some((_, _, emit)) = self.conflations.due(room, now) {
+    pub(super) fn deliver_due_value(&mut self, room: u64, now: Instant) {
+        if let Some((_, _, emit)) = self.conflator.take_due(room, now) {
             self.deliver(&emit);
         }
     }
@@ -85,8 +85,13 @@ impl State {
     /// Gives a new member of a conflated room the value that the others have. A value that is
     /// still on its way to this shard arrives at the room first, so that nobody sees an older
     /// one after it.
-    pub(super) fn catch_up(&mut self, index: SocketIndex, namespace: NamespaceId, room: &Arc<str>) {
-        let Some(latest) = self.plane.board.latest.find(namespace, room) else {
+    pub(super) fn send_latest_value(
+        &mut self,
+        index: SocketIndex,
+        namespace: NamespaceId,
+        room: &Arc<str>,
+    ) {
+        let Some(latest) = self.plane.room_index.latest_values.find(namespace, room) else {
             return;
         };
         let latest = latest.emit;
@@ -96,21 +101,23 @@ impl State {
         else {
             return;
         };
-        let (conflations, now) = (&mut self.conflations, Instant::now());
-        match conflations.arrive(namespace, room, *stamp, &latest, *interval, now) {
-            Arrival::Now => return self.deliver(&latest),
-            Arrival::Later { room, at } => self.timers.rearm(Due::Room(room), None, Some(at)),
-            Arrival::Replaced | Arrival::Stale => {}
+        let (conflations, now) = (&mut self.conflator, Instant::now());
+        match conflations.offer(namespace, room, *stamp, &latest, *interval, now) {
+            ConflateOutcome::DeliverNow => return self.deliver(&latest),
+            ConflateOutcome::Deferred { room, at } => {
+                self.timers.rearm(TimerKey::Room(room), None, Some(at))
+            }
+            ConflateOutcome::Replaced | ConflateOutcome::Stale => {}
         }
-        if let Some(emit) = self.conflations.delivered(namespace, room).cloned() {
-            self.note_sent(&[index], std::slice::from_ref(&emit));
+        if let Some(emit) = self.conflator.delivered(namespace, room).cloned() {
+            self.report_sent(&[index], std::slice::from_ref(&emit));
             self.deliver_to(index, &emit);
         }
     }
 
     fn deliver(&mut self, emit: &Arc<Emit>) {
-        let targets = self.collect(emit);
-        self.note_sent(&targets, std::slice::from_ref(emit));
+        let targets = self.collect_targets(emit);
+        self.report_sent(&targets, std::slice::from_ref(emit));
         for index in &targets {
             self.deliver_to(*index, emit);
         }
@@ -118,9 +125,9 @@ impl State {
     }
 
     /// Delivers an emit that asks for acknowledgements; returns who got it.
-    fn deliver_asking(&mut self, emit: &Arc<Emit>) -> Vec<Arc<str>> {
-        let targets = self.collect(emit);
-        self.note_sent(&targets, std::slice::from_ref(emit));
+    fn deliver_with_ack(&mut self, emit: &Arc<Emit>) -> Vec<Arc<str>> {
+        let targets = self.collect_targets(emit);
+        self.report_sent(&targets, std::slice::from_ref(emit));
         let mut sent = Vec::with_capacity(targets.len());
         for index in &targets {
             self.deliver_to(*index, emit);
@@ -133,14 +140,14 @@ impl State {
     }
 
     /// The sockets that an emit is for, each once.
-    pub(super) fn collect(&mut self, emit: &Emit) -> Vec<SocketIndex> {
+    pub(super) fn collect_targets(&mut self, emit: &Emit) -> Vec<SocketIndex> {
         let mut targets = std::mem::take(&mut self.targets);
         targets.clear();
         if let ([room], []) = (&emit.rooms[..], &emit.except[..]) {
             let members = self.rooms.members(emit.namespace, room);
             targets.extend_from_slice(members);
             if members.is_empty() {
-                targets.extend(self.socket_named(emit.namespace, room));
+                targets.extend(self.socket_by_id(emit.namespace, room));
             }
             return targets;
         }
@@ -156,7 +163,7 @@ impl State {
 
     /// Marks a room's members; those not marked before are added to `new`.
     fn mark_members(&mut self, namespace: NamespaceId, room: &str, new: &mut Vec<SocketIndex>) {
-        let named = self.socket_named(namespace, room);
+        let named = self.socket_by_id(namespace, room);
         self.marks
             .resize(self.marks.len().max(self.sockets.capacity()), 0);
         for index in self
@@ -175,7 +182,7 @@ impl State {
     }
 
     /// A socket's id is a room of its own.
-    pub(super) fn socket_named(&self, namespace: NamespaceId, id: &str) -> Option<SocketIndex> {
+    pub(super) fn socket_by_id(&self, namespace: NamespaceId, id: &str) -> Option<SocketIndex> {
         let index = *self.by_id.get(id)?;
         (self.sockets[index as usize].namespace == namespace).then_some(index)
     }
@@ -186,66 +193,69 @@ impl State {
             return;
         };
         let connection = socket.connection;
-        if let Some(held) = &mut socket.held {
-            held.bytes += bytes_of(emit.body.plain());
-            held.items.push(HeldItem::Emit(emit.clone()));
-            if held.bytes > HELD_LIMIT {
+        if let Some(held) = &mut socket.connect_buffer {
+            held.bytes += total_ws_len(emit.body.plain_frames());
+            held.items.push(BufferedItem::Emit(emit.clone()));
+            if held.bytes > MAX_BUFFERED_BYTES {
                 self.close(connection, Reason::Unavailable);
             }
             return;
         }
-        if let Some(settling) = &mut socket.settling
-            && settling.holds(emit)
+        if let Some(buffer) = &mut socket.snapshot_buffer
+            && buffer.must_buffer(emit)
         {
-            if settling.hold(emit.clone()) > HELD_LIMIT {
+            if buffer.push(emit.clone()) > MAX_BUFFERED_BYTES {
                 self.close(connection, Reason::Unavailable);
             }
             return;
         }
         if let Delivery::Recoverable {
             offset,
-            copy: Some(id),
+            copy_id: Some(id),
         } = &emit.delivery
-            && let Some(following) = &mut socket.following
+            && let Some(recovery) = &mut socket.recovery
         {
             let (room, now) = (&emit.rooms[0], Instant::now());
-            let number = self.copies.number(id, room, offset.position, now);
-            if !following.had.insert(number, self.copies.oldest()) {
+            let number = self.copies.emit_number(id, room, offset.position, now);
+            if !recovery
+                .received_copies
+                .insert(number, self.copies.oldest())
+            {
                 // It has the emit by another of its rooms.
-                following.advance(room, *offset);
+                recovery.advance(room, *offset);
                 return;
             }
         }
-        let keep = match &emit.delivery {
+        let policy = match &emit.delivery {
             Delivery::Live | Delivery::Acknowledged(_) | Delivery::Recoverable { .. } => {
-                Keep::Always
+                DropPolicy::Never
             }
-            Delivery::Volatile => Keep::Volatile,
-            Delivery::Conflated { key, .. } => Keep::Newest(*key),
+            Delivery::Volatile => DropPolicy::Volatile,
+            Delivery::Conflated { key, .. } => DropPolicy::Conflate(*key),
         };
         if let Delivery::Acknowledged(call) = &emit.delivery {
             socket.acks.insert(call.id, call.clone());
         }
-        self.tally.deliveries += 1;
-        let following = socket.following.as_mut();
-        match (&emit.delivery, following.filter(|it| it.has_record())) {
-            (Delivery::Recoverable { offset, .. }, Some(following)) => {
+        self.counters.deliveries += 1;
+        let recovery = socket.recovery.as_mut();
+        match (&emit.delivery, recovery.filter(|it| it.has_record())) {
+            (Delivery::Recoverable { offset, .. }, Some(recovery)) => {
                 // A history's entry is of one room.
-                if !following.advance(&emit.rooms[0], *offset) {
+                if !recovery.advance(&emit.rooms[0], *offset) {
                     return;
                 }
-                match emit.body.marked() {
-                    Some(frames) if following.cursor().is(*offset) => {
-                        self.send(connection, frames, keep);
+                match emit.body.offset_frames() {
+                    Some(frames) if recovery.cursor().is_exactly(*offset) => {
+                        self.send(connection, frames, policy);
                     }
                     _ => {
-                        let frames = emit.body.with_cursor(following.cursor());
-                        self.send(connection, &frames, keep);
+                        let frames = emit.body.frames_with_cursor(recovery.cursor());
+                        self.send(connection, &frames, policy);
                     }
                 }
             }
-            (_, Some(_)) => self.send(connection, emit.body.guarded(), keep),
-            (_, None) => self.send(connection, emit.body.plain(), keep),
+            (_, Some(_)) => self.send(connection, emit.body.pid_frames(), policy),
+            (_, None) => self.send(connection, emit.body.plain_frames(), policy),
         }
     }
 }

@@ -10,177 +10,191 @@ use std::{
 
 use super::{
     command::ConnectionKey,
-    state::{State, connection_of},
+    state::{ShardState, connection_of},
 };
 use crate::{
     linked_servers::{
-        Backend, Backends,
-        message::{ClientNumber, ToBackend, shard_of},
+        LinkedServer, LinkedServers,
+        message::{ClientNumber, ToServer, shard_of},
         replay::replay,
-        selector::Wanted,
+        selector::ServerSelector,
     },
     protocol::reason::Reason,
 };
 
 /// Clients of one shard that are dealt with at once.
-const PORTION: usize = 200;
+const FAILOVER_BATCH_SIZE: usize = 200;
 
-impl State {
+impl ShardState {
     /// Deals with some of this shard's clients of a backend that is gone. Returns how many.
-    pub(crate) fn succeed(&mut self, from: &Arc<Backend>) -> usize {
+    pub(crate) fn fail_over_clients(&mut self, from: &Arc<LinkedServer>) -> usize {
         let is_of = |state: &Self, key: ConnectionKey| {
             let connection = state.connections.get(key as u32 as usize);
-            let line = connection.and_then(|it| it.line.as_ref());
-            line.is_some_and(|line| Arc::ptr_eq(&line.backend, from))
+            let binding = connection.and_then(|it| it.server_binding.as_ref());
+            binding.is_some_and(|binding| Arc::ptr_eq(&binding.server, from))
         };
-        let left = self.clients.iter().filter(|(_, key)| is_of(self, **key));
+        let left = self
+            .by_client_number
+            .iter()
+            .filter(|(_, key)| is_of(self, **key));
         let left: Vec<_> = left.map(|(client, key)| (*client, *key)).collect();
-        let (closed, handed): (Vec<_>, Vec<_>) = left
-            .into_iter()
-            .partition(|(_, key)| !from.is_outlived() && self.is_in(*key));
-        let closed = closed.into_iter().take(PORTION);
+        let (closed, to_reassign): (Vec<_>, Vec<_>) = left.into_iter().partition(|(_, key)| {
+            !from.supports_failover() && self.has_admitted_linked_socket(*key)
+        });
+        let closed = closed.into_iter().take(FAILOVER_BATCH_SIZE);
         let closed = closed.map(|(_, key)| self.close(key, Reason::Unavailable));
-        closed.count() + self.hand_over(from, &handed)
+        closed.count() + self.reassign_clients(from, &to_reassign)
     }
 
     /// Whether a client is in a namespace by the word of a backend.
-    fn is_in(&self, key: ConnectionKey) -> bool {
+    fn has_admitted_linked_socket(&self, key: ConnectionKey) -> bool {
         let mut sockets = self.sockets_of(key);
-        sockets.any(|it| it.linked.is_some() && it.standing.is_in())
+        sockets.any(|it| it.linked.is_some() && it.phase.is_admitted())
     }
 
     /// Gives some of these clients to others, with all that their backend had not dealt with.
-    fn hand_over(
+    fn reassign_clients(
         &mut self,
-        from: &Arc<Backend>,
+        from: &Arc<LinkedServer>,
         clients: &[(ClientNumber, ConnectionKey)],
     ) -> usize {
         let plane = self.plane.clone();
-        let any = Wanted::default().after(from);
-        if plane.backends.find(any).is_none() {
+        let any = ServerSelector::default().for_failover_from(from);
+        if plane.linked_servers.find(any).is_none() {
             return 0;
         }
-        let mut heirs = HashMap::new();
+        let mut successors = HashMap::new();
         for (client, key) in clients {
             let connection = self.connections.get(*key as u32 as usize);
-            let heir = connection.and_then(|connection| {
-                let wanted = Wanted::by(&connection.handshake).after(from);
-                plane.backends.find(wanted)
+            let successor = connection.and_then(|connection| {
+                let selector =
+                    ServerSelector::from_handshake(&connection.handshake).for_failover_from(from);
+                plane.linked_servers.find(selector)
             });
-            heirs.extend(heir.map(|heir| (*client, (*key, heir))));
-            if heirs.len() == PORTION {
+            successors.extend(successor.map(|successor| (*client, (*key, successor))));
+            if successors.len() == FAILOVER_BATCH_SIZE {
                 break;
             }
         }
-        let here: HashSet<ClientNumber> = self.clients.keys().copied().collect();
+        let here: HashSet<ClientNumber> = self.by_client_number.keys().copied().collect();
         let index = self.index;
         let is_due = |client| {
             let has_left = shard_of(client) == index && !here.contains(&client);
-            has_left || heirs.contains_key(&client)
+            has_left || successors.contains_key(&client)
         };
-        let mut left: HashMap<ClientNumber, Vec<Arc<ToBackend>>> = HashMap::new();
-        for word in from.leave_behind(is_due) {
-            if let Some(client) = word.client() {
-                left.entry(client).or_default().push(word);
+        let mut left: HashMap<ClientNumber, Vec<Arc<ToServer>>> = HashMap::new();
+        for message in from.take_unacked(is_due) {
+            if let Some(client) = message.client() {
+                left.entry(client).or_default().push(message);
             }
         }
-        let count = heirs.len();
-        for (client, (key, heir)) in heirs {
-            let words = left.remove(&client).unwrap_or_default();
-            self.give(key, client, from, heir, words);
+        let count = successors.len();
+        for (client, (key, successor)) in successors {
+            let messages = left.remove(&client).unwrap_or_default();
+            self.reassign_client(key, client, from, successor, messages);
         }
-        for (client, words) in left {
-            leave(from, &plane.backends, client, words);
+        for (client, messages) in left {
+            replay_closed_client(from, &plane.linked_servers, client, messages);
         }
         count
     }
 
     /// Gives a client to the next backend.
-    fn give(
+    fn reassign_client(
         &mut self,
         key: ConnectionKey,
         client: ClientNumber,
-        from: &Backend,
-        heir: Arc<Backend>,
-        words: Vec<Arc<ToBackend>>,
+        from: &LinkedServer,
+        successor: Arc<LinkedServer>,
+        messages: Vec<Arc<ToServer>>,
     ) {
         let Some(connection) = connection_of(&mut self.connections, key) else {
             return;
         };
-        let shown = connection.shown();
-        let Some(line) = connection.line.as_mut() else {
+        let info = connection.info();
+        let Some(binding) = connection.server_binding.as_mut() else {
             return;
         };
-        from.gave_up();
-        heir.took_over();
-        line.backend = heir.clone();
-        heir.say(ToBackend::Open(client, shown));
+        from.remove_client();
+        successor.add_client();
+        binding.server = successor.clone();
+        successor.send(ToServer::Open(client, info));
         let sockets = connection.sockets.clone();
-        let sockets = sockets.iter().filter_map(|(_, index)| self.entrant(*index));
-        for word in replay(sockets.collect(), words) {
-            heir.repeat(word);
+        let sockets = sockets
+            .iter()
+            .filter_map(|(_, index)| self.linked_socket_info(*index));
+        for message in replay(sockets.collect(), messages) {
+            successor.resend(message);
         }
-        self.has_room(key);
+        self.resume_after_queue_space(key);
     }
 
     /// Closes connections whose clients are in a namespace that belongs to backends from now on.
-    pub(crate) fn make_way(&mut self) {
+    pub(crate) fn yield_namespaces(&mut self) {
         let handler = self.plane.handler.clone();
         let sockets = self.sockets.iter().map(|(_, socket)| socket);
-        let strangers =
+        let unlinked =
             sockets.filter(|it| it.linked.is_none() && handler.is_linked(&it.namespace_name));
-        let connections: Vec<_> = strangers.map(|socket| socket.connection).collect();
+        let connections: Vec<_> = unlinked.map(|socket| socket.connection).collect();
         for key in connections {
             self.close(key, Reason::Unavailable);
         }
     }
 
     /// Closes connections whose clients have waited for a backend for too long.
-    pub(super) fn give_up_waiting(&mut self, now: Instant) {
-        if self.clients.is_empty() || self.plane.backends.waiting() == 0 {
+    pub(super) fn close_expired_waiters(&mut self, now: Instant) {
+        if self.by_client_number.is_empty() || self.plane.linked_servers.waiting_clients() == 0 {
             return;
         }
-        let patience = self.plane.backends.rules.patience;
-        let late = self.clients.values().copied();
+        let timeout = self.plane.linked_servers.settings.wait_timeout;
+        let late = self.by_client_number.values().copied();
         let late: Vec<_> = late
-            .filter(|key| self.has_waited(*key, now, patience))
+            .filter(|key| self.has_wait_expired(*key, now, timeout))
             .collect();
         for key in late {
             self.close(key, Reason::Unavailable);
         }
     }
 
-    fn has_waited(&self, key: ConnectionKey, now: Instant, patience: Duration) -> bool {
+    fn has_wait_expired(&self, key: ConnectionKey, now: Instant, timeout: Duration) -> bool {
         let connection = self.connections.get(key as u32 as usize);
-        let Some(line) = connection.and_then(|it| it.line.as_ref()) else {
+        let Some(binding) = connection.and_then(|it| it.server_binding.as_ref()) else {
             return false;
         };
-        let since = line.backend.lost_since().map(|lost| lost.max(line.since));
-        if since.is_none_or(|since| now.saturating_duration_since(since) < patience) {
+        let since = binding
+            .server
+            .lost_since()
+            .map(|lost| lost.max(binding.bound_at));
+        if since.is_none_or(|since| now.saturating_duration_since(since) < timeout) {
             return false;
         }
         // Who merely asks for one namespace while others need no backend goes on in those.
         let mut sockets = self.sockets_of(key);
-        let needs_none = sockets.any(|it| it.linked.is_none() && it.held.is_none());
-        self.is_in(key) || !needs_none
+        let needs_none = sockets.any(|it| it.linked.is_none() && it.connect_buffer.is_none());
+        self.has_admitted_linked_socket(key) || !needs_none
     }
 }
 
 /// A client went before another backend could take it over: that is told that there was one.
-fn leave(from: &Backend, backends: &Backends, client: ClientNumber, words: Vec<Arc<ToBackend>>) {
-    let opened = words.iter().find_map(|word| match &**word {
-        ToBackend::Closed { was, .. } => was.clone(),
+fn replay_closed_client(
+    from: &LinkedServer,
+    servers: &LinkedServers,
+    client: ClientNumber,
+    messages: Vec<Arc<ToServer>>,
+) {
+    let info = messages.iter().find_map(|message| match &**message {
+        ToServer::Closed { snapshot, .. } => snapshot.clone(),
         _ => None,
     });
-    let Some(opened) = opened else {
+    let Some(info) = info else {
         return;
     };
-    let wanted = Wanted::by(&opened.handshake).after(from);
-    let Some(heir) = backends.find(wanted) else {
+    let selector = ServerSelector::from_handshake(&info.handshake).for_failover_from(from);
+    let Some(successor) = servers.find(selector) else {
         return;
     };
-    heir.say(ToBackend::Open(client, opened.clone()));
-    for word in replay(Vec::new(), words) {
-        heir.repeat(word);
+    successor.send(ToServer::Open(client, info.clone()));
+    for message in replay(Vec::new(), messages) {
+        successor.resend(message);
     }
 }

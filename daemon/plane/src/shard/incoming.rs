@@ -12,43 +12,43 @@ use tokio::sync::oneshot;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use super::{
-    backpressure::{Post, Unread},
+    backpressure::{PendingPost, UnreadInput},
     command::ConnectionKey,
     rooms::SocketIndex,
-    state::{State, connection_of},
-    state_machine::{Incoming, Via},
+    state::{ShardState, connection_of},
+    state_machine::{IncomingPacket, PacketSource},
 };
 use crate::{
     event::AckReport,
     handler::{ClientEvent, SocketContext, SocketView},
     protocol::{
         DecodeError,
-        engine::{self, Raw},
+        engine::{self, RawMessage},
         frame::Frame,
-        poll_response::{PollAnswer, PostAnswer, Rejection},
+        poll_response::{PollResponse, PostResponse, Rejection},
         reason::{Reason, Transport},
         socket,
     },
-    rejection_log::{Cause, refused},
+    rejection_log::{Cause, log_rejection},
     transport::{
-        outbox::{Keep, Outbox},
-        reader::{Readers, Received, TOO_BIG},
-        websocket::{Detached, ReadStep, WebSocket, Written},
+        outbox::{DropPolicy, Outbox},
+        reader::{CLOSE_MESSAGE_TOO_BIG, DecoderPool, WsMessage},
+        websocket::{DetachedWebSocket, ReadStep, WebSocket, WriteStatus},
     },
 };
 
 /// Reads of one WebSocket before the shard looks at others.
-const READS_AT_ONCE: usize = 2;
+const MAX_READS_PER_POLL: usize = 2;
 
 /// Bytes of pongs that may wait beyond the outbox's limit.
-const CONTROL_SPARE: usize = 64 << 10;
+const CONTROL_FRAME_ALLOWANCE_BYTES: usize = 64 << 10;
 
 /// Packets of one POST before the shard looks at others.
-const PACKETS_AT_ONCE: usize = 1000;
+const MAX_POST_PACKETS_PER_TURN: usize = 1000;
 
-impl State {
+impl ShardState {
     /// A connection opened by WebSocket: gives it its stream. Returns the id to read it by.
-    pub fn attach(&mut self, key: ConnectionKey, detached: Detached) -> Option<u64> {
+    pub fn attach(&mut self, key: ConnectionKey, detached: DetachedWebSocket) -> Option<u64> {
         let id = u64::from(self.next_generation());
         let connection = self.connection(key)?;
         match WebSocket::attach(id, detached) {
@@ -63,7 +63,11 @@ impl State {
     }
 
     /// A WebSocket came for a polling connection. Returns the connection and the id to read it by.
-    pub(crate) fn adopt(&mut self, sid: &str, detached: Detached) -> Option<(ConnectionKey, u64)> {
+    pub(crate) fn adopt(
+        &mut self,
+        sid: &str,
+        detached: DetachedWebSocket,
+    ) -> Option<(ConnectionKey, u64)> {
         let plane = self.plane.clone();
         let id = u64::from(self.next_generation());
         let key = *self.by_sid.get(sid)?;
@@ -81,7 +85,7 @@ impl State {
                 Some((key, id))
             }
             Err(_) => {
-                connection.machine.probe_lost();
+                connection.machine.on_probe_lost();
                 None
             }
         }
@@ -95,8 +99,8 @@ impl State {
         cx: &mut Context<'_>,
         buffer: &mut [u8],
     ) -> Poll<()> {
-        let limit = self.plane.settings.outbox;
-        for _ in 0..READS_AT_ONCE {
+        let limit = self.plane.settings.max_outbox_bytes;
+        for _ in 0..MAX_READS_PER_POLL {
             let mut received = Vec::new();
             let is_paused = self.is_paused(key);
             let Some((websocket, outbox, via, readers)) = self.websocket(key, id) else {
@@ -104,11 +108,11 @@ impl State {
             };
             let before = outbox.bytes();
             let unblocked = websocket.poll_unblocked(cx);
-            let step = if is_paused && via == Via::Transport {
+            let step = if is_paused && via == PacketSource::Transport {
                 // Whoever ends the pause wakes the task.
                 Poll::Pending
-            } else if websocket.take_ahead(readers, outbox, &mut received) {
-                Poll::Ready(ReadStep::Ahead)
+            } else if websocket.decode_read_ahead(readers, outbox, &mut received) {
+                Poll::Ready(ReadStep::Buffered)
             } else {
                 websocket.poll_read(cx, buffer)
             };
@@ -116,29 +120,29 @@ impl State {
                 websocket.receive(&buffer[..len], readers, outbox, &mut received);
             }
             let after = outbox.bytes();
-            let waits = unblocked || !outbox.is_empty();
-            if via == Via::Transport {
-                self.tally.waiting(before, after);
+            let needs_flush = unblocked || !outbox.is_empty();
+            if via == PacketSource::Transport {
+                self.counters.update_outbox_bytes(before, after);
             }
-            if after > before && limit > 0 && after > limit + CONTROL_SPARE {
+            if after > before && limit > 0 && after > limit + CONTROL_FRAME_ALLOWANCE_BYTES {
                 // It asks without reading the answers.
-                self.tally.slow_readers += 1;
-                self.stream_ended(key, via, Reason::SlowReader);
+                self.counters.slow_readers += 1;
+                self.handle_stream_end(key, via, Reason::SlowReader);
                 return Poll::Ready(());
             }
-            if waits {
+            if needs_flush {
                 match via {
-                    Via::Transport => self.mark_dirty(key),
-                    Via::Probe => self.flush_probe(key),
+                    PacketSource::Transport => self.mark_dirty(key),
+                    PacketSource::Probe => self.flush_probe(key),
                 }
             }
             match step {
                 Poll::Pending => return Poll::Pending,
-                Poll::Ready(ReadStep::Bytes(_) | ReadStep::Ahead) => {
-                    self.received(key, id, received);
+                Poll::Ready(ReadStep::Bytes(_) | ReadStep::Buffered) => {
+                    self.handle_messages(key, id, received);
                 }
                 Poll::Ready(ReadStep::End) => {
-                    self.stream_ended(key, via, Reason::TransportClose);
+                    self.handle_stream_end(key, via, Reason::TransportClose);
                     return Poll::Ready(());
                 }
             }
@@ -154,46 +158,49 @@ impl State {
         &mut self,
         key: ConnectionKey,
         id: u64,
-    ) -> Option<(&mut WebSocket, &mut Outbox, Via, &mut Readers)> {
+    ) -> Option<(&mut WebSocket, &mut Outbox, PacketSource, &mut DecoderPool)> {
         let connection = connection_of(&mut self.connections, key)?;
         let readers = &mut self.readers;
         match (&mut connection.websocket, &mut connection.probe) {
-            (Some(websocket), _) if websocket.id == id => {
-                Some((websocket, &mut connection.outbox, Via::Transport, readers))
-            }
+            (Some(websocket), _) if websocket.id == id => Some((
+                websocket,
+                &mut connection.outbox,
+                PacketSource::Transport,
+                readers,
+            )),
             (_, Some(probe)) if probe.0.id == id => {
                 let (websocket, outbox) = &mut **probe;
-                Some((websocket, outbox, Via::Probe, readers))
+                Some((websocket, outbox, PacketSource::Probe, readers))
             }
             _ => None,
         }
     }
 
-    fn stream_ended(&mut self, key: ConnectionKey, via: Via, reason: Reason) {
+    fn handle_stream_end(&mut self, key: ConnectionKey, via: PacketSource, reason: Reason) {
         match via {
-            Via::Transport => self.close(key, reason),
-            Via::Probe => self.close_probe(key),
+            PacketSource::Transport => self.close(key, reason),
+            PacketSource::Probe => self.close_probe(key),
         }
     }
 
     /// Handles the messages of one read.
-    fn received(&mut self, key: ConnectionKey, id: u64, messages: Vec<Received>) {
+    fn handle_messages(&mut self, key: ConnectionKey, id: u64, messages: Vec<WsMessage>) {
         let mut messages = messages.into_iter();
         while let Some(message) = messages.next() {
-            let before = self.asks_for(key);
-            self.heard(key, id, message);
-            if messages.len() > 0 && self.asks_for(key) > before {
-                self.wait_for_look(key);
+            let before = self.pending_connects(key);
+            self.handle_message(key, id, message);
+            if messages.len() > 0 && self.pending_connects(key) > before {
+                self.pause_for_connect(key);
             }
             if self.is_paused(key) && self.is_transport(key, id) {
-                let unread = messages.map(|message| Unread::Message(id, message));
-                return self.leave_unread(key, unread);
+                let unread = messages.map(|message| UnreadInput::Message(id, message));
+                return self.buffer_unread(key, unread);
             }
         }
     }
 
     /// How many namespaces a client waits for.
-    fn asks_for(&mut self, key: ConnectionKey) -> usize {
+    fn pending_connects(&mut self, key: ConnectionKey) -> usize {
         let connection = self.connection(key);
         connection.map_or(0, |connection| connection.joining.len())
     }
@@ -201,110 +208,114 @@ impl State {
     /// Whether a WebSocket carries the connection, and does not merely want to.
     fn is_transport(&mut self, key: ConnectionKey, id: u64) -> bool {
         let found = self.websocket(key, id);
-        found.is_some_and(|(_, _, via, _)| via == Via::Transport)
+        found.is_some_and(|(_, _, via, _)| via == PacketSource::Transport)
     }
 
     /// Handles one message.
-    pub(super) fn heard(&mut self, key: ConnectionKey, id: u64, message: Received) {
-        self.tally.bytes_in += message.len() as u64;
+    pub(super) fn handle_message(&mut self, key: ConnectionKey, id: u64, message: WsMessage) {
+        self.counters.bytes_in += message.len() as u64;
         let Some((websocket, outbox, via, _)) = self.websocket(key, id) else {
             return;
         };
         match message {
-            Received::Text(text) => self.packet(key, engine::decode_text(&text), via),
-            Received::Binary(bytes) => {
-                self.packet(key, Ok(engine::Packet::Binary(bytes)), via);
+            WsMessage::Text(text) => self.engine_packet(key, engine::decode_text(&text), via),
+            WsMessage::Binary(bytes) => {
+                self.engine_packet(key, Ok(engine::Packet::Binary(bytes)), via);
             }
-            Received::Close => {
-                websocket.closed_by_peer();
-                self.stream_ended(key, via, Reason::TransportClose);
+            WsMessage::Close => {
+                websocket.mark_closed_by_peer();
+                self.handle_stream_end(key, via, Reason::TransportClose);
             }
-            Received::Broken(code, why) => {
-                websocket.close(outbox, code, why);
-                self.tell_of_size(key, code);
+            WsMessage::Invalid(code, detail) => {
+                websocket.close(outbox, code, detail);
+                self.log_oversized_message(key, code);
                 match via {
-                    Via::Transport => self.flush(key),
-                    Via::Probe => self.flush_probe(key),
+                    PacketSource::Transport => self.flush_connection(key),
+                    PacketSource::Probe => self.flush_probe(key),
                 }
-                self.stream_ended(key, via, Reason::TransportClose);
+                self.handle_stream_end(key, via, Reason::TransportClose);
             }
         }
     }
 
     /// Tells the log of a message that was longer than it may be.
-    fn tell_of_size(&mut self, key: ConnectionKey, code: u16) {
-        if code == TOO_BIG
+    fn log_oversized_message(&mut self, key: ConnectionKey, code: u16) {
+        if code == CLOSE_MESSAGE_TOO_BIG
             && let Some(connection) = self.connection(key)
         {
             let ip = connection.handshake.ip;
-            refused(Cause::Payload, || ip.to_string());
+            log_rejection(Cause::PayloadTooLarge, || ip.to_string());
         }
     }
 
-    fn packet(
+    fn engine_packet(
         &mut self,
         key: ConnectionKey,
         packet: Result<engine::Packet<'_>, DecodeError>,
-        via: Via,
+        via: PacketSource,
     ) {
         let timing = self.plane.settings.timing;
-        self.tally.packets_in += 1;
+        self.counters.packets_in += 1;
         let Some(connection) = self.connection(key) else {
             return;
         };
         let mut actions = Vec::new();
         match packet {
             Ok(packet) => {
-                connection
-                    .machine
-                    .packet(packet, via, &timing, Instant::now(), &mut actions);
+                connection.machine.engine_packet(
+                    packet,
+                    via,
+                    &timing,
+                    Instant::now(),
+                    &mut actions,
+                );
             }
-            Err(_) => connection.machine.malformed(via, &mut actions),
+            Err(_) => connection.machine.on_malformed(via, &mut actions),
         }
-        self.act(key, actions);
+        self.apply_machine_actions(key, actions);
         self.rearm(key);
     }
 
     /// A poll: answered when there is something to say.
-    pub fn poll(&mut self, sid: &str, reply: oneshot::Sender<PollAnswer>) {
+    pub fn poll(&mut self, sid: &str, reply: oneshot::Sender<PollResponse>) {
         let Some(key) = self.by_sid.get(sid).copied() else {
-            let answer = self.take_last_words(sid);
-            let _ = reply.send(answer.unwrap_or(PollAnswer::Rejected(Rejection::UnknownSid)));
+            let response = self.take_final_response(sid);
+            let _ = reply.send(response.unwrap_or(PollResponse::Rejected(Rejection::UnknownSid)));
             return;
         };
         // The poll may come in before a timer that was due.
         self.tick_connection(key, Instant::now());
         if self.connection(key).is_none() {
-            let _ = reply.send(PollAnswer::Rejected(Rejection::UnknownSid));
+            let _ = reply.send(PollResponse::Rejected(Rejection::UnknownSid));
             return;
         }
         self.poll_connection(key, reply);
     }
 
     /// A poll for a connection that exists.
-    pub fn poll_connection(&mut self, key: ConnectionKey, reply: oneshot::Sender<PollAnswer>) {
+    pub fn poll_connection(&mut self, key: ConnectionKey, reply: oneshot::Sender<PollResponse>) {
         let Some(connection) = self.connection(key) else {
             return;
         };
         if connection.machine.transport() != Transport::Polling {
-            let _ = reply.send(PollAnswer::Rejected(Rejection::BadRequest));
+            let _ = reply.send(PollResponse::Rejected(Rejection::BadRequest));
             return;
         }
         if connection.poll.is_some() {
             // Two polls at once break the protocol; a poll that was given up ends the session.
-            let _ = reply.send(PollAnswer::Rejected(Rejection::Overlap));
+            let _ = reply.send(PollResponse::Rejected(Rejection::Overlap));
             return self.close(key, Reason::TransportError);
         }
         let upgrading = connection.machine.is_upgrading();
         connection.poll = Some(reply);
-        self.flush(key);
+        self.flush_connection(key);
         if upgrading {
             self.release_poll(key);
         }
     }
 
     /// The client of a waiting poll went away.
-    pub(crate) fn poll_gone(&mut self, sid: &str) {
+    pub(crate) fn handle_poll_aborted(&mut self, sid: &str) {
         let Some(key) = self.by_sid.get(sid).copied() else {
             return;
         };
@@ -318,25 +329,33 @@ impl State {
     }
 
     /// Whether there is a connection of that id.
-    pub fn has(&self, sid: &str) -> bool {
+    pub fn has_connection(&self, sid: &str) -> bool {
         self.by_sid.contains_key(sid)
     }
 
     /// Packets sent by POST, handled in order. It is answered behind the last.
-    pub fn post(&mut self, sid: &str, body: Bytes, reply: oneshot::Sender<PostAnswer>) {
-        let (key, body) = match self.posted(sid, body) {
-            Ok(posted) => posted,
-            Err(rejection) => return drop(reply.send(PostAnswer::Rejected(rejection))),
+    pub fn post(&mut self, sid: &str, body: Bytes, reply: oneshot::Sender<PostResponse>) {
+        let (key, body) = match self.validate_post(sid, body) {
+            Ok(validated) => validated,
+            Err(rejection) => return drop(reply.send(PostResponse::Rejected(rejection))),
         };
-        let post = Post { body, at: 0, reply };
+        let post = PendingPost {
+            body,
+            offset: 0,
+            reply,
+        };
         match self.is_paused(key) {
-            true => self.leave_unread(key, [Unread::Post(post)].into_iter()),
+            true => self.buffer_unread(key, [UnreadInput::Post(post)].into_iter()),
             false => self.read_post(key, post),
         }
     }
 
     /// Whose POST it is, and its text.
-    fn posted(&mut self, sid: &str, body: Bytes) -> Result<(ConnectionKey, Utf8Bytes), Rejection> {
+    fn validate_post(
+        &mut self,
+        sid: &str,
+        body: Bytes,
+    ) -> Result<(ConnectionKey, Utf8Bytes), Rejection> {
         let key = self.by_sid.get(sid).copied();
         let key = key.ok_or(Rejection::UnknownSid)?;
         let connection = self.connection(key).ok_or(Rejection::UnknownSid)?;
@@ -348,7 +367,7 @@ impl State {
             self.close(key, Reason::TransportError);
             return Err(Rejection::Overlap);
         }
-        self.tally.bytes_in += body.len() as u64;
+        self.counters.bytes_in += body.len() as u64;
         Utf8Bytes::try_from(body)
             .map(|body| (key, body))
             .map_err(|_| {
@@ -358,36 +377,36 @@ impl State {
     }
 
     /// Handles the packets of a POST that nobody has looked at.
-    pub(super) fn read_post(&mut self, key: ConnectionKey, mut post: Post) {
+    pub(super) fn read_post(&mut self, key: ConnectionKey, mut post: PendingPost) {
         let body = post.body.clone();
-        let mut packets = engine::decode_payload(&body[post.at..]);
-        let mut left = PACKETS_AT_ONCE;
+        let mut packets = engine::decode_payload(&body[post.offset..]);
+        let mut left = MAX_POST_PACKETS_PER_TURN;
         while let Some(packet) = packets.next() {
             let is_malformed = packet.is_err();
-            let before = self.asks_for(key);
-            self.packet(key, packet, Via::Transport);
+            let before = self.pending_connects(key);
+            self.engine_packet(key, packet, PacketSource::Transport);
             if is_malformed {
-                let answer = PostAnswer::Rejected(Rejection::Malformed);
-                return drop(post.reply.send(answer));
+                let response = PostResponse::Rejected(Rejection::Malformed);
+                return drop(post.reply.send(response));
             }
             let Some(rest) = packets.rest() else { break };
             left -= 1;
-            if self.asks_for(key) > before {
-                self.wait_for_look(key);
+            if self.pending_connects(key) > before {
+                self.pause_for_connect(key);
             }
             if left == 0 {
-                self.wait_until(key, Instant::now());
+                self.pause_until(key, Instant::now());
             }
             if self.is_paused(key) {
-                post.at = body.len() - rest.len();
-                return self.leave_unread(key, [Unread::Post(post)].into_iter());
+                post.offset = body.len() - rest.len();
+                return self.buffer_unread(key, [UnreadInput::Post(post)].into_iter());
             }
         }
-        let (answer, unwritten) = PostAnswer::ok();
-        if post.reply.send(answer).is_ok()
+        let (response, unwritten) = PostResponse::ok();
+        if post.reply.send(response).is_ok()
             && let Some(connection) = self.connection(key)
         {
-            connection.post = Some(unwritten);
+            connection.unwritten_post = Some(unwritten);
         }
     }
 
@@ -398,7 +417,7 @@ impl State {
         };
         if let Some(poll) = connection.poll.take() {
             let body = engine::encode_payload(&[engine::noop()]);
-            if poll.send(PollAnswer::Packets(body, None)).is_err() {
+            if poll.send(PollResponse::Packets(body, None)).is_err() {
                 self.close(key, Reason::TransportClose);
             }
         }
@@ -412,7 +431,7 @@ impl State {
         if let Some(probe) = &mut connection.probe
             && !probe.0.is_closing()
         {
-            probe.1.push(packet, Keep::Always, 0);
+            probe.1.push(packet, DropPolicy::Never, 0);
             self.flush_probe(key);
         }
     }
@@ -425,14 +444,14 @@ impl State {
             return;
         };
         let (websocket, outbox) = &mut **probe;
-        if !websocket.is_blocked() && websocket.write(outbox) == Written::Broken {
+        if !websocket.is_blocked() && websocket.write(outbox) == WriteStatus::Broken {
             self.close_probe(key);
         }
     }
 
     /// The probing WebSocket becomes the transport.
     pub(super) fn upgrade(&mut self, key: ConnectionKey) {
-        self.tally.polling = self.tally.polling.saturating_sub(1);
+        self.counters.polling = self.counters.polling.saturating_sub(1);
         self.release_poll(key);
         let Some(connection) = connection_of(&mut self.connections, key) else {
             return;
@@ -440,27 +459,27 @@ impl State {
         let Some(probe) = connection.probe.take() else {
             return;
         };
-        let (websocket, mut said) = *probe;
+        let (websocket, mut outbox) = *probe;
         let waiting = std::mem::take(&mut connection.outbox);
         let before = waiting.bytes();
         // Behind a close frame nothing may come: what waits for a poll is lost with the transport.
         if !websocket.is_closing() {
-            said.append_all(waiting);
+            outbox.append_all(waiting);
         }
-        self.tally.waiting(before, said.bytes());
-        connection.outbox = said;
+        self.counters.update_outbox_bytes(before, outbox.bytes());
+        connection.outbox = outbox;
         connection.websocket = Some(Box::new(websocket));
-        connection.post = None;
+        connection.unwritten_post = None;
         self.mark_dirty(key);
-        self.note_moved(key);
-        self.tell_upgraded(key);
+        self.report_upgraded(key);
+        self.notify_upgrade(key);
     }
 
     pub(super) fn close_probe(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connection(key) else {
             return;
         };
-        connection.machine.probe_lost();
+        connection.machine.on_probe_lost();
         if let Some(mut probe) = connection.probe.take() {
             probe.0.wake();
         }
@@ -473,34 +492,34 @@ impl State {
             Some(index) => self.end_socket(index, Reason::ClientDisconnect),
             None => {
                 if let Some(connection) = self.connection(key) {
-                    connection.joining.retain(|asked| **asked != *namespace);
+                    connection.joining.retain(|name| **name != *namespace);
                 }
             }
         }
-        self.close_if_over(key);
+        self.close_if_requested(key);
     }
 
     /// The client emits: the handler decides.
-    pub(super) fn handle_event(&mut self, key: ConnectionKey, incoming: Incoming) {
-        self.tally.events += 1;
+    pub(super) fn handle_event(&mut self, key: ConnectionKey, incoming: IncomingPacket) {
+        self.counters.events += 1;
         let Some(index) = self.socket_in(key, &incoming.namespace) else {
             return self.close(key, Reason::ParseError);
         };
-        if self.sockets[index as usize].held.is_some() {
+        if self.sockets[index as usize].connect_buffer.is_some() {
             // The client speaks before its CONNECT was answered.
             return self.close(key, Reason::ParseError);
         }
         let Ok(event) = socket::event(&incoming.data) else {
             return self.close(key, Reason::ParseError);
         };
-        self.note_received(index, &incoming.data);
+        self.report_received(index, &incoming.data);
         let handler = self.plane.handler.clone();
         let is_linked = self.sockets[index as usize].linked.is_some();
-        if is_linked && !handler.answers(&incoming.namespace, &event.name) {
-            return self.pass_event(key, index, incoming);
+        if is_linked && !handler.handles_event(&incoming.namespace, &event.name) {
+            return self.forward_event(key, index, incoming);
         }
         let attachments = &incoming.attachments;
-        self.consult(index, |context| {
+        self.call_handler(index, |context| {
             let event = ClientEvent {
                 event,
                 attachments,
@@ -512,7 +531,7 @@ impl State {
 
     /// Lets the handler decide, then carries out what it asked for. If it panics, none of it is,
     /// and the connection is closed.
-    pub(super) fn consult(
+    pub(super) fn call_handler(
         &mut self,
         index: SocketIndex,
         decide: impl FnOnce(&mut SocketContext<'_>),
@@ -530,10 +549,10 @@ impl State {
         match outcome {
             Some(Ok(())) => {
                 let key = self.socket_key(index);
-                self.apply(key, effects);
+                self.apply_effects(key, effects);
             }
             Some(Err(_)) => {
-                self.tally.panics += 1;
+                self.counters.panics += 1;
                 let connection = self.sockets[index as usize].connection;
                 self.close(connection, Reason::ForcedClose);
             }
@@ -542,33 +561,33 @@ impl State {
     }
 
     /// The client acknowledges; an answer nobody waits for is ignored.
-    pub(super) fn handle_ack(&mut self, key: ConnectionKey, incoming: Incoming) {
+    pub(super) fn handle_ack(&mut self, key: ConnectionKey, incoming: IncomingPacket) {
         let Some(index) = self.socket_in(key, &incoming.namespace) else {
             return self.close(key, Reason::ParseError);
         };
         let socket = &mut self.sockets[index as usize];
         let call = incoming.id.and_then(|id| socket.acks.remove(&id));
         if let Some(call) = call {
-            let answer = (socket.id.clone(), incoming.data, incoming.attachments);
-            let _ = call.reports.send(AckReport::Answer(answer));
+            let response = (socket.id.clone(), incoming.data, incoming.attachments);
+            let _ = call.reports.send(AckReport::Acked(response));
         } else if socket.linked.is_some() {
-            self.pass_ack(key, incoming);
+            self.forward_ack(key, incoming);
         }
     }
 
     /// A message on the raw endpoint.
-    pub(super) fn handle_raw(&mut self, key: ConnectionKey, message: Raw) {
+    pub(super) fn handle_raw(&mut self, key: ConnectionKey, message: RawMessage) {
         let frame = match self.plane.handler.clone().raw(message) {
-            Some(Raw::Text(text)) => engine::message(&text),
-            Some(Raw::Binary(bytes)) => Frame::binary(&bytes),
+            Some(RawMessage::Text(text)) => engine::message(&text),
+            Some(RawMessage::Binary(bytes)) => Frame::binary(&bytes),
             None => return,
         };
-        self.send(key, &[frame], Keep::Always);
+        self.send(key, &[frame], DropPolicy::Never);
     }
 
     /// The socket of a connection in a namespace.
     pub(super) fn socket_in(&mut self, key: ConnectionKey, namespace: &str) -> Option<SocketIndex> {
-        let namespace = self.plane.board.namespaces.find(namespace)?;
+        let namespace = self.plane.room_index.namespaces.find(namespace)?;
         let connection = self.connection(key)?;
         let found = connection
             .sockets

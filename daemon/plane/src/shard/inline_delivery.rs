@@ -7,39 +7,39 @@
 
 use std::sync::{Arc, Mutex};
 
-use super::state::State;
-use crate::{event::Emit, locks::lock, protocol::frame::bytes_of};
+use super::state::ShardState;
+use crate::{event::Emit, locks::lock, protocol::frame::total_ws_len};
 
 /// Members of an emit's rooms, and its bytes, up to which it is delivered so. A shard that wakes waits for that.
-const FEW: usize = 4;
-const SHORT: usize = 16 << 10;
+const MAX_INLINE_MEMBERS: usize = 4;
+const MAX_INLINE_BYTES: usize = 16 << 10;
 
 /// Where a shard's state is while its thread sleeps.
 #[derive(Default)]
-pub struct Loan(Mutex<Option<Box<State>>>);
+pub struct ParkedState(Mutex<Option<Box<ShardState>>>);
 
-impl Loan {
+impl ParkedState {
     /// The shard goes to sleep.
-    pub(super) fn give(&self, mut state: Box<State>) {
-        state.is_lent = true;
+    pub(super) fn park(&self, mut state: Box<ShardState>) {
+        state.is_parked = true;
         *lock(&self.0) = Some(state);
     }
 
     /// It wakes. None if a borrower has panicked, and left the state half changed.
-    pub(super) fn take_back(&self) -> Option<Box<State>> {
+    pub(super) fn unpark(&self) -> Option<Box<ShardState>> {
         let mut state = self.0.lock().ok()?.take()?;
-        state.is_lent = false;
+        state.is_parked = false;
         Some(state)
     }
 
     /// Delivers an emit and writes it, if the shard sleeps and that is little work; else it is for the mailbox. Never
     /// waits.
-    pub(crate) fn deliver(&self, emit: &Arc<Emit>) -> bool {
-        let Ok(mut lent) = self.0.try_lock() else {
+    pub(crate) fn try_deliver(&self, emit: &Arc<Emit>) -> bool {
+        let Ok(mut parked) = self.0.try_lock() else {
             return false;
         };
-        let fits = |state: &&mut State| state.has_nothing_to_do() && state.is_little(emit);
-        let Some(state) = lent.as_deref_mut().filter(fits) else {
+        let fits = |state: &&mut ShardState| state.is_idle() && state.fits_inline(emit);
+        let Some(state) = parked.as_deref_mut().filter(fits) else {
             return false;
         };
         state.step(|state| {
@@ -52,15 +52,16 @@ impl Loan {
     }
 }
 
-impl State {
-    fn has_nothing_to_do(&self) -> bool {
+impl ShardState {
+    fn is_idle(&self) -> bool {
         !self.has_commands() && !self.flushing && self.dirty.is_empty()
     }
 
-    fn is_little(&self, emit: &Emit) -> bool {
+    fn fits_inline(&self, emit: &Emit) -> bool {
         let rooms = emit.rooms.iter().chain(&emit.except);
         // A room without members may be a socket's id.
         let members = rooms.map(|room| self.rooms.members(emit.namespace, room).len().max(1));
-        bytes_of(emit.body.plain()) <= SHORT && members.take(FEW + 1).sum::<usize>() <= FEW
+        total_ws_len(emit.body.plain_frames()) <= MAX_INLINE_BYTES
+            && members.take(MAX_INLINE_MEMBERS + 1).sum::<usize>() <= MAX_INLINE_MEMBERS
     }
 }

@@ -6,75 +6,75 @@ use std::time::Instant;
 
 use tokio::sync::oneshot;
 
-use super::{command::SocketKey, rooms::SocketIndex, state::State};
-use crate::{peers::PATIENCE, protocol::frame::Frame, transport::outbox::Keep};
+use super::{command::SocketKey, rooms::SocketIndex, state::ShardState};
+use crate::{peers::INTEREST_ACK_TIMEOUT, protocol::frame::Frame, transport::outbox::DropPolicy};
 
 /// A socket that waits for the peers.
-pub(super) struct Registering {
-    announced: u64,
-    until: Instant,
+pub(super) struct BarrierWaiter {
+    interest_seq: u64,
+    deadline: Instant,
     socket: SocketKey,
-    then: Then,
+    action: BarrierAction,
 }
 
 /// What follows.
-pub(super) enum Then {
+pub(super) enum BarrierAction {
     /// An acknowledgement goes out.
-    Ack(Vec<Frame>),
+    SendAck(Vec<Frame>),
     /// Work of this number begins.
-    Begin(u64),
+    StartSnapshot(u64),
     /// Whoever waits goes on.
-    Tell(oneshot::Sender<()>),
+    Wake(oneshot::Sender<()>),
 }
 
-impl State {
+impl ShardState {
     /// Notes that a socket has joined a room.
-    pub(super) fn announced(&mut self, index: SocketIndex, announced: u64) {
+    pub(super) fn required_interest_seq(&mut self, index: SocketIndex, interest_seq: u64) {
         let socket = &mut self.sockets[index as usize];
-        socket.announced = socket.announced.max(announced);
+        socket.interest_seq = socket.interest_seq.max(interest_seq);
     }
 
     /// Goes on once every peer knows of all rooms that the socket is in: at once, if the node is
     /// alone.
-    pub(super) fn when_registered(&mut self, key: SocketKey, then: Then) {
+    pub(super) fn run_after_barrier(&mut self, key: SocketKey, action: BarrierAction) {
         let Some(socket) = self.socket(key) else {
             return;
         };
-        let announced = socket.announced;
-        if self.plane.peers.is_known(announced) {
-            return self.go_on(key, then);
+        let interest_seq = socket.interest_seq;
+        if self.plane.peers.is_interest_acked(interest_seq) {
+            return self.run_barrier_action(key, action);
         }
-        self.registering.push_back(Registering {
-            announced,
-            until: Instant::now() + PATIENCE,
+        self.barrier_waiters.push_back(BarrierWaiter {
+            interest_seq,
+            deadline: Instant::now() + INTEREST_ACK_TIMEOUT,
             socket: key,
-            then,
+            action,
         });
     }
 
     /// Lets those go on whom every peer knows of, and those who have waited long enough. Returns
     /// when the next has.
-    pub(super) fn registered(&mut self, now: Instant) -> Option<Instant> {
-        while let Some(first) = self.registering.front() {
-            let known = self.plane.peers.is_known(first.announced);
-            if !known && first.until > now {
-                return Some(first.until);
+    pub(super) fn poll_barrier(&mut self, now: Instant) -> Option<Instant> {
+        while let Some(first) = self.barrier_waiters.front() {
+            let is_acked = self.plane.peers.is_interest_acked(first.interest_seq);
+            if !is_acked && first.deadline > now {
+                return Some(first.deadline);
             }
-            if !known {
-                self.plane.peers.count_unknown();
+            if !is_acked {
+                self.plane.peers.record_barrier_timeout();
             }
-            if let Some(Registering { socket, then, .. }) = self.registering.pop_front() {
-                self.go_on(socket, then);
+            if let Some(BarrierWaiter { socket, action, .. }) = self.barrier_waiters.pop_front() {
+                self.run_barrier_action(socket, action);
             }
         }
         None
     }
 
-    fn go_on(&mut self, key: SocketKey, then: Then) {
-        match then {
-            Then::Ack(frames) => self.send_ack(key, frames),
-            Then::Begin(number) => self.registered_work(key, number),
-            Then::Tell(waiting) => drop(waiting.send(())),
+    fn run_barrier_action(&mut self, key: SocketKey, action: BarrierAction) {
+        match action {
+            BarrierAction::SendAck(frames) => self.send_ack(key, frames),
+            BarrierAction::StartSnapshot(number) => self.on_snapshot_barrier_passed(key, number),
+            BarrierAction::Wake(waiting) => drop(waiting.send(())),
         }
     }
 
@@ -84,9 +84,9 @@ impl State {
             return;
         };
         let connection = socket.connection;
-        match &mut socket.following {
-            Some(following) if following.is_writing() => following.waiting.extend(frames),
-            _ => self.send(connection, &frames, Keep::Always),
+        match &mut socket.recovery {
+            Some(recovery) if recovery.is_writing() => recovery.deferred_frames.extend(frames),
+            _ => self.send(connection, &frames, DropPolicy::Never),
         }
     }
 }

@@ -12,256 +12,293 @@ use serde::Deserialize;
 use super::{
     command::{ConnectionKey, SocketKey},
     rooms::SocketIndex,
-    state::{HELD_LIMIT, HeldItem, Socket, State},
-    state_machine::Incoming,
+    state::{BufferedItem, MAX_BUFFERED_BYTES, ShardState, Socket},
+    state_machine::IncomingPacket,
 };
 use crate::{
-    admin_events::Bucket,
+    admin_events::TokenBucket,
     event::RoomName,
     linked_servers::{
-        Backend, Backends,
-        message::{ClientNumber, Entrant, FromBackend, Opened, Packet, ToBackend},
-        selector::Wanted,
+        LinkedServer, LinkedServers,
+        message::{
+            ClientCommand, ClientNumber, ConnectionInfo, LinkedSocketInfo, Packet, ToServer,
+        },
+        selector::ServerSelector,
     },
     protocol::{
-        frame::{Frame, bytes_of},
+        frame::{Frame, total_ws_len},
         reason::Reason,
         socket::{self, Envelope, Kind},
     },
-    transport::outbox::Keep,
+    transport::outbox::DropPolicy,
 };
 
 /// The backend that a connection has, or that it waits for.
-pub(super) struct Line {
-    pub(super) backend: Arc<Backend>,
+pub(super) struct ServerBinding {
+    pub(super) server: Arc<LinkedServer>,
     client: ClientNumber,
-    pub(super) since: Instant,
+    pub(super) bound_at: Instant,
     /// Whether the backend has closed the connection.
-    is_over: bool,
+    close_requested: bool,
 }
 
 /// What a socket has to do with its backend.
-pub(super) struct Linked {
+pub(super) struct LinkedSocket {
     /// What the backend keeps with it.
     data: Option<Bytes>,
     /// Whether a client that came back has that again.
-    is_whole: bool,
+    is_data_restored: bool,
     /// The name under which the backend itself lets the client come back.
     pub(super) pid: Option<Arc<str>>,
     /// Events that the client may send now, if they are limited.
-    allowance: Option<Bucket>,
+    rate_limiter: Option<TokenBucket>,
 }
 
 /// What a backend answers CONNECT with.
 #[derive(Default, Deserialize)]
-struct ConnectAnswer {
+struct ConnectReply {
     sid: Option<String>,
     pid: Option<String>,
 }
 
-impl Linked {
+impl LinkedSocket {
     /// A socket on its way in, which may send so many events in a second.
-    pub(super) fn new(events: u32) -> Self {
+    pub(super) fn new(events_per_second: u32) -> Self {
         Self {
             data: None,
-            is_whole: false,
+            is_data_restored: false,
             pid: None,
-            allowance: (events > 0).then(|| Bucket::new(events, events, Instant::now())),
+            rate_limiter: (events_per_second > 0)
+                .then(|| TokenBucket::new(events_per_second, events_per_second, Instant::now())),
         }
     }
 
     /// One that comes back under this id.
-    pub(super) fn back(events: u32, backends: &Backends, id: &str) -> Self {
-        let kept = backends.meet_again(id);
+    pub(super) fn recovered(events_per_second: u32, servers: &LinkedServers, id: &str) -> Self {
+        let retained = servers.take_retained_data(id);
         Self {
-            is_whole: kept.is_some(),
-            data: kept.flatten(),
-            ..Self::new(events)
+            is_data_restored: retained.is_some(),
+            data: retained.flatten(),
+            ..Self::new(events_per_second)
         }
     }
 }
 
-impl State {
+impl ShardState {
     /// Asks a socket's backend whether it may come in.
-    pub(super) fn ask_backend(&mut self, key: SocketKey) {
+    pub(super) fn request_server_approval(&mut self, key: SocketKey) {
         let Some(connection) = self.socket(key).map(|socket| socket.connection) else {
             return;
         };
-        self.find_backend(connection);
-        if let Some(entrant) = self.entrant(key.index) {
-            self.tell(connection, ToBackend::Connect(Box::new(entrant)));
+        self.assign_server(connection);
+        if let Some(info) = self.linked_socket_info(key.index) {
+            self.send_to_server(connection, ToServer::Connect(Box::new(info)));
         }
     }
 
     /// Gives a connection to a backend, if it has none.
-    fn find_backend(&mut self, key: ConnectionKey) {
+    fn assign_server(&mut self, key: ConnectionKey) {
         let plane = self.plane.clone();
         let index = self.index;
         let Some(connection) = self.connection(key) else {
             return;
         };
-        if connection.line.is_some() {
+        if connection.server_binding.is_some() {
             return;
         }
-        let shown = connection.shown();
-        let backend = plane.backends.choose(Wanted::by(&shown.handshake));
-        backend.took_over();
-        let client = plane.backends.name_client(index);
-        backend.say(ToBackend::Open(client, shown));
-        connection.line = Some(Box::new(Line {
-            backend,
+        let info = connection.info();
+        let server = plane
+            .linked_servers
+            .find_or_placeholder(ServerSelector::from_handshake(&info.handshake));
+        server.add_client();
+        let client = plane.linked_servers.allocate_client_number(index);
+        server.send(ToServer::Open(client, info));
+        connection.server_binding = Some(Box::new(ServerBinding {
+            server,
             client,
-            since: Instant::now(),
-            is_over: false,
+            bound_at: Instant::now(),
+            close_requested: false,
         }));
-        self.clients.insert(client, key);
+        self.by_client_number.insert(client, key);
     }
 
     /// Says something to the backend of a connection.
-    fn tell(&mut self, key: ConnectionKey, word: ToBackend) {
-        if let Some(line) = self.connection(key).and_then(|it| it.line.as_ref()) {
-            line.backend.say(word);
+    fn send_to_server(&mut self, key: ConnectionKey, message: ToServer) {
+        if let Some(binding) = self
+            .connection(key)
+            .and_then(|it| it.server_binding.as_ref())
+        {
+            binding.server.send(message);
         }
     }
 
     /// What a backend is told of a socket that it has to do with.
-    pub(super) fn entrant(&self, index: SocketIndex) -> Option<Entrant> {
+    pub(super) fn linked_socket_info(&self, index: SocketIndex) -> Option<LinkedSocketInfo> {
         let socket = self.sockets.get(index as usize)?;
         let linked = socket.linked.as_ref()?;
         let connection = self.connections.get(socket.connection as u32 as usize)?;
-        if !socket.standing.is_told() {
+        if !socket.phase.is_known_to_app() {
             return None;
         }
-        Some(Entrant {
-            client: connection.line.as_ref()?.client,
+        Some(LinkedSocketInfo {
+            client: connection.server_binding.as_ref()?.client,
             namespace: socket.namespace_name.clone(),
             id: socket.id.clone(),
             user: socket.user.clone(),
             auth: socket.auth.clone(),
             rooms: self.named_rooms(index),
-            recovered: socket.recovered && linked.is_whole,
-            resumed: socket.standing.is_in(),
+            recovered: socket.recovered && linked.is_data_restored,
+            resumed: socket.phase.is_admitted(),
             data: linked.data.clone(),
         })
     }
 
     /// A client sent an event that its backend answers.
-    pub(super) fn pass_event(
+    pub(super) fn forward_event(
         &mut self,
         key: ConnectionKey,
         index: SocketIndex,
-        incoming: Incoming,
+        incoming: IncomingPacket,
     ) {
         let linked = self.sockets[index as usize].linked.as_mut();
-        let allowance = linked.and_then(|linked| linked.allowance.as_mut());
-        if let Some(at) = allowance.and_then(|allowance| allowance.take_one(Instant::now())) {
-            self.wait_until(key, at);
+        let rate_limiter = linked.and_then(|linked| linked.rate_limiter.as_mut());
+        if let Some(at) =
+            rate_limiter.and_then(|rate_limiter| rate_limiter.take_one(Instant::now()))
+        {
+            self.pause_until(key, at);
         }
         let (count, data) = (incoming.attachments.len(), &incoming.data);
-        let text = socket::text_of_event(&incoming.namespace, incoming.id, count, data);
-        self.pass(key, text, incoming.attachments);
+        let text = socket::event_text(&incoming.namespace, incoming.id, count, data);
+        self.forward_packet(key, text, incoming.attachments);
     }
 
     /// A client answered what its backend asked.
-    pub(super) fn pass_ack(&mut self, key: ConnectionKey, incoming: Incoming) {
+    pub(super) fn forward_ack(&mut self, key: ConnectionKey, incoming: IncomingPacket) {
         let (count, data) = (incoming.attachments.len(), &incoming.data);
         let id = incoming.id.unwrap_or_default();
-        let text = socket::text_of_ack(&incoming.namespace, id, count, data);
-        self.pass(key, text, incoming.attachments);
+        let text = socket::ack_text(&incoming.namespace, id, count, data);
+        self.forward_packet(key, text, incoming.attachments);
     }
 
-    fn pass(&mut self, key: ConnectionKey, text: String, attachments: Vec<Bytes>) {
+    fn forward_packet(&mut self, key: ConnectionKey, text: String, attachments: Vec<Bytes>) {
         let packet = Packet { text, attachments };
-        let limit = self.plane.backends.rules.queue;
-        let Some(line) = self.connection(key).and_then(|it| it.line.as_ref()) else {
+        let limit = self.plane.linked_servers.settings.max_queue_bytes;
+        let Some(binding) = self
+            .connection(key)
+            .and_then(|it| it.server_binding.as_ref())
+        else {
             return;
         };
-        if !line.backend.pass(line.client, packet, limit) {
-            self.wait_for_room(key);
+        if !binding.server.forward_packet(binding.client, packet, limit) {
+            self.pause_for_queue_space(key);
         }
     }
 
     /// Somebody else than the backend changed a socket's rooms.
-    pub(super) fn tell_rooms(&mut self, key: SocketKey, room: &Arc<str>, joined: bool) {
+    pub(super) fn notify_room_change(&mut self, key: SocketKey, room: &Arc<str>, joined: bool) {
         let Some(socket) = self.socket(key) else {
             return;
         };
-        if socket.linked.is_none() || !socket.standing.is_in() {
+        if socket.linked.is_none() || !socket.phase.is_admitted() {
             return;
         }
         let (connection, namespace) = (socket.connection, socket.namespace_name.clone());
-        let Some(line) = self.connection(connection).and_then(|it| it.line.as_ref()) else {
+        let Some(binding) = self
+            .connection(connection)
+            .and_then(|it| it.server_binding.as_ref())
+        else {
             return;
         };
         let rooms = vec![room.clone()];
-        line.backend.say(match joined {
-            true => ToBackend::Joined(line.client, namespace, rooms),
-            false => ToBackend::Left(line.client, namespace, rooms),
+        binding.server.send(match joined {
+            true => ToServer::Joined(binding.client, namespace, rooms),
+            false => ToServer::Left(binding.client, namespace, rooms),
         });
     }
 
     /// A socket is about to leave its rooms and go.
-    pub(super) fn tell_gone(&mut self, index: SocketIndex, reason: Reason) {
-        let Some(was) = self.entrant(index) else {
+    pub(super) fn notify_disconnect(&mut self, index: SocketIndex, reason: Reason) {
+        let Some(snapshot) = self.linked_socket_info(index) else {
             return;
         };
         let socket = &self.sockets[index as usize];
         let connection = socket.connection;
-        if was.resumed && socket.has_record() && reason.is_recoverable() {
-            self.plane.backends.part(was.id.clone(), was.data.clone());
+        if snapshot.resumed && socket.has_record() && reason.is_recoverable() {
+            self.plane
+                .linked_servers
+                .retain_data(snapshot.id.clone(), snapshot.data.clone());
         }
-        let gone = ToBackend::Gone {
-            client: was.client,
-            namespace: was.namespace.clone(),
+        let gone = ToServer::Disconnected {
+            client: snapshot.client,
+            namespace: snapshot.namespace.clone(),
             reason,
-            was: was.resumed.then(|| Box::new(was)),
+            snapshot: snapshot.resumed.then(|| Box::new(snapshot)),
         };
-        self.tell(connection, gone);
+        self.send_to_server(connection, gone);
     }
 
     /// A connection has changed over to a WebSocket.
-    pub(super) fn tell_upgraded(&mut self, key: ConnectionKey) {
-        if let Some(line) = self.connection(key).and_then(|it| it.line.as_ref()) {
-            line.backend.say(ToBackend::Upgraded(line.client));
+    pub(super) fn notify_upgrade(&mut self, key: ConnectionKey) {
+        if let Some(binding) = self
+            .connection(key)
+            .and_then(|it| it.server_binding.as_ref())
+        {
+            binding.server.send(ToServer::Upgraded(binding.client));
         }
     }
 
     /// A connection ends.
-    pub(super) fn end_line(&mut self, line: &Line, was: Opened, reason: Reason) {
-        line.backend.gave_up();
-        self.clients.remove(&line.client);
-        line.backend.say(ToBackend::Closed {
-            client: line.client,
+    pub(super) fn unbind_server(
+        &mut self,
+        binding: &ServerBinding,
+        snapshot: ConnectionInfo,
+        reason: Reason,
+    ) {
+        binding.server.remove_client();
+        self.by_client_number.remove(&binding.client);
+        binding.server.send(ToServer::Closed {
+            client: binding.client,
             reason,
-            was: Some(was),
+            snapshot: Some(snapshot),
         });
     }
 
     /// What a backend asks for, in order. One that has lost a client has no say over it.
-    pub(crate) fn asked_by_backend(
+    pub(crate) fn apply_client_commands(
         &mut self,
-        backend: u64,
-        wishes: Vec<(ClientNumber, FromBackend)>,
+        server: u64,
+        commands: Vec<(ClientNumber, ClientCommand)>,
     ) {
-        for (client, wish) in wishes {
-            let Some(&key) = self.clients.get(&client) else {
+        for (client, command) in commands {
+            let Some(&key) = self.by_client_number.get(&client) else {
                 continue;
             };
-            let line = self.connection(key).and_then(|it| it.line.as_ref());
-            if line.is_none_or(|line| line.backend.number != backend) {
+            let binding = self
+                .connection(key)
+                .and_then(|it| it.server_binding.as_ref());
+            if binding.is_none_or(|binding| binding.server.number != server) {
                 continue;
             }
-            match wish {
-                FromBackend::Packet { packet, volatile } => self.said(key, packet, volatile),
-                FromBackend::Close => {
-                    if let Some(line) = self.connection(key).and_then(|it| it.line.as_mut()) {
-                        line.is_over = true;
-                    }
-                    self.close_if_over(key);
+            match command {
+                ClientCommand::Packet { packet, volatile } => {
+                    self.handle_server_packet(key, packet, volatile)
                 }
-                FromBackend::Join(namespace, rooms) => self.put(key, &namespace, &rooms, true),
-                FromBackend::Leave(namespace, rooms) => self.put(key, &namespace, &rooms, false),
-                FromBackend::Keep(namespace, data) => {
+                ClientCommand::Close => {
+                    if let Some(binding) = self
+                        .connection(key)
+                        .and_then(|it| it.server_binding.as_mut())
+                    {
+                        binding.close_requested = true;
+                    }
+                    self.close_if_requested(key);
+                }
+                ClientCommand::Join(namespace, rooms) => {
+                    self.update_rooms(key, &namespace, &rooms, true)
+                }
+                ClientCommand::Leave(namespace, rooms) => {
+                    self.update_rooms(key, &namespace, &rooms, false)
+                }
+                ClientCommand::SetData(namespace, data) => {
                     let index = self.socket_in(key, &namespace);
                     let socket = index.and_then(|index| self.sockets.get_mut(index as usize));
                     if let Some(linked) = socket.and_then(|socket| socket.linked.as_mut()) {
@@ -273,12 +310,12 @@ impl State {
     }
 
     /// A backend sends a client a packet.
-    fn said(&mut self, key: ConnectionKey, packet: Packet, volatile: bool) {
+    fn handle_server_packet(&mut self, key: ConnectionKey, packet: Packet, volatile: bool) {
         let Ok(envelope) = socket::envelope(&packet.text) else {
             return tracing::warn!("a backend sent what is no packet");
         };
         let Some(index) = self.socket_in(key, envelope.namespace) else {
-            return self.deny(key, &envelope);
+            return self.reject_stale_connect(key, &envelope);
         };
         if self.sockets[index as usize].linked.is_none() {
             return;
@@ -286,26 +323,26 @@ impl State {
         let socket = self.socket_key(index);
         let mut text = Frame::from_parts(&["4", &packet.text]);
         match envelope.kind {
-            Kind::Connect => return self.let_in_by_backend(socket, envelope.data),
+            Kind::Connect => return self.handle_server_connect(socket, envelope.data),
             Kind::ConnectError => {
-                self.send(key, &[text], Keep::Always);
-                return self.was_refused(socket);
+                self.send(key, &[text], DropPolicy::Never);
+                return self.finish_rejection(socket);
             }
             Kind::Disconnect => {
                 let socket = &mut self.sockets[index as usize];
-                if socket.is_unanswered()
-                    && let Some(held) = &mut socket.held
+                if socket.awaits_connect_reply()
+                    && let Some(held) = &mut socket.connect_buffer
                 {
-                    held.leave = Some(text);
+                    held.disconnect = Some(text);
                     return;
                 }
-                self.send(key, &[text], Keep::Always);
+                self.send(key, &[text], DropPolicy::Never);
                 return self.end_socket(index, Reason::ServerDisconnect);
             }
             Kind::Event | Kind::BinaryEvent => {
                 // Such a client takes any last string for its offset.
-                let is_guarded = self.sockets[index as usize].has_record();
-                if is_guarded && envelope.id.is_none() && packet.text.ends_with("\"]") {
+                let has_pid = self.sockets[index as usize].has_record();
+                if has_pid && envelope.id.is_none() && packet.text.ends_with("\"]") {
                     let start = &packet.text[..packet.text.len() - 1];
                     text = Frame::from_parts(&["4", start, ",null]"]);
                 }
@@ -314,66 +351,71 @@ impl State {
         }
         let attachments = packet.attachments.iter().map(|bytes| Frame::binary(bytes));
         let frames: Vec<Frame> = [text].into_iter().chain(attachments).collect();
-        self.tally.deliveries += 1;
-        match &mut self.sockets[index as usize].held {
+        self.counters.deliveries += 1;
+        match &mut self.sockets[index as usize].connect_buffer {
             Some(held) => {
-                held.bytes += bytes_of(&frames);
-                held.items.push(HeldItem::Frames(frames));
-                if held.bytes > HELD_LIMIT {
+                held.bytes += total_ws_len(&frames);
+                held.items.push(BufferedItem::Frames(frames));
+                if held.bytes > MAX_BUFFERED_BYTES {
                     self.close(key, Reason::Unavailable);
                 }
             }
-            None if volatile => self.send(key, &frames, Keep::Volatile),
-            None => self.send(key, &frames, Keep::Always),
+            None if volatile => self.send(key, &frames, DropPolicy::Volatile),
+            None => self.send(key, &frames, DropPolicy::Never),
         }
     }
 
     /// A connection ends if its backend has closed it, once all clients that this has let in have their answers.
-    pub(super) fn close_if_over(&mut self, key: ConnectionKey) {
-        let line = self.connection(key).and_then(|it| it.line.as_ref());
-        let is_over = line.is_some_and(|line| line.is_over);
-        if is_over && !self.sockets_of(key).any(Socket::is_unanswered) {
+    pub(super) fn close_if_requested(&mut self, key: ConnectionKey) {
+        let binding = self
+            .connection(key)
+            .and_then(|it| it.server_binding.as_ref());
+        let close_requested = binding.is_some_and(|binding| binding.close_requested);
+        if close_requested && !self.sockets_of(key).any(Socket::awaits_connect_reply) {
             self.close(key, Reason::ForcedClose);
         }
     }
 
     /// A backend lets a client in that has left the namespace meanwhile.
-    fn deny(&mut self, key: ConnectionKey, envelope: &Envelope<'_>) {
+    fn reject_stale_connect(&mut self, key: ConnectionKey, envelope: &Envelope<'_>) {
         if envelope.kind != Kind::Connect {
             return;
         }
-        if let Some(line) = self.connection(key).and_then(|it| it.line.as_ref()) {
-            line.backend.say(ToBackend::Gone {
-                client: line.client,
+        if let Some(binding) = self
+            .connection(key)
+            .and_then(|it| it.server_binding.as_ref())
+        {
+            binding.server.send(ToServer::Disconnected {
+                client: binding.client,
                 namespace: envelope.namespace.into(),
                 reason: Reason::ClientDisconnect,
-                was: None,
+                snapshot: None,
             });
         }
     }
 
-    fn let_in_by_backend(&mut self, key: SocketKey, answer: &str) {
+    fn handle_server_connect(&mut self, key: SocketKey, reply: &str) {
         let Some(socket) = self.socket(key) else {
             return;
         };
         let Some(linked) = &mut socket.linked else {
             return;
         };
-        if socket.standing.is_in() {
+        if socket.phase.is_admitted() {
             // By the word of another.
             return;
         }
-        let answer: ConnectAnswer = serde_json::from_str(answer).unwrap_or_default();
-        linked.pid = answer.pid.map(Arc::from);
-        if let Some(id) = answer.sid.filter(|id| **id != *socket.id) {
-            self.rename(key.index, id.into());
-            self.keep_record(key);
+        let reply: ConnectReply = serde_json::from_str(reply).unwrap_or_default();
+        linked.pid = reply.pid.map(Arc::from);
+        if let Some(id) = reply.sid.filter(|id| **id != *socket.id) {
+            self.change_socket_id(key.index, id.into());
+            self.write_record(key);
         }
-        self.let_on(key);
+        self.approve(key);
     }
 
     /// The client comes back under the id that its backend knew it by.
-    fn rename(&mut self, index: SocketIndex, id: Arc<str>) {
+    fn change_socket_id(&mut self, index: SocketIndex, id: Arc<str>) {
         let socket = &mut self.sockets[index as usize];
         let old = std::mem::replace(&mut socket.id, id.clone());
         if self.by_id.get(&old) == Some(&index) {
@@ -382,7 +424,13 @@ impl State {
         self.by_id.insert(id, index);
     }
 
-    fn put(&mut self, connection: ConnectionKey, namespace: &str, rooms: &[String], joins: bool) {
+    fn update_rooms(
+        &mut self,
+        connection: ConnectionKey,
+        namespace: &str,
+        rooms: &[String],
+        joins: bool,
+    ) {
         let Some(index) = self.socket_in(connection, namespace) else {
             return;
         };
@@ -393,18 +441,18 @@ impl State {
                 return;
             };
             // Its own room a socket is always in.
-            if **room == *socket.id && self.plane.ids.is_own(room) {
+            if **room == *socket.id && self.plane.ids.is_local_socket_id(room) {
                 continue;
             }
             changed |= match RoomName::new(room.as_str()) {
-                Ok(room) if joins => self.join_again(key, &room),
-                Ok(room) => self.leave_once_kept(key, &room),
+                Ok(room) if joins => self.join_or_rejoin(key, &room),
+                Ok(room) => self.leave_after_commit(key, &room),
                 // The link has complained of it.
                 Err(_) => false,
             };
         }
         if changed {
-            self.keep_record(key);
+            self.write_record(key);
         }
     }
 }

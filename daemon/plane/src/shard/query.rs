@@ -6,43 +6,43 @@ use std::{
     time::Instant,
 };
 
-use tidings_history::slots::Home;
+use tidings_history::slots::RecordOwner;
 use tokio::sync::oneshot;
 
 use super::{
     command::SocketKey,
     rooms::SocketIndex,
-    state::{Socket, State},
-    target::{Act, Ended, SocketInfo, Target},
+    state::{ShardState, Socket},
+    target::{EndedSessionOwners, SocketAction, SocketInfo, Target},
 };
 use crate::{
     clock::now_ms,
     cursor::slot::SlotNo,
-    event::{EVERYBODY, NamespaceId},
+    event::{BROADCAST_ROOM, NamespaceId},
     handler::Effect,
     protocol::reason::Reason,
-    recovery::socket_state::{Following, HeldRecord},
+    recovery::socket_state::{OwnedRecord, RecoveryState},
 };
 
-impl State {
+impl ShardState {
     /// What can be known of the sockets of a target.
-    pub(crate) fn look_at(&mut self, target: &Target) -> Vec<SocketInfo> {
-        let found = self.visible(target);
+    pub(crate) fn list_sockets(&mut self, target: &Target) -> Vec<SocketInfo> {
+        let found = self.connected_sockets(target);
         found
             .into_iter()
-            .filter_map(|key| self.info(key.index))
+            .filter_map(|key| self.socket_info(key.index))
             .collect()
     }
 
     /// How many sockets a target has, and what can be known of the first `limit` of them, by id,
     /// after `after`.
-    pub(crate) fn look_at_page(
+    pub(crate) fn list_sockets_page(
         &mut self,
         target: &Target,
         after: Option<&str>,
         limit: usize,
     ) -> (usize, Vec<SocketInfo>) {
-        let found = self.visible(target);
+        let found = self.connected_sockets(target);
         let ids = found.iter().map(|key| {
             let socket = &self.sockets[key.index as usize];
             (&socket.id, key.index)
@@ -55,15 +55,17 @@ impl State {
             ids.truncate(limit);
         }
         let indexes: Vec<SocketIndex> = ids.into_iter().map(|(_, index)| index).collect();
-        let page = indexes.into_iter().filter_map(|index| self.info(index));
+        let page = indexes
+            .into_iter()
+            .filter_map(|index| self.socket_info(index));
         (found.len(), page.collect())
     }
 
-    fn info(&self, index: SocketIndex) -> Option<SocketInfo> {
+    fn socket_info(&self, index: SocketIndex) -> Option<SocketInfo> {
         let rooms = self.named_rooms(index);
         let key = self.sockets.get(index as usize)?.connection;
-        let opened = self.connections.get(key as u32 as usize)?.opened;
-        let age = opened.elapsed().as_millis() as u64;
+        let opened_at = self.connections.get(key as u32 as usize)?.opened_at;
+        let age = opened_at.elapsed().as_millis() as u64;
         self.with_view(index, |view| SocketInfo {
             since_ms: now_ms().saturating_sub(age),
             node: self.plane.settings.name.clone(),
@@ -84,25 +86,27 @@ impl State {
     pub(crate) fn count_rooms(&mut self, namespace: NamespaceId) -> Vec<(Arc<str>, usize)> {
         self.rooms
             .all()
-            .filter(|(other, name, _)| *other == namespace && ***name != *EVERYBODY)
+            .filter(|(other, name, _)| *other == namespace && ***name != *BROADCAST_ROOM)
             .map(|(_, name, members)| (name.clone(), members))
             .collect()
     }
 
     /// Does something with the sockets of a target. Returns how many there were, and for each whose
     /// rooms are not kept yet something that is dropped once they are.
-    pub(crate) fn act_on(
+    pub(crate) fn apply_action(
         &mut self,
         target: &Target,
-        act: &Act,
+        action: &SocketAction,
     ) -> (usize, Vec<oneshot::Receiver<()>>) {
-        let found = self.matching(target);
+        let found = self.matching_sockets(target);
         for key in &found {
-            match act {
-                Act::Join(rooms) => self.apply(*key, effects(rooms, Effect::Join)),
-                Act::Leave(rooms) => self.apply(*key, effects(rooms, Effect::Leave)),
-                Act::Disconnect { close } => self.disconnect(*key, *close),
-                Act::CloseTransport => {
+            match action {
+                SocketAction::Join(rooms) => self.apply_effects(*key, effects(rooms, Effect::Join)),
+                SocketAction::Leave(rooms) => {
+                    self.apply_effects(*key, effects(rooms, Effect::Leave))
+                }
+                SocketAction::Disconnect { close } => self.disconnect(*key, *close),
+                SocketAction::CloseTransport => {
                     if let Some(socket) = self.socket(*key) {
                         let connection = socket.connection;
                         self.close(connection, Reason::ForcedClose);
@@ -110,17 +114,17 @@ impl State {
                 }
             }
         }
-        let mut unkept = Vec::new();
+        let mut pending_commits = Vec::new();
         for key in &found {
-            unkept.extend(self.written(*key).flatten());
+            pending_commits.extend(self.write_waiter(*key).flatten());
         }
-        (found.len(), unkept)
+        (found.len(), pending_commits)
     }
 
     /// Ends the sockets of a user that live under one of the sessions.
     pub(crate) fn end_sessions(&mut self, user: &str, sessions: &[String]) -> usize {
         let has_ended = |session: &Arc<str>| sessions.iter().any(|ended| **ended == **session);
-        let ended = self.keys(|_, socket| {
+        let ended = self.socket_keys_where(|_, socket| {
             socket.user.as_deref() == Some(user) && socket.session.as_ref().is_some_and(has_ended)
         });
         for key in &ended {
@@ -128,7 +132,8 @@ impl State {
         }
         let now = Instant::now();
         let sessions = sessions.iter().cloned();
-        self.ended.extend(sessions.map(|it| (it, (now, None))));
+        self.ended_sessions
+            .extend(sessions.map(|it| (it, (now, None))));
         ended.len()
     }
 
@@ -139,31 +144,36 @@ impl State {
                 socket.expires_ms = Some(expires_ms);
             }
         }
-        self.ended.remove(session);
+        self.ended_sessions.remove(session);
     }
 
     /// Some sessions ended, and others were given another end. Whoever their users are: the caller
     /// knows the sessions.
-    pub(crate) fn sessions_changed(&mut self, ended: &Ended, moved: &HashMap<String, u64>) {
+    pub(crate) fn apply_session_changes(
+        &mut self,
+        ended: &EndedSessionOwners,
+        new_expiries: &HashMap<String, u64>,
+    ) {
         for (_, socket) in &mut self.sockets {
             let session = socket.session.as_deref();
-            if let Some(expires_ms) = session.and_then(|session| moved.get(session)) {
+            if let Some(expires_ms) = session.and_then(|session| new_expiries.get(session)) {
                 socket.expires_ms = Some(*expires_ms);
             }
         }
-        self.ended.retain(|session, _| !moved.contains_key(session));
+        self.ended_sessions
+            .retain(|session, _| !new_expiries.contains_key(session));
         let is_gone = |_, socket: &Socket| {
             let session = socket.session.as_deref();
             let owner = session.and_then(|session| ended.get(session));
             owner.is_some_and(|user| user.is_none() || user.as_deref() != socket.user.as_deref())
         };
-        for key in self.keys(is_gone) {
+        for key in self.socket_keys_where(is_gone) {
             self.disconnect(key, false);
         }
         let now = Instant::now();
         let ended = ended.iter();
         let ended = ended.map(|(session, user)| (session.clone(), (now, user.clone())));
-        self.ended.extend(ended);
+        self.ended_sessions.extend(ended);
     }
 
     /// The sessions that sockets live under.
@@ -174,67 +184,69 @@ impl State {
     }
 
     /// Another connection has taken over a record: the one that held it is closed.
-    pub(crate) fn release(&mut self, home: Home) {
-        let Some(index) = self.by_home.get(&home.connection) else {
+    pub(crate) fn close_record_owner(&mut self, owner: RecordOwner) {
+        let Some(index) = self.by_record_owner.get(&owner.connection) else {
             return;
         };
         let socket = &self.sockets[*index as usize];
-        if socket.record().is_some_and(|held| held.home == home) {
+        if socket.record().is_some_and(|record| record.owner == owner) {
             self.close(socket.connection, Reason::Replaced);
         }
     }
 
     /// What follows in a recoverable room cannot be proved to be all: the members' clients come
     /// again, and get it or are told.
-    pub(crate) fn cut(&mut self, namespace: NamespaceId, room: &str) {
+    pub(crate) fn reset_room(&mut self, namespace: NamespaceId, room: &str) {
         let members = self.rooms.members(namespace, room).to_vec();
-        let named = self.socket_named(namespace, room);
+        let named = self.socket_by_id(namespace, room);
         for index in members.into_iter().chain(named) {
             // One connection may have several of them.
             if let Some(socket) = self.sockets.get(index as usize) {
-                self.close_cut(socket.connection);
+                self.close_after_reset(socket.connection);
             }
         }
     }
 
     /// The records of a slot have another owner: those that are at home here are written again.
-    pub(crate) fn write_records(&mut self, slot: SlotNo) {
-        let is_in = |held: &HeldRecord| held.slot == slot;
-        for key in self.keys(|_, socket| socket.record().is_some_and(is_in)) {
-            self.keep_record(key);
+    pub(crate) fn rewrite_records(&mut self, slot: SlotNo) {
+        let is_in = |record: &OwnedRecord| record.slot == slot;
+        for key in self.socket_keys_where(|_, socket| socket.record().is_some_and(is_in)) {
+            self.write_record(key);
         }
     }
 
     /// Records with rooms of the slot are written again.
     pub(crate) fn renew_records(&mut self, slot: SlotNo) {
-        let is_in = |following: &Following| following.has_record() && following.is_in(slot);
-        for key in self.keys(|_, socket| socket.following.as_deref().is_some_and(is_in)) {
-            self.keep_record(key);
+        let is_in =
+            |recovery: &RecoveryState| recovery.has_record() && recovery.has_room_in_slot(slot);
+        for key in self.socket_keys_where(|_, socket| socket.recovery.as_deref().is_some_and(is_in))
+        {
+            self.write_record(key);
         }
     }
 
     /// The sockets of a target whose CONNECT is answered: the others are not there yet as far as
     /// anybody can tell.
-    fn visible(&mut self, target: &Target) -> Vec<SocketKey> {
-        let mut found = self.matching(target);
-        found.retain(|key| self.sockets[key.index as usize].held.is_none());
+    fn connected_sockets(&mut self, target: &Target) -> Vec<SocketKey> {
+        let mut found = self.matching_sockets(target);
+        found.retain(|key| self.sockets[key.index as usize].connect_buffer.is_none());
         found
     }
 
-    fn matching(&mut self, target: &Target) -> Vec<SocketKey> {
+    fn matching_sockets(&mut self, target: &Target) -> Vec<SocketKey> {
         let namespace = target.namespace.as_deref();
-        self.keys(|index, socket| {
+        self.socket_keys_where(|index, socket| {
             let in_any = |rooms: &[String]| {
                 // The room of everybody has no name that somebody could say.
-                let mut named = rooms.iter().filter(|room| **room != *EVERYBODY);
+                let mut named = rooms.iter().filter(|room| **room != *BROADCAST_ROOM);
                 named.any(|room| {
                     *socket.id == **room || self.rooms.contains(socket.namespace, room, index)
                 })
             };
-            let is_meant = |user: &Arc<str>| target.users.iter().any(|other| **other == **user);
+            let is_targeted = |user: &Arc<str>| target.users.iter().any(|other| **other == **user);
             namespace.is_none_or(|name| name == &*socket.namespace_name)
                 && (target.everybody
-                    || socket.user.as_ref().is_some_and(is_meant)
+                    || socket.user.as_ref().is_some_and(is_targeted)
                     || in_any(&target.rooms))
                 && !in_any(&target.except)
         })

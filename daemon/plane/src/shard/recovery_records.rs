@@ -5,43 +5,43 @@
 
 use std::sync::Arc;
 
-use tidings_history::Joining;
+use tidings_history::PendingSubscription;
 use tokio::sync::oneshot;
 
 use super::{
     command::{Command, ConnectionKey, SocketKey},
     rooms::SocketIndex,
-    state::State,
-    state_cell::Shared,
+    state::ShardState,
+    state_cell::StateCell,
 };
 use crate::{
-    event::{EVERYBODY, RoomClass},
+    event::{BROADCAST_ROOM, RoomClass},
     handler::Admission,
     protocol::{reason::Reason, socket::EventTemplate},
     recovery::{
-        record::Saved,
+        record::SavedSocket,
         socket_state::{
-            Back, HeldRecord, Leaver, Opened, Read, RecordKey, Returning, Start, Stored,
-            record_slot,
+            OwnedRecord, ReadOutcome, RecordKey, RecordRelease, Replay, ReturningClient, RoomFeed,
+            SocketStart, WriteOutcome, record_slot,
         },
     },
-    transport::outbox::Keep,
+    transport::outbox::DropPolicy,
 };
 
-impl State {
+impl ShardState {
     /// A socket's id is a room of its own, which may be recoverable, too.
-    pub(super) fn follow_own(&mut self, index: SocketIndex) {
+    pub(super) fn follow_own_room(&mut self, index: SocketIndex) {
         let socket = &mut self.sockets[index as usize];
         let class = self.plane.handler.class(&socket.namespace_name, &socket.id);
         if class == RoomClass::Recoverable {
             let id = socket.id.clone();
-            socket.following.get_or_insert_default().join(&id, None);
+            socket.recovery.get_or_insert_default().join(&id, None);
         }
     }
 
     /// Lets a socket be fed its recoverable rooms and writes the record of its rooms, if it has
     /// one; or notes that this must be done again.
-    pub(super) fn keep_record(&mut self, key: SocketKey) {
+    pub(super) fn write_record(&mut self, key: SocketKey) {
         let plane = self.plane.clone();
         let Some(socket) = self.sockets.get_mut(key.index as usize) else {
             return;
@@ -50,21 +50,21 @@ impl State {
             return;
         }
         let (connection, name) = (socket.connection, socket.namespace_name.clone());
-        let is_coming = socket.held.is_some();
-        let Some(following) = &mut socket.following else {
+        let is_connecting = socket.connect_buffer.is_some();
+        let Some(recovery) = &mut socket.recovery else {
             return;
         };
-        if following.is_idle() || !following.begin_write() {
+        if recovery.is_idle() || !recovery.begin_write() {
             return;
         }
-        let unstarted = following.take_unstarted();
-        let draft = following.held.as_ref().map(|_| {
+        let pending_rooms = recovery.take_pending_rooms();
+        let draft = recovery.record.as_ref().map(|_| {
             let rooms = self
                 .rooms
                 .of(key.index)
-                .filter(|room| ***room != *EVERYBODY);
-            let rooms = rooms.filter(|room| !following.is_leaving(room));
-            Saved {
+                .filter(|room| ***room != *BROADCAST_ROOM);
+            let rooms = rooms.filter(|room| !recovery.is_leaving(room));
+            SavedSocket {
                 sid: socket.id.to_string(),
                 user: socket.user.as_deref().unwrap_or_default().to_owned(),
                 session: socket.session.as_deref().unwrap_or_default().to_owned(),
@@ -72,90 +72,97 @@ impl State {
                 rooms: rooms.map(|room| room.to_string()).collect(),
             }
         });
-        let draft = draft.and_then(|saved| following.draft(saved.encode()));
-        let record = draft.as_ref().map(|draft| draft.held.key());
-        let listen = |(room, joining): (Arc<str>, Option<Joining>)| {
+        let draft = draft.and_then(|saved| recovery.draft(saved.encode()));
+        let record = draft.as_ref().map(|draft| draft.record.key());
+        let listen = |(room, joining): (Arc<str>, Option<PendingSubscription>)| {
             let joining = joining.unwrap_or_else(|| plane.recovery.listen(&name, &room));
             (room.to_string(), joining)
         };
-        let unstarted = unstarted.into_iter().map(listen).collect();
-        let work = async move { plane.recovery.keep(draft, unstarted).await };
+        let pending_rooms = pending_rooms.into_iter().map(listen).collect();
+        let work = async move { plane.recovery.commit_record(draft, pending_rooms).await };
         // Until its CONNECT is answered a client was promised nothing; its record as it was is left
         // to wait for it by whoever ends the socket.
-        let only_for = is_coming.then_some(connection);
+        let only_for = is_connecting.then_some(connection);
         let mailbox = self.plane.shards[self.index].mailbox.clone();
-        let answered = async move {
-            let stored = work.await;
-            let kept = Command::run(move |state| state.kept(key, record, stored));
-            let _ = mailbox.send(kept).await;
+        let job = async move {
+            let outcome = work.await;
+            let command = Command::run(move |state| state.on_record_written(key, record, outcome));
+            let _ = mailbox.send(command).await;
         };
-        if !self.job(Box::pin(answered), only_for) {
+        if !self.submit_job(Box::pin(job), only_for) {
             self.close(connection, Reason::Unavailable);
         }
     }
 
     /// Told once no write of a socket's rooms is under way, or the socket is gone; at once if there is none.
-    pub(super) fn written(&mut self, key: SocketKey) -> Option<Option<oneshot::Receiver<()>>> {
-        let following = self.socket(key)?.following.as_mut();
-        let writing = following.filter(|following| following.is_writing());
-        Some(writing.map(|following| {
-            let (watched, dropped) = oneshot::channel();
-            following.watched.push(watched);
-            dropped
+    pub(super) fn write_waiter(&mut self, key: SocketKey) -> Option<Option<oneshot::Receiver<()>>> {
+        let recovery = self.socket(key)?.recovery.as_mut();
+        let writing = recovery.filter(|recovery| recovery.is_writing());
+        Some(writing.map(|recovery| {
+            let (tx, rx) = oneshot::channel();
+            recovery.write_waiters.push(tx);
+            rx
         }))
     }
 
     /// The control plane has written a record.
-    pub(super) fn kept(&mut self, key: SocketKey, record: Option<RecordKey>, stored: Stored) {
+    pub(super) fn on_record_written(
+        &mut self,
+        key: SocketKey,
+        record: Option<RecordKey>,
+        outcome: WriteOutcome,
+    ) {
         let Some(socket) = self.socket(key) else {
             if let Some(record) = record {
-                self.leave_record(record, Reason::TransportClose);
+                self.release_record(record, Reason::TransportClose);
             }
             return;
         };
         let connection = socket.connection;
-        let is_new = socket.held.is_some() && !socket.recovered;
-        let Some(following) = self.following(key) else {
+        let is_new = socket.connect_buffer.is_some() && !socket.recovered;
+        let Some(recovery) = self.recovery_state(key) else {
             return;
         };
-        let (again, left) = following.end_write();
-        match stored {
-            Stored::Kept { starts, written } => {
+        let (needs_rewrite, left) = recovery.end_write();
+        match outcome {
+            WriteOutcome::Committed { feeds, written } => {
                 if let Some(written) = written {
-                    following.written(written);
+                    recovery.record_write(written);
                 }
-                self.start_rooms(key, starts);
+                self.start_feeds(key, feeds);
             }
-            Stored::NotKept { starts } if is_new => {
+            WriteOutcome::NotCommitted { feeds } if is_new => {
                 // No promise was made yet: the client goes on without one.
-                if let Some(held) = following.held.take() {
-                    self.by_home.remove(&held.home.connection);
+                if let Some(held) = recovery.record.take() {
+                    self.by_record_owner.remove(&held.owner.connection);
                 }
-                self.start_rooms(key, starts);
+                self.start_feeds(key, feeds);
             }
-            Stored::NotKept { .. } => return self.close(connection, Reason::Unavailable),
-            Stored::Lost => return self.record_lost(key),
-            Stored::Failed(reason) => return self.close(connection, reason),
+            WriteOutcome::NotCommitted { .. } => {
+                return self.close(connection, Reason::Unavailable);
+            }
+            WriteOutcome::Lost => return self.on_record_lost(key),
+            WriteOutcome::Failed(reason) => return self.close(connection, reason),
         }
         if self.socket(key).is_none() {
             return;
         }
         for room in left {
-            if let Some(following) = self.following(key) {
-                following.starts.remove(&room);
+            if let Some(recovery) = self.recovery_state(key) {
+                recovery.feeds.remove(&room);
             }
             self.leave(key.index, &room);
         }
-        self.go_on_after_write(key, again);
+        self.continue_after_write(key, needs_rewrite);
     }
 
     /// A socket's record is not its own any more: the client is elsewhere, or is told to come again.
-    fn record_lost(&mut self, key: SocketKey) {
+    fn on_record_lost(&mut self, key: SocketKey) {
         let Some(socket) = self.socket(key) else {
             return;
         };
         let connection = socket.connection;
-        match self.void(key.index) {
+        match self.void_offset(key.index) {
             true => self.close(connection, Reason::Unavailable),
             false => self.close(connection, Reason::Replaced),
         }
@@ -163,87 +170,93 @@ impl State {
 
     /// What follows in a room of a connection cannot be proved to be all. If a record was not kept,
     /// it may be lost with what was cut off, and it is not waited for what comes of that.
-    pub(super) fn close_cut(&mut self, key: ConnectionKey) {
+    pub(super) fn close_after_reset(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connection(key) else {
             return;
         };
         for (_, index) in connection.sockets.clone() {
-            self.void(index);
+            self.void_offset(index);
         }
         self.close(key, Reason::Unavailable);
     }
 
     /// Voids the offset of a socket whose record was last written where nothing is kept. False if
     /// it was kept, or there is none.
-    fn void(&mut self, index: SocketIndex) -> bool {
+    fn void_offset(&mut self, index: SocketIndex) -> bool {
         let Some(socket) = self.sockets.get(index as usize) else {
             return false;
         };
-        let Some(voiding) = socket.record().and_then(HeldRecord::voiding) else {
+        let Some(event_name) = socket.record().and_then(OwnedRecord::void_offset) else {
             return false;
         };
         // Whose CONNECT is not answered would take no event, and asks anew with what it had before.
-        if socket.held.is_none() {
-            let void = EventTemplate::new(&socket.namespace_name, &voiding, &[], &[]);
+        if socket.connect_buffer.is_none() {
+            let void = EventTemplate::new(&socket.namespace_name, &event_name, &[], &[]);
             let connection = socket.connection;
-            self.send(connection, &void.frames(None), Keep::Always);
+            self.send(connection, &void.frames(None), DropPolicy::Never);
         }
         true
     }
 
     /// What waited for a write goes out, or the next write begins.
-    pub(super) fn go_on_after_write(&mut self, key: SocketKey, again: bool) {
-        if again {
-            self.keep_record(key);
+    pub(super) fn continue_after_write(&mut self, key: SocketKey, needs_rewrite: bool) {
+        if needs_rewrite {
+            self.write_record(key);
         }
         // There may be nothing left to write.
         let Some(socket) = self.socket(key).filter(|socket| !socket.is_writing()) else {
             return;
         };
         let connection = socket.connection;
-        if let Some(following) = &mut socket.following {
+        if let Some(recovery) = &mut socket.recovery {
             // Whoever waits is told by the drop.
-            following.watched.clear();
-            let waiting = std::mem::take(&mut following.waiting);
-            self.send(connection, &waiting, Keep::Always);
-            self.begin_work(key);
+            recovery.write_waiters.clear();
+            let waiting = std::mem::take(&mut recovery.deferred_frames);
+            self.send(connection, &waiting, DropPolicy::Never);
+            self.start_ready_snapshots(key);
         }
     }
 
     /// Recoverable rooms of a socket are fed from here on, if it is still in them.
-    pub(super) fn start_rooms(&mut self, key: SocketKey, starts: Vec<(String, Start)>) {
+    pub(super) fn start_feeds(&mut self, key: SocketKey, feeds: Vec<(String, RoomFeed)>) {
         // Cut before the socket was known to be fed; later cuts are told.
-        let is_cut = starts.iter().any(|(_, start)| start.listening.is_cut());
+        let was_reset = feeds
+            .iter()
+            .any(|(_, start)| start.listening.is_interrupted());
         let rooms = &self.rooms;
         let socket = &mut self.sockets[key.index as usize];
         let (connection, namespace, id) = (socket.connection, socket.namespace, socket.id.clone());
         let is_in = |room: &String| **room == *id || rooms.contains(namespace, room, key.index);
-        if let Some(following) = &mut socket.following {
-            following.start(starts.into_iter().filter(|(room, _)| is_in(room)));
+        if let Some(recovery) = &mut socket.recovery {
+            recovery.start(feeds.into_iter().filter(|(room, _)| is_in(room)));
         }
-        if is_cut {
-            self.close_cut(connection);
+        if was_reset {
+            self.close_after_reset(connection);
         }
     }
 
     /// A record that was taken over for nothing goes back to waiting.
-    pub(super) fn let_go(&mut self, (admission, opened): (&Admission, &Opened)) {
-        if let Opened::Returning(returning) = opened {
-            let (pid, home) = (returning.pid.clone(), returning.record.home);
+    pub(super) fn abandon_takeover(&mut self, (admission, start): (&Admission, &SocketStart)) {
+        if let SocketStart::Returning(returning) = start {
+            let (pid, owner) = (returning.pid.clone(), returning.record.record_owner);
             let slot = record_slot(admission.user.as_deref(), &pid);
-            self.leave_record((pid, (slot, home)), Reason::TransportClose);
+            self.release_record((pid, (slot, owner)), Reason::TransportClose);
         }
     }
 
     /// A socket with a record is gone: how long the record is kept depends on why.
-    pub(super) fn leave_record(&mut self, (pid, home): RecordKey, reason: Reason) {
+    pub(super) fn release_record(&mut self, (pid, owner): RecordKey, reason: Reason) {
         if reason != Reason::Replaced {
-            let keep = reason.is_recoverable();
-            if !keep {
-                self.plane.recovery.end(&pid);
+            let recoverable = reason.is_recoverable();
+            if !recoverable {
+                self.plane.recovery.mark_ended(&pid);
             }
-            self.leavers.push(Leaver { pid, home, keep });
-            if !self.stepping {
+            self.record_releases.push(RecordRelease {
+                pid,
+                owner,
+                recoverable,
+            });
+            if !self.in_step {
                 self.wake.notify_one();
             }
         }
@@ -251,58 +264,58 @@ impl State {
 
     /// Hands the records of those who left to the control plane; what it cannot take now follows
     /// with the next turn.
-    pub(super) fn report_leavers(&mut self) {
-        if self.leavers.is_empty() {
+    pub(super) fn submit_record_releases(&mut self) {
+        if self.record_releases.is_empty() {
             return;
         }
         let Ok(permit) = self.plane.jobs.try_reserve() else {
             return;
         };
         let plane = self.plane.clone();
-        let leavers = std::mem::take(&mut self.leavers);
+        let releases = std::mem::take(&mut self.record_releases);
         permit.send(Box::pin(async move {
-            plane.recovery.all_left(leavers).await;
+            plane.recovery.release_records(releases).await;
         }));
     }
 }
 
-impl Shared {
+impl StateCell {
     /// Reads what a client has missed that comes back; an error says how it comes in as a new one, if nothing
     /// proves that.
     pub(super) async fn read_missed(
         &self,
         key: SocketKey,
-        returning: Box<Returning>,
-    ) -> Option<Result<Box<Back>, (Admission, Opened)>> {
+        returning: Box<ReturningClient>,
+    ) -> Option<Result<Box<Replay>, (Admission, SocketStart)>> {
         let plane = self.borrow().plane.clone();
         let (connection, record) = {
             let mut state = self.borrow_mut();
             let socket = state.socket(key)?;
             (socket.connection, socket.record()?.key())
         };
-        let work = async move { plane.recovery.read(returning).await };
-        let read = self.ask_control(connection, work).await?;
+        let work = async move { plane.recovery.read_missed(returning).await };
+        let read = self.run_on_control_plane(connection, work).await?;
         let mut state = self.borrow_mut();
         let Some(socket) = state.socket(key) else {
-            state.leave_record(record, Reason::TransportClose);
+            state.release_record(record, Reason::TransportClose);
             return None;
         };
         match read {
-            Read::Recovered(mut missed) => {
+            ReadOutcome::Recovered(mut missed) => {
                 socket.recovered = true;
                 // An application may put it into rooms before it is in, and those are written.
-                let (again, _) = socket.following.as_mut()?.end_write();
-                state.start_rooms(key, std::mem::take(&mut missed.starts));
-                state.go_on_after_write(key, again);
+                let (needs_rewrite, _) = socket.recovery.as_mut()?.end_write();
+                state.start_feeds(key, std::mem::take(&mut missed.feeds));
+                state.continue_after_write(key, needs_rewrite);
                 Some(Ok(missed))
             }
-            Read::Refused(anew) => {
+            ReadOutcome::Unrecoverable(fresh_start) => {
                 let namespace = socket.namespace_name.clone();
                 state.end_socket(key.index, Reason::Replaced);
                 state.connection(connection)?.joining.push(namespace);
-                Some(Err(*anew))
+                Some(Err(*fresh_start))
             }
-            Read::Failed(reason) => {
+            ReadOutcome::Failed(reason) => {
                 state.close(connection, reason);
                 None
             }

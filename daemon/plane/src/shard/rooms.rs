@@ -17,7 +17,7 @@ pub const MAX_ROOMS_PER_SOCKET: usize = 200_000;
 
 /// So many of a socket's memberships are searched linearly. Most sockets have no more, and need no
 /// memory for an index.
-const UNINDEXED: usize = 16;
+const MAX_UNINDEXED_MEMBERSHIPS: usize = 16;
 
 #[derive(Debug)]
 struct Room {
@@ -36,26 +36,26 @@ struct Membership {
 
 /// What a join changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Joined {
+pub enum JoinOutcome {
     /// The socket was a member already.
-    Already,
+    AlreadyMember,
     /// The socket is in [`MAX_ROOMS_PER_SOCKET`] other rooms, and has not joined.
-    TooMany,
+    TooManyRooms,
     /// The socket is new; the room had other members.
-    Member,
+    Added,
     /// The socket is the room's first member on this shard.
-    First,
+    FirstMember,
 }
 
 /// What a leave changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Left {
+pub enum LeaveOutcome {
     /// The socket was no member.
-    Not,
+    NotMember,
     /// Others remain.
-    Member,
+    Removed,
     /// The room is empty on this shard and gone.
-    Last,
+    LastMember,
 }
 
 /// All rooms of one shard.
@@ -65,73 +65,86 @@ pub struct Rooms {
     by_name: HashMap<NamespaceId, HashMap<Arc<str>, u32>>,
     memberships: Vec<Vec<Membership>>,
     /// Where a room stands in a socket's memberships, from [`UNINDEXED`] on.
-    places: HashMap<(SocketIndex, u32), usize>,
+    membership_index: HashMap<(SocketIndex, u32), usize>,
 }
 
 impl Rooms {
     /// Puts a socket into a room.
-    pub fn join(&mut self, namespace: NamespaceId, name: &Arc<str>, socket: SocketIndex) -> Joined {
+    pub fn join(
+        &mut self,
+        namespace: NamespaceId,
+        name: &Arc<str>,
+        socket: SocketIndex,
+    ) -> JoinOutcome {
         if self.contains(namespace, name, socket) {
-            return Joined::Already;
+            return JoinOutcome::AlreadyMember;
         }
         if self.memberships.len() <= socket as usize {
             self.memberships.resize_with(socket as usize + 1, Vec::new);
         }
-        let place = self.memberships[socket as usize].len();
-        if place >= MAX_ROOMS_PER_SOCKET {
-            return Joined::TooMany;
+        let membership_slot = self.memberships[socket as usize].len();
+        if membership_slot >= MAX_ROOMS_PER_SOCKET {
+            return JoinOutcome::TooManyRooms;
         }
         let index = self.room_index(namespace, name);
-        if place >= UNINDEXED {
-            self.places.insert((socket, index), place);
+        if membership_slot >= MAX_UNINDEXED_MEMBERSHIPS {
+            self.membership_index
+                .insert((socket, index), membership_slot);
         }
-        let mine = &mut self.memberships[socket as usize];
+        let socket_rooms = &mut self.memberships[socket as usize];
         let members = &mut self.rooms[index as usize].members;
-        mine.push(Membership {
+        socket_rooms.push(Membership {
             room: index,
             position: members.len() as u32,
         });
         members.push(socket);
         if members.len() == 1 {
-            Joined::First
+            JoinOutcome::FirstMember
         } else {
-            Joined::Member
+            JoinOutcome::Added
         }
     }
 
     /// Takes a socket out of a room.
-    pub fn leave(&mut self, namespace: NamespaceId, name: &str, socket: SocketIndex) -> Left {
+    pub fn leave(
+        &mut self,
+        namespace: NamespaceId,
+        name: &str,
+        socket: SocketIndex,
+    ) -> LeaveOutcome {
         let Some(index) = self.find(namespace, name) else {
-            return Left::Not;
+            return LeaveOutcome::NotMember;
         };
-        let Some(place) = self.place(socket, index) else {
-            return Left::Not;
+        let Some(membership_slot) = self.membership_slot(socket, index) else {
+            return LeaveOutcome::NotMember;
         };
-        let mine = &mut self.memberships[socket as usize];
-        let membership = mine.swap_remove(place);
-        self.places.remove(&(socket, index));
-        if let Some(moved) = mine.get(place) {
-            match place < UNINDEXED {
-                true => self.places.remove(&(socket, moved.room)),
-                false => self.places.insert((socket, moved.room), place),
+        let socket_rooms = &mut self.memberships[socket as usize];
+        let membership = socket_rooms.swap_remove(membership_slot);
+        self.membership_index.remove(&(socket, index));
+        if let Some(moved) = socket_rooms.get(membership_slot) {
+            match membership_slot < MAX_UNINDEXED_MEMBERSHIPS {
+                true => self.membership_index.remove(&(socket, moved.room)),
+                false => self
+                    .membership_index
+                    .insert((socket, moved.room), membership_slot),
             };
         }
         if self.remove_member(membership) {
-            Left::Last
+            LeaveOutcome::LastMember
         } else {
-            Left::Member
+            LeaveOutcome::Removed
         }
     }
 
     /// Takes a socket out of all its rooms; returns those that are gone with it.
     pub fn leave_all(&mut self, socket: SocketIndex) -> Vec<(NamespaceId, Arc<str>)> {
-        let Some(mine) = self.memberships.get_mut(socket as usize) else {
+        let Some(socket_rooms) = self.memberships.get_mut(socket as usize) else {
             return Vec::new();
         };
         let mut gone = Vec::new();
-        for (place, membership) in std::mem::take(mine).into_iter().enumerate() {
-            if place >= UNINDEXED {
-                self.places.remove(&(socket, membership.room));
+        for (membership_slot, membership) in std::mem::take(socket_rooms).into_iter().enumerate() {
+            if membership_slot >= MAX_UNINDEXED_MEMBERSHIPS {
+                self.membership_index.remove(&(socket, membership.room));
             }
             let room = &self.rooms[membership.room as usize];
             let key = (room.namespace, room.name.clone());
@@ -153,7 +166,7 @@ impl Rooms {
     /// Whether a socket is in a room.
     pub fn contains(&self, namespace: NamespaceId, name: &str, socket: SocketIndex) -> bool {
         let room = self.find(namespace, name);
-        room.is_some_and(|room| self.place(socket, room).is_some())
+        room.is_some_and(|room| self.membership_slot(socket, room).is_some())
     }
 
     /// The names of a socket's rooms, in the order of joining as far as leaves allow.
@@ -173,11 +186,11 @@ impl Rooms {
     }
 
     /// Where a room stands in a socket's memberships.
-    fn place(&self, socket: SocketIndex, room: u32) -> Option<usize> {
-        let mine = self.memberships.get(socket as usize)?;
-        let mut first = mine.iter().take(UNINDEXED);
-        let place = first.position(|membership| membership.room == room);
-        place.or_else(|| self.places.get(&(socket, room)).copied())
+    fn membership_slot(&self, socket: SocketIndex, room: u32) -> Option<usize> {
+        let socket_rooms = self.memberships.get(socket as usize)?;
+        let mut first = socket_rooms.iter().take(MAX_UNINDEXED_MEMBERSHIPS);
+        let membership_slot = first.position(|membership| membership.room == room);
+        membership_slot.or_else(|| self.membership_index.get(&(socket, room)).copied())
     }
 
     fn find(&self, namespace: NamespaceId, name: &str) -> Option<u32> {
@@ -204,9 +217,9 @@ impl Rooms {
         let room = &mut self.rooms[membership.room as usize];
         room.members.swap_remove(membership.position as usize);
         if let Some(moved) = room.members.get(membership.position as usize).copied() {
-            let place = self.place(moved, membership.room);
-            let place = place.expect("a member of a room lists that room");
-            self.memberships[moved as usize][place].position = membership.position;
+            let membership_slot = self.membership_slot(moved, membership.room);
+            let membership_slot = membership_slot.expect("a member of a room lists that room");
+            self.memberships[moved as usize][membership_slot].position = membership.position;
         }
         if !self.rooms[membership.room as usize].members.is_empty() {
             return false;
@@ -235,19 +248,19 @@ mod tests {
     }
 
     #[test]
-    fn tells_first_and_last() {
+    fn reports_first_and_last_member() {
         let mut rooms = Rooms::default();
-        assert_eq!(rooms.join(0, &name("a"), 1), Joined::First);
-        assert_eq!(rooms.join(0, &name("a"), 1), Joined::Already);
-        assert_eq!(rooms.join(0, &name("a"), 2), Joined::Member);
+        assert_eq!(rooms.join(0, &name("a"), 1), JoinOutcome::FirstMember);
+        assert_eq!(rooms.join(0, &name("a"), 1), JoinOutcome::AlreadyMember);
+        assert_eq!(rooms.join(0, &name("a"), 2), JoinOutcome::Added);
         assert_eq!(
             rooms.join(1, &name("a"), 3),
-            Joined::First,
+            JoinOutcome::FirstMember,
             "namespaces are apart"
         );
-        assert_eq!(rooms.leave(0, "a", 1), Left::Member);
-        assert_eq!(rooms.leave(0, "a", 1), Left::Not);
-        assert_eq!(rooms.leave(0, "a", 2), Left::Last);
+        assert_eq!(rooms.leave(0, "a", 1), LeaveOutcome::Removed);
+        assert_eq!(rooms.leave(0, "a", 1), LeaveOutcome::NotMember);
+        assert_eq!(rooms.leave(0, "a", 2), LeaveOutcome::LastMember);
         assert_eq!(rooms.members(1, "a"), [3]);
     }
 
@@ -272,27 +285,27 @@ mod tests {
             .collect();
         for room in &names {
             rooms.join(0, room, 2);
-            assert_eq!(rooms.join(0, room, 1), Joined::Member);
+            assert_eq!(rooms.join(0, room, 1), JoinOutcome::Added);
         }
-        assert_eq!(rooms.join(0, &name("more"), 1), Joined::TooMany);
-        assert_eq!(rooms.join(0, &names[99], 1), Joined::Already);
+        assert_eq!(rooms.join(0, &name("more"), 1), JoinOutcome::TooManyRooms);
+        assert_eq!(rooms.join(0, &names[99], 1), JoinOutcome::AlreadyMember);
         assert!(rooms.leave_all(2).is_empty());
         for room in names.iter().step_by(2).chain(names.iter().rev().step_by(2)) {
-            assert_eq!(rooms.leave(0, room, 1), Left::Last);
+            assert_eq!(rooms.leave(0, room, 1), LeaveOutcome::LastMember);
         }
-        assert!(rooms.places.is_empty() && rooms.all().next().is_none());
+        assert!(rooms.membership_index.is_empty() && rooms.all().next().is_none());
     }
 
     proptest! {
         /// The same as a plain map of sets, whatever the order of joins and leaves.
         #[test]
-        fn agrees_with_a_plain_model(steps in proptest::collection::vec(
+        fn matches_reference_model(steps in proptest::collection::vec(
             (0u8..3, 0u32..6, any::<u8>().prop_map_room()), 0..200))
         {
             let mut rooms = Rooms::default();
             let mut model: BTreeMap<String, BTreeSet<u32>> = BTreeMap::new();
-            for (what, socket, room) in steps {
-                match what {
+            for (op, socket, room) in steps {
+                match op {
                     0 => {
                         rooms.join(0, &name(&room), socket);
                         model.entry(room).or_default().insert(socket);
@@ -309,14 +322,14 @@ mod tests {
                     }
                 }
                 model.retain(|_, members| !members.is_empty());
-                let seen: BTreeMap<String, BTreeSet<u32>> = rooms
+                let actual: BTreeMap<String, BTreeSet<u32>> = rooms
                     .all()
                     .map(|(_, room, _)| {
                         let members = rooms.members(0, room).iter().copied().collect();
                         (room.to_string(), members)
                     })
                     .collect();
-                prop_assert_eq!(&seen, &model);
+                prop_assert_eq!(&actual, &model);
             }
         }
     }

@@ -11,91 +11,94 @@ use futures_util::FutureExt;
 
 use super::{
     command::{Command, SocketKey},
-    interest_barrier::Then,
-    state::State,
+    interest_barrier::BarrierAction,
+    state::ShardState,
 };
 use crate::{
     event::{Delivery, Emit},
     handler::{BoxFuture, Effect},
-    protocol::{frame::bytes_of, reason::Reason},
+    protocol::{frame::total_ws_len, reason::Reason},
 };
 
 /// The work of one socket that is not done.
 #[derive(Default)]
-pub(super) struct Settling {
-    works: Vec<Work>,
+pub(super) struct SnapshotBuffer {
+    snapshots: Vec<PendingSnapshot>,
     /// What is held back, in order.
     emits: Vec<Arc<Emit>>,
     bytes: usize,
 }
 
-struct Work {
-    number: u64,
+struct PendingSnapshot {
+    snapshot_id: u64,
     /// What reaches the socket through these waits for it.
     rooms: Vec<Arc<str>>,
     /// Taken when it begins.
     work: Option<BoxFuture<Vec<Effect>>>,
     /// Whether the peers know of the joins before it.
-    registered: bool,
+    passed_barrier: bool,
 }
 
-impl Settling {
+impl SnapshotBuffer {
     /// Whether an emit must wait. A recoverable one always does: the cursor of a slot must not pass
     /// one that waits, and a slot has many rooms.
-    pub(super) fn holds(&self, emit: &Emit) -> bool {
-        let is_of = |room| self.works.iter().any(|work| work.rooms.contains(room));
+    pub(super) fn must_buffer(&self, emit: &Emit) -> bool {
+        let is_of = |room| self.snapshots.iter().any(|work| work.rooms.contains(room));
         matches!(emit.delivery, Delivery::Recoverable { .. }) || emit.rooms.iter().any(is_of)
     }
 
     /// Holds an emit back; returns the bytes of all that are.
-    pub(super) fn hold(&mut self, emit: Arc<Emit>) -> usize {
-        self.bytes += bytes_of(emit.body.plain());
+    pub(super) fn push(&mut self, emit: Arc<Emit>) -> usize {
+        self.bytes += total_ws_len(emit.body.plain_frames());
         self.emits.push(emit);
         self.bytes
     }
 
     /// Work is done: what needs to wait no longer, in order. Of a conflated room only the newest
     /// value is left.
-    fn end(&mut self, number: u64) -> Vec<Arc<Emit>> {
-        self.works.retain(|work| work.number != number);
+    fn complete(&mut self, snapshot_id: u64) -> Vec<Arc<Emit>> {
+        self.snapshots
+            .retain(|work| work.snapshot_id != snapshot_id);
         let held = std::mem::take(&mut self.emits);
         self.bytes = 0;
-        let mut free = Vec::new();
+        let mut released = Vec::new();
         for emit in held {
-            let waits = !self.works.is_empty() && self.holds(&emit);
+            let waits = !self.snapshots.is_empty() && self.must_buffer(&emit);
             match waits {
-                true => drop(self.hold(emit)),
-                false => free.push(emit),
+                true => drop(self.push(emit)),
+                false => released.push(emit),
             }
         }
-        newest_values(free)
+        newest_values(released)
     }
 }
 
 /// Leaves out the values that a later one replaces.
 fn newest_values(emits: Vec<Arc<Emit>>) -> Vec<Arc<Emit>> {
     let mut seen = HashSet::new();
-    let mut kept: Vec<_> = emits.into_iter().rev().collect();
-    kept.retain(|emit| match &emit.delivery {
+    let mut newest: Vec<_> = emits.into_iter().rev().collect();
+    newest.retain(|emit| match &emit.delivery {
         Delivery::Conflated { key, .. } => seen.insert(*key),
         _ => true,
     });
-    kept.reverse();
-    kept
+    newest.reverse();
+    newest
 }
 
-impl State {
+impl ShardState {
     /// Work begins as soon as an acknowledgement could go out; what comes through `rooms` is held
     /// back from here on.
-    pub(super) fn settle(
+    pub(super) fn schedule_snapshot(
         &mut self,
         key: SocketKey,
         mut rooms: Vec<Arc<str>>,
         work: BoxFuture<Vec<Effect>>,
     ) {
-        let number = u64::from(self.next_generation());
-        let told = rooms.iter().find_map(|room| self.present(key.index, room));
-        if let Some((_, socket)) = told {
+        let snapshot_id = u64::from(self.next_generation());
+        let presence = rooms
+            .iter()
+            .find_map(|room| self.presence_entry(key.index, room));
+        if let Some((_, socket)) = presence {
             // Who is there is said to the socket itself, between those who come and go.
             let socket = socket.clone();
             rooms.push(socket);
@@ -103,73 +106,84 @@ impl State {
         let Some(socket) = self.socket(key) else {
             return;
         };
-        let settling = socket.settling.get_or_insert_default();
-        settling.works.push(Work {
-            number,
+        let buffer = socket.snapshot_buffer.get_or_insert_default();
+        buffer.snapshots.push(PendingSnapshot {
+            snapshot_id,
             rooms,
             work: Some(work),
-            registered: false,
+            passed_barrier: false,
         });
-        self.when_registered(key, Then::Begin(number));
+        self.run_after_barrier(key, BarrierAction::StartSnapshot(snapshot_id));
     }
 
     /// The peers know of the rooms that work is about.
-    pub(super) fn registered_work(&mut self, key: SocketKey, number: u64) {
+    pub(super) fn on_snapshot_barrier_passed(&mut self, key: SocketKey, snapshot_id: u64) {
         let Some(socket) = self.socket(key) else {
             return;
         };
-        let works = socket.settling.iter_mut().flat_map(|it| &mut it.works);
-        works
-            .filter(|work| work.number == number)
-            .for_each(|work| work.registered = true);
+        let snapshots = socket
+            .snapshot_buffer
+            .iter_mut()
+            .flat_map(|it| &mut it.snapshots);
+        snapshots
+            .filter(|work| work.snapshot_id == snapshot_id)
+            .for_each(|work| work.passed_barrier = true);
         if !socket.is_writing() {
-            self.begin_work(key);
+            self.start_ready_snapshots(key);
         }
     }
 
     /// Begins what was waited for: the socket is fed, and its record is kept.
-    pub(super) fn begin_work(&mut self, key: SocketKey) {
+    pub(super) fn start_ready_snapshots(&mut self, key: SocketKey) {
         let Some(socket) = self.socket(key) else {
             return;
         };
         let connection = socket.connection;
-        let works = socket.settling.iter_mut().flat_map(|it| &mut it.works);
-        let due = works.filter(|work| work.registered);
+        let snapshots = socket
+            .snapshot_buffer
+            .iter_mut()
+            .flat_map(|it| &mut it.snapshots);
+        let due = snapshots.filter(|work| work.passed_barrier);
         let due: Vec<_> = due
-            .filter_map(|it| Some((it.number, it.work.take()?)))
+            .filter_map(|it| Some((it.snapshot_id, it.work.take()?)))
             .collect();
-        for (number, work) in due {
+        for (snapshot_id, work) in due {
             let mailbox = self.plane.shards[self.index].mailbox.clone();
             let done = async move {
                 // Nobody else would ever let go of what is held back.
                 let outcome = AssertUnwindSafe(work).catch_unwind().await;
                 let effects = outcome.unwrap_or_else(|_| vec![Effect::Disconnect { close: true }]);
-                let settled = Some(number);
+                let finished = Some(snapshot_id);
                 let done = Command::Effects {
                     socket: key,
                     effects,
-                    settled,
+                    snapshot_id: finished,
                 };
                 let _ = mailbox.send(done).await;
             };
-            if !self.job(Box::pin(done), Some(connection)) {
+            if !self.submit_job(Box::pin(done), Some(connection)) {
                 return self.close(connection, Reason::Unavailable);
             }
         }
     }
 
     /// Work is done: its effects come first, then what was held back for it.
-    pub(super) fn settled(&mut self, key: SocketKey, number: u64, effects: Vec<Effect>) {
-        self.carry_out(key, effects, true);
+    pub(super) fn finish_snapshot(
+        &mut self,
+        key: SocketKey,
+        snapshot_id: u64,
+        effects: Vec<Effect>,
+    ) {
+        self.run_effects(key, effects, true);
         let Some(socket) = self.socket(key) else {
             return;
         };
-        let Some(settling) = &mut socket.settling else {
+        let Some(buffer) = &mut socket.snapshot_buffer else {
             return;
         };
-        let emits = settling.end(number);
-        if settling.works.is_empty() {
-            socket.settling = None;
+        let emits = buffer.complete(snapshot_id);
+        if buffer.snapshots.is_empty() {
+            socket.snapshot_buffer = None;
         }
         let namespace = socket.namespace;
         for emit in emits {
@@ -196,8 +210,8 @@ mod tests {
     };
 
     fn emit(room: &str, arg: u32, delivery: Delivery) -> Arc<Emit> {
-        let event = Event::of("e", &[&arg.to_string()]);
-        Arc::new(Emit::of(&event, room, delivery))
+        let event = Event::for_test("e", &[&arg.to_string()]);
+        Arc::new(Emit::for_test(&event, room, delivery))
     }
 
     fn value(room: &str, arg: u32, key: u64) -> Arc<Emit> {
@@ -209,16 +223,16 @@ mod tests {
         emit(room, arg, delivery)
     }
 
-    fn works(rooms: &[&str]) -> Settling {
-        let work = |(number, room): (usize, &&str)| Work {
-            number: number as u64,
+    fn snapshots(rooms: &[&str]) -> SnapshotBuffer {
+        let work = |(snapshot_id, room): (usize, &&str)| PendingSnapshot {
+            snapshot_id: snapshot_id as u64,
             rooms: vec![(*room).into()],
             work: None,
-            registered: true,
+            passed_barrier: true,
         };
-        Settling {
-            works: rooms.iter().enumerate().map(work).collect(),
-            ..Settling::default()
+        SnapshotBuffer {
+            snapshots: rooms.iter().enumerate().map(work).collect(),
+            ..SnapshotBuffer::default()
         }
     }
 
@@ -228,34 +242,41 @@ mod tests {
     }
 
     #[test]
-    fn holds_what_its_rooms_are_sent_and_all_that_has_a_place_in_a_slot() {
-        let settling = works(&["a"]);
-        assert!(settling.holds(&emit("a", 1, Delivery::Live)));
-        assert!(!settling.holds(&emit("b", 1, Delivery::Live)));
+    fn buffers_snapshot_rooms_and_all_recoverable_emits() {
+        let buffer = snapshots(&["a"]);
+        assert!(buffer.must_buffer(&emit("a", 1, Delivery::Live)));
+        assert!(!buffer.must_buffer(&emit("b", 1, Delivery::Live)));
         let position = Position::default();
         let offset = Offset { slot: 0, position };
-        assert!(settling.holds(&emit("b", 1, Delivery::Recoverable { offset, copy: None })));
+        assert!(buffer.must_buffer(&emit(
+            "b",
+            1,
+            Delivery::Recoverable {
+                offset,
+                copy_id: None
+            }
+        )));
     }
 
     #[test]
-    fn lets_go_in_order_what_no_other_work_waits_for() {
-        let mut settling = works(&["a", "b"]);
+    fn releases_in_order_what_no_other_snapshot_blocks() {
+        let mut buffer = snapshots(&["a", "b"]);
         for (room, n) in [("a", 1), ("b", 2), ("a", 3)] {
-            settling.hold(emit(room, n, Delivery::Live));
+            buffer.push(emit(room, n, Delivery::Live));
         }
-        assert_eq!(args(&settling.end(0)), ["1", "3"]);
-        assert!(settling.bytes > 0);
-        assert_eq!(args(&settling.end(1)), ["2"]);
-        assert_eq!(settling.bytes, 0);
+        assert_eq!(args(&buffer.complete(0)), ["1", "3"]);
+        assert!(buffer.bytes > 0);
+        assert_eq!(args(&buffer.complete(1)), ["2"]);
+        assert_eq!(buffer.bytes, 0);
     }
 
     #[test]
-    fn of_values_only_the_newest_is_let_go() {
-        let mut settling = works(&["a"]);
+    fn releases_only_the_newest_conflated_value() {
+        let mut buffer = snapshots(&["a"]);
         for emit in [value("a", 1, 7), value("a", 2, 8), value("a", 3, 7)] {
-            settling.hold(emit);
+            buffer.push(emit);
         }
-        settling.hold(emit("a", 4, Delivery::Live));
-        assert_eq!(args(&settling.end(0)), ["2", "3", "4"]);
+        buffer.push(emit("a", 4, Delivery::Live));
+        assert_eq!(args(&buffer.complete(0)), ["2", "3", "4"]);
     }
 }

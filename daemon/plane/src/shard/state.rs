@@ -15,47 +15,47 @@ use serde_json::value::RawValue;
 use slab::Slab;
 
 use super::{
-    admin_events::Watched,
-    app_admission::Standing,
-    closing_handshake::Goodbyes,
-    coalesce::Run,
-    command::{ConnectionKey, Load, SocketKey, Tally, Waiting},
-    conflate::Conflations,
-    connection::{Connection, Room, Terms},
-    context::Plane,
-    interest_barrier::Registering,
-    linked_clients::Linked,
-    rooms::{Joined, Left, MAX_ROOMS_PER_SOCKET, Rooms, SocketIndex},
-    snapshot_buffer::Settling,
-    state_machine::{Action, Machine},
-    timers::{Due, Timers},
+    admin_events::AdminWatch,
+    app_admission::ConnectPhase,
+    closing_handshake::ClosingWebSockets,
+    coalesce::EmitBatch,
+    command::{ConnectionKey, LocalCounters, QueuedJob, ShardMetrics, SocketKey},
+    conflate::Conflator,
+    connection::{Connection, OutboxLimits, RateLimitClass},
+    context::DataPlane,
+    interest_barrier::BarrierWaiter,
+    linked_clients::LinkedSocket,
+    rooms::{JoinOutcome, LeaveOutcome, MAX_ROOMS_PER_SOCKET, Rooms, SocketIndex},
+    snapshot_buffer::SnapshotBuffer,
+    state_machine::{Action, ConnectionMachine},
+    timers::{TimerKey, Timers},
 };
 use crate::{
-    event::{AckCall, Emit, NamespaceId, RoomClass},
+    event::{AckRequest, Emit, NamespaceId, RoomClass},
     handler::{Handshake, SocketView},
     linked_servers::message::ClientNumber,
     protocol::{
         engine,
         frame::Frame,
-        poll_response::PollAnswer,
+        poll_response::PollResponse,
         reason::{Reason, Transport},
     },
     recovery::{
-        copies::Copies,
-        socket_state::{Following, HeldRecord, Leaver},
+        copies::CopyTracker,
+        socket_state::{OwnedRecord, RecordRelease, RecoveryState},
     },
-    room_index::Person,
+    room_index::RoomUser,
     transport::{
-        outbox::{Keep, Outbox},
-        reader::Readers,
+        outbox::{DropPolicy, Outbox},
+        reader::DecoderPool,
     },
 };
 
 /// Bytes of events held back for a socket until its CONNECT is answered.
-pub(super) const HELD_LIMIT: usize = 4 << 20;
+pub(super) const MAX_BUFFERED_BYTES: usize = 4 << 20;
 
 /// Longer than any admission takes from the look at the session to the socket.
-const ADMISSION: std::time::Duration = std::time::Duration::from_secs(60);
+const ENDED_SESSION_TTL: std::time::Duration = std::time::Duration::from_secs(60);
 
 /// A client in one namespace.
 pub(crate) struct Socket {
@@ -70,27 +70,27 @@ pub(crate) struct Socket {
     pub(super) expires_ms: Option<u64>,
     pub(super) recovered: bool,
     /// Present if it is in recoverable rooms, or if the client was given a `pid`.
-    pub(super) following: Option<Box<Following>>,
+    pub(super) recovery: Option<Box<RecoveryState>>,
     /// The latest of its joins that the peers are told of; 0 if there are no peers.
-    pub(super) announced: u64,
+    pub(super) interest_seq: u64,
     /// Emits that arrive before CONNECT is answered.
-    pub(super) held: Option<HeldBack>,
+    pub(super) connect_buffer: Option<ConnectBuffer>,
     /// Work whose effects are to come before what its rooms are sent, and what is held back for it.
-    pub(super) settling: Option<Box<Settling>>,
+    pub(super) snapshot_buffer: Option<Box<SnapshotBuffer>>,
     /// Emits that wait for this client's acknowledgement, by packet id.
-    pub(super) acks: HashMap<u64, Arc<AckCall>>,
+    pub(super) acks: HashMap<u64, Arc<AckRequest>>,
     /// Its CONNECT payload, if the handler keeps it.
     pub(super) auth: Option<Box<RawValue>>,
     /// Whether it was let in.
-    pub(super) standing: Standing,
+    pub(super) phase: ConnectPhase,
     /// Present if a backend decides over it.
-    pub(super) linked: Option<Box<Linked>>,
+    pub(super) linked: Option<Box<LinkedSocket>>,
 }
 
 impl Socket {
     /// The client's record, if it was given a `pid`.
-    pub(super) fn record(&self) -> Option<&HeldRecord> {
-        self.following.as_ref()?.held.as_ref()
+    pub(super) fn record(&self) -> Option<&OwnedRecord> {
+        self.recovery.as_ref()?.record.as_ref()
     }
 
     /// Whether it was: then events carry what it is to return.
@@ -99,28 +99,28 @@ impl Socket {
     }
 
     /// Whether it was let in and waits for the answer to its CONNECT.
-    pub(super) fn is_unanswered(&self) -> bool {
-        self.held.is_some() && self.standing.is_in()
+    pub(super) fn awaits_connect_reply(&self) -> bool {
+        self.connect_buffer.is_some() && self.phase.is_admitted()
     }
 
     /// Whether its rooms or its record are being seen to.
     pub(super) fn is_writing(&self) -> bool {
-        let following = self.following.as_ref();
-        following.is_some_and(|following| following.is_writing())
+        let recovery = self.recovery.as_ref();
+        recovery.is_some_and(|recovery| recovery.is_writing())
     }
 }
 
 /// What is held back for a socket, in order.
 #[derive(Default)]
-pub(super) struct HeldBack {
-    pub(super) items: Vec<HeldItem>,
+pub(super) struct ConnectBuffer {
+    pub(super) items: Vec<BufferedItem>,
     pub(super) bytes: usize,
     /// The backend's DISCONNECT, which comes behind all that.
-    pub(super) leave: Option<Frame>,
+    pub(super) disconnect: Option<Frame>,
 }
 
 /// One thing that is held back.
-pub(super) enum HeldItem {
+pub(super) enum BufferedItem {
     /// To one of its rooms.
     Emit(Arc<Emit>),
     /// From its backend, to it alone.
@@ -128,123 +128,123 @@ pub(super) enum HeldItem {
 }
 
 /// What a polling connection that the server closed is still to be told, by one poll after the other.
-pub(super) struct LastWords {
-    pub(super) answers: VecDeque<PollAnswer>,
-    pub(super) until: Instant,
+pub(super) struct FinalResponses {
+    pub(super) responses: VecDeque<PollResponse>,
+    pub(super) expires_at: Instant,
 }
 
 /// Everything a shard owns.
-pub struct State {
-    pub(crate) plane: Arc<Plane>,
+pub struct ShardState {
+    pub(crate) plane: Arc<DataPlane>,
     /// This shard's number.
     pub(crate) index: usize,
     /// Its figures, for others.
-    pub load: Arc<Load>,
+    pub metrics: Arc<ShardMetrics>,
     /// Figures since the start; published to `load` at the end of each turn.
-    pub(super) tally: Tally,
+    pub(super) counters: LocalCounters,
     pub(super) connections: Slab<Connection>,
     pub(super) by_sid: HashMap<Arc<str>, ConnectionKey>,
     /// Connections that have a backend, or wait for one, as it knows them.
-    pub(super) clients: HashMap<ClientNumber, ConnectionKey>,
+    pub(super) by_client_number: HashMap<ClientNumber, ConnectionKey>,
     pub(super) sockets: Slab<Socket>,
     pub(super) by_id: HashMap<Arc<str>, SocketIndex>,
     /// Sockets whose client has a record, by the record's name for the connection.
-    pub(super) by_home: HashMap<u64, SocketIndex>,
+    pub(super) by_record_owner: HashMap<u64, SocketIndex>,
     pub(super) rooms: Rooms,
     /// Number of joins refused at a socket's room limit; logged at each power of two.
-    refused_joins: u64,
-    pub(super) conflations: Conflations<Arc<Emit>>,
-    pub(super) copies: Copies,
+    rejected_joins: u64,
+    pub(super) conflator: Conflator<Arc<Emit>>,
+    pub(super) copies: CopyTracker,
     pub(super) timers: Timers,
     /// Connections with something to write.
     pub(super) dirty: Vec<ConnectionKey>,
     /// Since when emits of this turn are on their way, of those that the next flush writes.
-    pub(super) unwritten: Vec<Instant>,
+    pub(super) unflushed_emit_times: Vec<Instant>,
     /// Whether a flush is under way, between two of its slices.
     pub(super) flushing: bool,
     /// Deliveries when the last flush began.
-    pub(super) flushed_at: u64,
+    pub(super) deliveries_at_flush: u64,
     /// Marks of sockets that an emit has reached already; equal to `mark` means reached.
     pub(super) marks: Vec<u32>,
     pub(super) mark: u32,
     /// The sockets of the emit being delivered; kept for its capacity.
     pub(super) targets: Vec<SocketIndex>,
     /// Sockets whose rooms the peers do not know of yet, in the order of their joins.
-    pub(super) registering: VecDeque<Registering>,
+    pub(super) barrier_waiters: VecDeque<BarrierWaiter>,
     /// Work that the control plane has no room for yet.
-    pub(super) backlog: VecDeque<Waiting>,
+    pub(super) job_backlog: VecDeque<QueuedJob>,
     /// What WebSockets are read with.
-    pub(super) readers: Readers,
+    pub(super) readers: DecoderPool,
     /// Emits of this turn that may be joined with the next one.
-    pub(super) run: Run,
+    pub(super) emit_batch: EmitBatch,
     generation: u32,
-    pub(super) last_words: HashMap<Arc<str>, LastWords>,
+    pub(super) final_responses: HashMap<Arc<str>, FinalResponses>,
     /// Sessions that ended a short while ago, with whom they belong to now: a client that was being let
     /// in meanwhile must not come in under one, unless it is that user.
-    pub(super) ended: HashMap<String, (Instant, Option<String>)>,
+    pub(super) ended_sessions: HashMap<String, (Instant, Option<String>)>,
     /// Present while somebody looks by the admin UI.
-    pub(super) watched: Option<Box<Watched>>,
+    pub(super) admin_watch: Option<Box<AdminWatch>>,
     /// Records of sockets that are gone, for the control plane.
-    pub(super) leavers: Vec<Leaver>,
+    pub(super) record_releases: Vec<RecordRelease>,
     /// WebSockets that are closed and still have something to say.
-    pub(super) goodbyes: Goodbyes,
+    pub(super) closing_websockets: ClosingWebSockets,
     /// Notified when something became dirty outside a turn.
     pub(super) wake: Arc<tokio::sync::Notify>,
     /// Whether a task of the shard is at work, which writes what it leads to itself.
-    pub(super) stepping: bool,
+    pub(super) in_step: bool,
     /// Whether the loop holds commands that it has not carried out.
     pub(super) holds_commands: bool,
     /// Whether the shard's thread sleeps, and others may work with this.
-    pub(super) is_lent: bool,
+    pub(super) is_parked: bool,
     /// Until when the loop sleeps, if nobody wakes it.
     pub(super) sleeps_until: Instant,
 }
 
-impl State {
+impl ShardState {
     /// On the shard's thread, within its runtime.
     pub(super) fn new(
-        plane: Arc<Plane>,
+        plane: Arc<DataPlane>,
         index: usize,
-        load: Arc<Load>,
+        metrics: Arc<ShardMetrics>,
         wake: Arc<tokio::sync::Notify>,
     ) -> Self {
         Self {
-            readers: Readers::new(plane.settings.payload),
+            readers: DecoderPool::new(plane.settings.max_payload_bytes),
             plane,
             index,
-            load,
-            tally: Tally::default(),
+            metrics,
+            counters: LocalCounters::default(),
             connections: Slab::new(),
             by_sid: HashMap::new(),
-            clients: HashMap::new(),
+            by_client_number: HashMap::new(),
             sockets: Slab::new(),
             by_id: HashMap::new(),
-            by_home: HashMap::new(),
+            by_record_owner: HashMap::new(),
             rooms: Rooms::default(),
-            refused_joins: 0,
-            conflations: Conflations::new(Instant::now()),
-            copies: Copies::default(),
+            rejected_joins: 0,
+            conflator: Conflator::new(Instant::now()),
+            copies: CopyTracker::default(),
             timers: Timers::default(),
             dirty: Vec::new(),
-            unwritten: Vec::new(),
+            unflushed_emit_times: Vec::new(),
             flushing: false,
-            flushed_at: 0,
+            deliveries_at_flush: 0,
             marks: Vec::new(),
             mark: 0,
             targets: Vec::new(),
-            registering: VecDeque::new(),
-            backlog: VecDeque::new(),
-            run: Run::default(),
+            barrier_waiters: VecDeque::new(),
+            job_backlog: VecDeque::new(),
+            emit_batch: EmitBatch::default(),
             generation: 0,
-            last_words: HashMap::new(),
-            ended: HashMap::new(),
-            watched: None,
-            leavers: Vec::new(),
-            goodbyes: Goodbyes::here(),
+            final_responses: HashMap::new(),
+            ended_sessions: HashMap::new(),
+            admin_watch: None,
+            record_releases: Vec::new(),
+            closing_websockets: ClosingWebSockets::on_current_runtime(),
             wake,
-            stepping: false,
+            in_step: false,
             holds_commands: false,
-            is_lent: false,
+            is_parked: false,
             sleeps_until: Instant::now(),
         }
     }
@@ -258,18 +258,18 @@ impl State {
     /// Lets a task of the shard do something, and writes at once what that leads to. The loop is woken only if
     /// there is something left for it.
     pub fn step<T>(&mut self, act: impl FnOnce(&mut Self) -> T) -> T {
-        self.stepping = true;
+        self.in_step = true;
         let done = act(self);
-        self.flush_asked();
-        self.stepping = false;
+        self.flush_replies();
+        self.in_step = false;
         let is_due = |at: Instant| at < self.sleeps_until;
         if !self.dirty.is_empty()
-            || !self.leavers.is_empty()
+            || !self.record_releases.is_empty()
             || self.timers.next().is_some_and(is_due)
         {
             self.wake.notify_one();
         }
-        self.load.publish(&self.tally);
+        self.metrics.publish(&self.counters);
         done
     }
 
@@ -279,7 +279,7 @@ impl State {
         transport: Transport,
         raw: bool,
         handshake: Arc<Handshake>,
-        terms: Terms,
+        rate_limit_class: RateLimitClass,
         preface: Option<Bytes>,
     ) -> ConnectionKey {
         let now = Instant::now();
@@ -294,21 +294,21 @@ impl State {
             upgrades,
             ping_interval: plane.settings.timing.ping_interval,
             ping_timeout: plane.settings.timing.ping_timeout,
-            max_payload: plane.settings.payload,
+            max_payload: plane.settings.max_payload_bytes,
         };
         let mut outbox = Outbox::default();
         if let Some(preface) = preface {
             outbox.push_control(preface);
         }
-        outbox.push(hello.packet(), Keep::Always, 0);
-        self.tally.waiting(0, outbox.bytes());
-        self.tally.polling += usize::from(transport == Transport::Polling);
+        outbox.push(hello.packet(), DropPolicy::Never, 0);
+        self.counters.update_outbox_bytes(0, outbox.bytes());
+        self.counters.polling += usize::from(transport == Transport::Polling);
         self.generation = self.generation.wrapping_add(1);
-        let mut machine = Machine::new(transport, raw, &plane.settings.timing, now);
-        if terms == Terms::RecoveryOnly {
-            machine.hurry(now);
+        let mut machine = ConnectionMachine::new(transport, raw, &plane.settings.timing, now);
+        if rate_limit_class == RateLimitClass::RecoveryOnly {
+            machine.shorten_connect_timeout(now);
         }
-        if !self.has_chores() {
+        if !self.needs_sweep() {
             self.wake.notify_one();
         }
         let slot = self.connections.insert(Connection {
@@ -319,41 +319,41 @@ impl State {
             websocket: None,
             probe: None,
             poll: None,
-            post: None,
+            unwritten_post: None,
             sockets: Vec::new(),
             joining: Vec::new(),
-            line: None,
+            server_binding: None,
             pause: None,
-            armed: None,
+            timer_at: None,
             dirty: false,
             handshake,
-            terms,
-            opened: now,
-            written_early: 0,
-            behind: None,
+            rate_limit_class,
+            opened_at: now,
+            bytes_written_early: 0,
+            over_limit_since: None,
         });
         let key = connection_key(slot, self.generation);
         self.by_sid.insert(sid, key);
-        self.load.connections.fetch_add(1, Relaxed);
+        self.metrics.connections.fetch_add(1, Relaxed);
         self.rearm(key);
         key
     }
 
     /// How much may wait for one client now.
-    pub(super) fn room(&self) -> Room {
+    pub(super) fn outbox_limits(&self) -> OutboxLimits {
         /// Of what a client may keep waiting for long, while it reads.
-        const TIMES: usize = 8;
+        const HARD_LIMIT_FACTOR: usize = 8;
         /// Bytes that wait on the whole shard: beyond it nobody has more than the limit.
-        const SPARE: usize = 256 << 20;
-        let limit = self.plane.settings.outbox;
-        let times = if self.tally.outbox_bytes < SPARE {
-            TIMES
+        const SHARD_OUTBOX_BUDGET_BYTES: usize = 256 << 20;
+        let soft = self.plane.settings.max_outbox_bytes;
+        let factor = if self.counters.outbox_bytes < SHARD_OUTBOX_BUDGET_BYTES {
+            HARD_LIMIT_FACTOR
         } else {
             1
         };
-        Room {
-            limit,
-            most: limit.saturating_mul(times),
+        OutboxLimits {
+            soft,
+            hard: soft.saturating_mul(factor),
         }
     }
 
@@ -369,8 +369,8 @@ impl State {
     }
 
     /// What a socket has of recoverable rooms, if it is still that one.
-    pub(super) fn following(&mut self, key: SocketKey) -> Option<&mut Following> {
-        self.socket(key)?.following.as_deref_mut()
+    pub(super) fn recovery_state(&mut self, key: SocketKey) -> Option<&mut RecoveryState> {
+        self.socket(key)?.recovery.as_deref_mut()
     }
 
     /// The sockets of a connection.
@@ -381,11 +381,14 @@ impl State {
     }
 
     /// The keys of the sockets that are wanted.
-    pub(super) fn keys(&self, wanted: impl Fn(SocketIndex, &Socket) -> bool) -> Vec<SocketKey> {
+    pub(super) fn socket_keys_where(
+        &self,
+        predicate: impl Fn(SocketIndex, &Socket) -> bool,
+    ) -> Vec<SocketKey> {
         let sockets = self.sockets.iter();
         let sockets = sockets.map(|(index, socket)| (index as SocketIndex, socket));
-        let wanted = sockets.filter(|(index, socket)| wanted(*index, socket));
-        wanted.map(|(index, _)| self.socket_key(index)).collect()
+        let predicate = sockets.filter(|(index, socket)| predicate(*index, socket));
+        predicate.map(|(index, _)| self.socket_key(index)).collect()
     }
 
     /// The key of a socket that exists.
@@ -427,23 +430,23 @@ impl State {
         let Some(connection) = self.connection(key) else {
             return;
         };
-        let (from, to) = (connection.armed, connection.machine.deadline());
-        connection.armed = to;
-        self.timers.rearm(Due::Connection(key), from, to);
+        let (from, to) = (connection.timer_at, connection.machine.deadline());
+        connection.timer_at = to;
+        self.timers.rearm(TimerKey::Connection(key), from, to);
     }
 
     /// Does what is due; returns when the next is.
     pub(super) fn tick(&mut self, now: Instant) -> Option<Instant> {
         while let Some(due) = self.timers.pop(now) {
             match due {
-                Due::Connection(key) => {
+                TimerKey::Connection(key) => {
                     if let Some(connection) = self.connection(key) {
-                        connection.armed = None;
+                        connection.timer_at = None;
                     }
                     self.tick_connection(key, now);
                 }
-                Due::Unread(key) => self.read_on(key, now),
-                Due::Room(room) => self.conflated_due(room, now),
+                TimerKey::ResumeReading(key) => self.try_resume(key, now),
+                TimerKey::Room(room) => self.deliver_due_value(room, now),
             }
         }
         self.timers.next()
@@ -456,34 +459,38 @@ impl State {
         };
         let mut actions = Vec::new();
         connection.machine.tick(&timing, now, &mut actions);
-        self.act(key, actions);
+        self.apply_machine_actions(key, actions);
         self.rearm(key);
     }
 
     /// Whether the loop's turn at a sweep could find anything. If not, it sleeps until somebody wakes it.
-    pub(super) fn has_chores(&self) -> bool {
+    pub(super) fn needs_sweep(&self) -> bool {
         !self.connections.is_empty()
-            || !self.last_words.is_empty()
-            || !self.ended.is_empty()
-            || !self.leavers.is_empty()
+            || !self.final_responses.is_empty()
+            || !self.ended_sessions.is_empty()
+            || !self.record_releases.is_empty()
     }
 
     /// Chores of once a second: expired sessions, polls that nobody fetched.
     pub(super) fn sweep(&mut self, now: Instant, now_ms: u64) {
-        self.last_words.retain(|_, words| words.until > now);
-        self.ended.retain(|_, (at, _)| now < *at + ADMISSION);
-        self.give_up_waiting(now);
+        self.final_responses
+            .retain(|_, pending| pending.expires_at > now);
+        self.ended_sessions
+            .retain(|_, (at, _)| now < *at + ENDED_SESSION_TTL);
+        self.close_expired_waiters(now);
         let slow = self.connections.iter().filter(|(_, it)| it.is_slow(now));
         let slow: Vec<_> = slow
             .map(|(slot, it)| connection_key(slot, it.generation))
             .collect();
         for key in slow {
-            self.queued(key, Some(Reason::SlowReader));
+            self.after_enqueue(key, Some(Reason::SlowReader));
         }
         for (_, socket) in &mut self.sockets {
             socket.acks.retain(|_, call| !call.reports.is_closed());
         }
-        for key in self.keys(|_, socket| socket.expires_ms.is_some_and(|at| at <= now_ms)) {
+        for key in
+            self.socket_keys_where(|_, socket| socket.expires_ms.is_some_and(|at| at <= now_ms))
+        {
             self.disconnect(key, false);
         }
     }
@@ -494,9 +501,9 @@ impl State {
         let (namespace, name) = (socket.namespace, &socket.namespace_name);
         let plane = &self.plane;
         let joined = self.rooms.join(namespace, room, index);
-        if joined == Joined::TooMany {
-            self.refused_joins += 1;
-            if self.refused_joins.is_power_of_two() {
+        if joined == JoinOutcome::TooManyRooms {
+            self.rejected_joins += 1;
+            if self.rejected_joins.is_power_of_two() {
                 let (socket, limit) = (&*socket.id, MAX_ROOMS_PER_SOCKET);
                 tracing::warn!(
                     socket,
@@ -505,92 +512,95 @@ impl State {
                 );
             }
         }
-        if matches!(joined, Joined::Already | Joined::TooMany) {
+        if matches!(
+            joined,
+            JoinOutcome::AlreadyMember | JoinOutcome::TooManyRooms
+        ) {
             return false;
         }
         let class = plane.handler.class(name, room);
-        if joined == Joined::First {
+        if joined == JoinOutcome::FirstMember {
             let announce = || {
-                let announced = plane.peers.joined(name, room);
-                if announced > 0 && matches!(class, RoomClass::Conflated(_)) {
-                    plane.peers.firsts.came(name, room);
+                let interest_seq = plane.peers.announce_interest(name, room);
+                if interest_seq > 0 && matches!(class, RoomClass::Conflated(_)) {
+                    plane.peers.first_members.push(name, room);
                 }
-                announced
+                interest_seq
             };
             plane
-                .board
+                .room_index
                 .registry
                 .add(namespace, room, self.index, announce);
         }
-        if let Some((person, socket)) = self.present(index, room) {
-            plane.board.presence.enter(person, socket);
+        if let Some((room_user, socket)) = self.presence_entry(index, room) {
+            plane.room_index.presence.enter(room_user, socket);
         }
         if class == RoomClass::Recoverable {
             let socket = &mut self.sockets[index as usize];
             // What is emitted next is for it, too, though its record may be being written.
-            let is_due = socket.standing.is_told();
+            let is_due = socket.phase.is_known_to_app();
             let joining = is_due.then(|| plane.recovery.listen(&socket.namespace_name, room));
-            let following = socket.following.get_or_insert_default();
-            following.join(room, joining);
+            let recovery = socket.recovery.get_or_insert_default();
+            recovery.join(room, joining);
         }
         let plane = &self.plane;
         if plane.peers.cluster().is_some() {
             // The room's first member may be about to be announced itself.
-            let announced = plane.board.registry.announced(namespace, room);
-            self.announced(index, announced);
+            let interest_seq = plane.room_index.registry.interest_seq(namespace, room);
+            self.required_interest_seq(index, interest_seq);
         }
-        if self.sockets[index as usize].held.is_none() {
-            self.note_joined(index, room);
-            self.catch_up(index, namespace, room);
+        if self.sockets[index as usize].connect_buffer.is_none() {
+            self.report_joined(index, room);
+            self.send_latest_value(index, namespace, room);
         }
         true
     }
 
     /// A socket's user in a room whose members are told who is there.
-    pub(super) fn present(
+    pub(super) fn presence_entry(
         &self,
         index: SocketIndex,
         room: &Arc<str>,
-    ) -> Option<(Person, &Arc<str>)> {
+    ) -> Option<(RoomUser, &Arc<str>)> {
         let socket = self.sockets.get(index as usize)?;
         let (namespace, user) = (&socket.namespace_name, socket.user.as_ref()?);
-        let is_told = self.plane.handler.has_presence(namespace, room);
-        let person = || Person {
+        let has_presence = self.plane.handler.has_presence(namespace, room);
+        let room_user = || RoomUser {
             namespace: namespace.clone(),
             room: room.clone(),
             user: user.clone(),
         };
-        is_told.then(|| (person(), &socket.id))
+        has_presence.then(|| (room_user(), &socket.id))
     }
 
     /// Takes a socket out of a room.
     pub(super) fn leave(&mut self, index: SocketIndex, room: &str) -> bool {
         let namespace = self.sockets[index as usize].namespace;
         match self.rooms.leave(namespace, room, index) {
-            Left::Not => return false,
-            Left::Member => {}
-            Left::Last => self.room_emptied(namespace, room),
+            LeaveOutcome::NotMember => return false,
+            LeaveOutcome::Removed => {}
+            LeaveOutcome::LastMember => self.on_room_emptied(namespace, room),
         }
-        if let Some((person, _)) = self.present(index, &Arc::from(room)) {
-            self.plane.board.presence.leave(&person);
+        if let Some((room_user, _)) = self.presence_entry(index, &Arc::from(room)) {
+            self.plane.room_index.presence.leave(&room_user);
         }
-        self.note_left(index, room);
+        self.report_left(index, room);
         true
     }
 
-    pub(super) fn room_emptied(&mut self, namespace: NamespaceId, room: &str) {
+    pub(super) fn on_room_emptied(&mut self, namespace: NamespaceId, room: &str) {
         let plane = &self.plane;
         let withdraw = || {
-            if let Some(name) = plane.board.namespaces.name(namespace) {
-                plane.peers.left(&name, room);
+            if let Some(name) = plane.room_index.namespaces.name(namespace) {
+                plane.peers.withdraw_interest(&name, room);
             }
         };
         plane
-            .board
+            .room_index
             .registry
             .remove(namespace, room, self.index, withdraw);
-        if let Some((number, at)) = self.conflations.forget(namespace, room) {
-            self.timers.rearm(Due::Room(number), Some(at), None);
+        if let Some((number, at)) = self.conflator.remove_room(namespace, room) {
+            self.timers.rearm(TimerKey::Room(number), Some(at), None);
         }
     }
 
@@ -598,11 +608,11 @@ impl State {
     pub(super) fn with_view<T>(
         &self,
         index: SocketIndex,
-        look: impl FnOnce(SocketView<'_>) -> T,
+        inspect: impl FnOnce(SocketView<'_>) -> T,
     ) -> Option<T> {
         let socket = self.sockets.get(index as usize)?;
         let connection = self.connections.get(socket.connection as u32 as usize)?;
-        Some(look(SocketView {
+        Some(inspect(SocketView {
             id: &socket.id,
             namespace: &socket.namespace_name,
             user: socket.user.as_ref(),
@@ -616,7 +626,7 @@ impl State {
     }
 
     /// Carries out what a connection's machine decided.
-    pub(super) fn act(&mut self, key: ConnectionKey, actions: Vec<Action>) {
+    pub(super) fn apply_machine_actions(&mut self, key: ConnectionKey, actions: Vec<Action>) {
         for action in actions {
             match action {
                 Action::Ping => self.ping(key),

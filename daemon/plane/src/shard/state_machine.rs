@@ -14,7 +14,7 @@ use crate::protocol::{
 };
 
 pub use crate::protocol::{
-    engine::Raw,
+    engine::RawMessage,
     reason::{Reason, Transport},
 };
 
@@ -33,7 +33,7 @@ pub struct Timing {
 
 /// Which way a packet came.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Via {
+pub(crate) enum PacketSource {
     /// The connection's transport.
     Transport,
     /// A WebSocket that wants to become the transport.
@@ -68,16 +68,16 @@ pub(crate) enum Action {
         namespace: String,
     },
     /// The client emits.
-    Event(Incoming),
+    Event(IncomingPacket),
     /// The client acknowledges.
-    Ack(Incoming),
+    Ack(IncomingPacket),
     /// A message on a raw Engine.IO endpoint.
-    Raw(Raw),
+    Raw(RawMessage),
 }
 
 /// An EVENT or ACK packet, whole with its attachments.
 #[derive(Debug)]
-pub(crate) struct Incoming {
+pub(crate) struct IncomingPacket {
     /// Where it goes.
     pub(crate) namespace: String,
     /// The acknowledgement it asks for, or answers.
@@ -95,7 +95,7 @@ enum Heartbeat {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Probe {
+enum ProbeState {
     None,
     /// A WebSocket is open and has not said `2probe`.
     Open(Instant),
@@ -105,9 +105,9 @@ enum Probe {
 
 /// A binary packet whose attachments are still coming.
 #[derive(Debug)]
-struct Pending {
+struct PartialPacket {
     is_ack: bool,
-    incoming: Incoming,
+    incoming: IncomingPacket,
     expected: usize,
 }
 
@@ -116,43 +116,45 @@ const MAX_CONNECTS: u32 = 256;
 
 /// One connection.
 #[derive(Debug)]
-pub(crate) struct Machine {
+pub(crate) struct ConnectionMachine {
     transport: Transport,
-    probe: Probe,
+    probe: ProbeState,
     heartbeat: Heartbeat,
     connect_by: Option<Instant>,
-    pending: Option<Box<Pending>>,
+    pending: Option<Box<PartialPacket>>,
     raw: bool,
     closed: bool,
     /// The client has said goodbye.
-    left: bool,
+    closed_by_client: bool,
     /// What the client says is left unread for now, its pongs too.
-    unread: bool,
+    paused: bool,
     /// CONNECT packets so far: each costs the control plane a look-up.
     connects: u32,
 }
 
-impl Machine {
+impl ConnectionMachine {
     /// A connection just opened.
     pub(crate) fn new(transport: Transport, raw: bool, timing: &Timing, now: Instant) -> Self {
         Self {
             transport,
-            probe: Probe::None,
+            probe: ProbeState::None,
             heartbeat: Heartbeat::PingAt(now + timing.ping_interval),
             connect_by: (!raw).then(|| now + timing.connect_timeout),
             pending: None,
             raw,
             closed: false,
-            left: false,
-            unread: false,
+            closed_by_client: false,
+            paused: false,
             connects: 0,
         }
     }
 
     /// The client is let in only if it shows at once that it comes back.
-    pub(crate) fn hurry(&mut self, now: Instant) {
-        const SOON: Duration = Duration::from_secs(5);
-        self.connect_by = self.connect_by.map(|by| by.min(now + SOON));
+    pub(crate) fn shorten_connect_timeout(&mut self, now: Instant) {
+        const RECOVERY_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+        self.connect_by = self
+            .connect_by
+            .map(|by| by.min(now + RECOVERY_CONNECT_TIMEOUT));
     }
 
     /// The transport in use.
@@ -162,12 +164,12 @@ impl Machine {
 
     /// Whether a poll should be released at once because the client is changing over.
     pub(crate) fn is_upgrading(&self) -> bool {
-        matches!(self.probe, Probe::Answered(_))
+        matches!(self.probe, ProbeState::Answered(_))
     }
 
     /// Whether the client itself has ended the connection.
-    pub(crate) fn has_left(&self) -> bool {
-        self.left
+    pub(crate) fn is_closed_by_client(&self) -> bool {
+        self.closed_by_client
     }
 
     /// The connection ended for a reason of the shard's.
@@ -176,49 +178,49 @@ impl Machine {
     }
 
     /// The client has asked for a namespace: from here on the time is the node's.
-    pub(crate) fn deciding(&mut self) {
+    pub(crate) fn on_admission_started(&mut self) {
         self.connect_by = None;
     }
 
     /// A namespace was joined: the client is somebody.
-    pub(crate) fn joined(&mut self) {
+    pub(crate) fn on_joined(&mut self) {
         self.connect_by = None;
     }
 
     /// The client was refused and has joined nothing: it has a moment to read why.
-    pub(crate) fn refused(&mut self, timing: &Timing, now: Instant) {
-        const MOMENT: Duration = Duration::from_secs(2);
-        let by = now + MOMENT.min(timing.connect_timeout);
+    pub(crate) fn on_rejected(&mut self, timing: &Timing, now: Instant) {
+        const REJECTION_LINGER: Duration = Duration::from_secs(2);
+        let by = now + REJECTION_LINGER.min(timing.connect_timeout);
         self.connect_by = Some(self.connect_by.map_or(by, |old| old.min(by)));
     }
 
     /// A WebSocket with this connection's id arrived; false if there is no place for it.
     pub(crate) fn open_probe(&mut self, timing: &Timing, now: Instant) -> bool {
         let free =
-            self.transport == Transport::Polling && self.probe == Probe::None && !self.closed;
+            self.transport == Transport::Polling && self.probe == ProbeState::None && !self.closed;
         if free {
-            self.probe = Probe::Open(now + timing.upgrade_timeout);
+            self.probe = ProbeState::Open(now + timing.upgrade_timeout);
         }
         free
     }
 
     /// The probing WebSocket is gone.
-    pub(crate) fn probe_lost(&mut self) {
-        self.probe = Probe::None;
+    pub(crate) fn on_probe_lost(&mut self) {
+        self.probe = ProbeState::None;
     }
 
     /// What the client says waits: its silence means nothing.
-    pub(crate) fn leave_unread(&mut self) {
-        self.unread = true;
+    pub(crate) fn pause(&mut self) {
+        self.paused = true;
     }
 
     /// The client is heard again. What it has said before its pong is still on the way.
-    pub(crate) fn read_on(&mut self, timing: &Timing, now: Instant) {
-        self.unread = false;
+    pub(crate) fn resume(&mut self, timing: &Timing, now: Instant) {
+        self.paused = false;
         if let Heartbeat::PongBy(at) = &mut self.heartbeat {
             *at = now + timing.ping_timeout;
         }
-        if let Probe::Open(until) | Probe::Answered(until) = &mut self.probe {
+        if let ProbeState::Open(until) | ProbeState::Answered(until) = &mut self.probe {
             *until = now + timing.upgrade_timeout;
         }
     }
@@ -234,8 +236,8 @@ impl Machine {
         if let Some(connect_by) = self.connect_by {
             at = at.min(connect_by);
         }
-        if let Probe::Open(until) | Probe::Answered(until) = self.probe
-            && !self.unread
+        if let ProbeState::Open(until) | ProbeState::Answered(until) = self.probe
+            && !self.paused
         {
             at = at.min(until);
         }
@@ -247,11 +249,11 @@ impl Machine {
         if self.closed {
             return;
         }
-        if let Probe::Open(until) | Probe::Answered(until) = self.probe
+        if let ProbeState::Open(until) | ProbeState::Answered(until) = self.probe
             && until <= now
-            && !self.unread
+            && !self.paused
         {
-            self.probe = Probe::None;
+            self.probe = ProbeState::None;
             out.push(Action::CloseProbe);
         }
         match self.heartbeat {
@@ -260,7 +262,7 @@ impl Machine {
                 self.heartbeat = Heartbeat::PongBy(at + timing.ping_timeout);
                 out.push(Action::Ping);
             }
-            Heartbeat::PongBy(at) if at <= now && self.unread => {
+            Heartbeat::PongBy(at) if at <= now && self.paused => {
                 // It would leave if it heard no pings.
                 self.heartbeat = Heartbeat::PongBy(now + timing.ping_timeout);
                 out.push(Action::Ping);
@@ -274,10 +276,10 @@ impl Machine {
     }
 
     /// Takes in one Engine.IO packet.
-    pub(crate) fn packet(
+    pub(crate) fn engine_packet(
         &mut self,
         packet: Packet<'_>,
-        via: Via,
+        via: PacketSource,
         timing: &Timing,
         now: Instant,
         out: &mut Vec<Action>,
@@ -285,15 +287,15 @@ impl Machine {
         if self.closed {
             return;
         }
-        if via == Via::Probe {
-            return self.probe_packet(&packet, out);
+        if via == PacketSource::Probe {
+            return self.on_probe_packet(&packet, out);
         }
         match packet {
-            Packet::Message(text) => self.message(text, out),
-            Packet::Binary(bytes) => self.binary(bytes, out),
+            Packet::Message(text) => self.on_text(text, out),
+            Packet::Binary(bytes) => self.on_binary(bytes, out),
             Packet::Pong(_) => self.heartbeat = Heartbeat::PingAt(now + timing.ping_interval),
             Packet::Close => {
-                self.left = true;
+                self.closed_by_client = true;
                 self.end(Reason::TransportClose, out);
             }
             // Only servers ping in Engine.IO 4.
@@ -303,39 +305,39 @@ impl Machine {
     }
 
     /// A packet could not be read.
-    pub(crate) fn malformed(&mut self, via: Via, out: &mut Vec<Action>) {
+    pub(crate) fn on_malformed(&mut self, via: PacketSource, out: &mut Vec<Action>) {
         match via {
-            Via::Probe => {
-                self.probe = Probe::None;
+            PacketSource::Probe => {
+                self.probe = ProbeState::None;
                 out.push(Action::CloseProbe);
             }
-            Via::Transport => self.end(Reason::ParseError, out),
+            PacketSource::Transport => self.end(Reason::ParseError, out),
         }
     }
 
-    fn probe_packet(&mut self, packet: &Packet<'_>, out: &mut Vec<Action>) {
+    fn on_probe_packet(&mut self, packet: &Packet<'_>, out: &mut Vec<Action>) {
         match (packet, &self.probe) {
-            (Packet::Ping("probe"), Probe::Open(until)) => {
-                self.probe = Probe::Answered(*until);
+            (Packet::Ping("probe"), ProbeState::Open(until)) => {
+                self.probe = ProbeState::Answered(*until);
                 out.push(Action::SendProbe(engine::pong("probe")));
                 out.push(Action::ReleasePoll);
             }
             // .NET's client does not probe first.
-            (Packet::Upgrade, Probe::Open(_) | Probe::Answered(_)) => {
-                self.probe = Probe::None;
+            (Packet::Upgrade, ProbeState::Open(_) | ProbeState::Answered(_)) => {
+                self.probe = ProbeState::None;
                 self.transport = Transport::WebSocket;
                 out.push(Action::Upgrade);
             }
             _ => {
-                self.probe = Probe::None;
+                self.probe = ProbeState::None;
                 out.push(Action::CloseProbe);
             }
         }
     }
 
-    fn message(&mut self, text: &str, out: &mut Vec<Action>) {
+    fn on_text(&mut self, text: &str, out: &mut Vec<Action>) {
         if self.raw {
-            return out.push(Action::Raw(Raw::Text(text.to_owned())));
+            return out.push(Action::Raw(RawMessage::Text(text.to_owned())));
         }
         if self.pending.is_some() {
             return self.end(Reason::ParseError, out);
@@ -360,34 +362,34 @@ impl Machine {
             // Only servers refuse.
             Kind::ConnectError => self.end(Reason::ParseError, out),
             Kind::Event | Kind::Ack | Kind::BinaryEvent | Kind::BinaryAck => {
-                let incoming = Incoming {
+                let incoming = IncomingPacket {
                     namespace,
                     id: packet.id,
                     data: data.unwrap_or_default(),
                     attachments: Vec::new(),
                 };
-                let packet = Pending {
+                let packet = PartialPacket {
                     is_ack: matches!(packet.kind, Kind::Ack | Kind::BinaryAck),
                     incoming,
                     expected: packet.attachments,
                 };
-                self.incoming(packet, out);
+                self.incoming_packet(packet, out);
             }
         }
     }
 
-    fn binary(&mut self, bytes: Bytes, out: &mut Vec<Action>) {
+    fn on_binary(&mut self, bytes: Bytes, out: &mut Vec<Action>) {
         if self.raw {
-            return out.push(Action::Raw(Raw::Binary(bytes)));
+            return out.push(Action::Raw(RawMessage::Binary(bytes)));
         }
         let Some(mut pending) = self.pending.take() else {
             return self.end(Reason::ParseError, out);
         };
         pending.incoming.attachments.push(bytes);
-        self.incoming(*pending, out);
+        self.incoming_packet(*pending, out);
     }
 
-    fn incoming(&mut self, packet: Pending, out: &mut Vec<Action>) {
+    fn incoming_packet(&mut self, packet: PartialPacket, out: &mut Vec<Action>) {
         let (incoming, expected) = (&packet.incoming, packet.expected);
         if incoming.attachments.len() < expected {
             self.pending = Some(Box::new(packet));
@@ -420,7 +422,7 @@ mod tests {
     };
 
     /// What a machine does when it is due next, and when that is.
-    fn next(machine: &mut Machine) -> (Instant, Vec<Action>) {
+    fn next(machine: &mut ConnectionMachine) -> (Instant, Vec<Action>) {
         let due = machine.deadline().expect("something is due");
         let mut actions = Vec::new();
         machine.tick(&TIMING, due, &mut actions);
@@ -428,19 +430,19 @@ mod tests {
     }
 
     #[test]
-    fn who_is_not_read_is_pinged_and_not_given_up() {
+    fn paused_client_is_pinged_and_never_times_out() {
         let start = Instant::now();
-        let mut machine = Machine::new(Transport::Polling, false, &TIMING, start);
-        machine.joined();
+        let mut machine = ConnectionMachine::new(Transport::Polling, false, &TIMING, start);
+        machine.on_joined();
         assert!(machine.open_probe(&TIMING, start));
-        machine.leave_unread();
+        machine.pause();
         for seconds in [25, 45, 65] {
             let (due, actions) = next(&mut machine);
             assert_eq!(due - start, Duration::from_secs(seconds));
             assert!(matches!(actions[..], [Action::Ping]), "{actions:?}");
         }
         // From here on it has its time again.
-        machine.read_on(&TIMING, start + Duration::from_secs(80));
+        machine.resume(&TIMING, start + Duration::from_secs(80));
         let (due, actions) = next(&mut machine);
         assert_eq!(due - start, Duration::from_secs(90));
         assert!(matches!(actions[..], [Action::CloseProbe]), "{actions:?}");

@@ -8,7 +8,7 @@ use crate::{handler::Handshake, protocol::reason::Transport};
 
 /// Sessions that ended, with the user whom each belongs to now, if any: an application can put another
 /// user into one.
-pub type Ended = HashMap<String, Option<String>>;
+pub type EndedSessionOwners = HashMap<String, Option<String>>;
 
 /// A socket as an operator sees it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -84,7 +84,7 @@ impl Target {
 
 /// What to do with sockets.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Act {
+pub enum SocketAction {
     /// Put them into rooms.
     Join(Vec<String>),
     /// Take them out of rooms.

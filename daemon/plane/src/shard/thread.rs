@@ -26,124 +26,126 @@ use tokio::{
 };
 
 use super::{
-    command::{Command, ConnectionKey, Load, MAILBOX_CAPACITY, Way},
-    context::Plane,
-    inline_delivery::Loan,
-    state::State,
-    state_cell::Shared,
+    command::{Command, ConnectionKey, Ingress, MAILBOX_CAPACITY, ShardMetrics},
+    context::DataPlane,
+    inline_delivery::ParkedState,
+    state::ShardState,
+    state_cell::StateCell,
 };
-use crate::{clock::now_ms, protocol::reason::Reason, random, transport::websocket::Detached};
+use crate::{
+    clock::now_ms, protocol::reason::Reason, random, transport::websocket::DetachedWebSocket,
+};
 
 /// Commands taken in one turn: all that can wait.
-const TURN: usize = MAILBOX_CAPACITY;
+const MAX_COMMANDS_PER_TURN: usize = MAILBOX_CAPACITY;
 
 /// Connections flushed between two yields.
-const SLICE: usize = 32;
+const FLUSH_SLICE_SIZE: usize = 32;
 
 /// The shortest and the longest rest after a flush.
-const REST: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(5));
+const COOLDOWN_RANGE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(5));
 
 /// How long a drain waits for clients to read why they were closed.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+const DRAIN_LINGER: Duration = Duration::from_secs(1);
 
 /// How long a drain waits for clients that are changing over to WebSocket.
-const UPGRADES: Duration = Duration::from_secs(1);
+const DRAIN_UPGRADE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// When the control plane is asked again whether it has room.
-const AGAIN: Duration = Duration::from_millis(2);
+const BACKLOG_RETRY_DELAY: Duration = Duration::from_millis(2);
 
 /// How often the shard does its chores.
-const SWEEP: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The exit code after a defect of our own, as `sysexits.h` names it.
 const EX_SOFTWARE: i32 = 70;
 
 /// Bytes of the buffer that all reads of a shard share.
-const READ_BUFFER: usize = 64 * 1024;
+const READ_BUFFER_BYTES: usize = 64 * 1024;
 
 /// When the shard takes commands again: after a rest as long as the last flush of what commands led
 /// to, within `REST`.
-struct Pace {
+struct FlushCooldown {
     until: Instant,
 }
 
-impl Pace {
+impl FlushCooldown {
     fn new(now: Instant) -> Self {
         Self { until: now }
     }
 
     /// Until when the shard takes no commands.
-    fn rest(&self, now: Instant) -> Option<Instant> {
+    fn active_until(&self, now: Instant) -> Option<Instant> {
         (now < self.until).then_some(self.until)
     }
 
     /// A flush after commands is over.
-    fn flushed(&mut self, began: Instant, ended: Instant) {
-        self.until = ended + (ended - began).clamp(REST.0, REST.1);
+    fn record_flush(&mut self, began: Instant, ended: Instant) {
+        self.until = ended + (ended - began).clamp(COOLDOWN_RANGE.0, COOLDOWN_RANGE.1);
     }
 }
 
 /// Serves an accepted connection on its shard until it is a WebSocket there, or ends: what is spoken
 /// before is not the shard's.
-pub type Serve = Arc<dyn Fn(&Rc<Shard>, std::net::TcpStream, SocketAddr, Way) + Send + Sync>;
+pub type ServeFn = Arc<dyn Fn(&Rc<Shard>, std::net::TcpStream, SocketAddr, Ingress) + Send + Sync>;
 
 /// A shard on its thread. Local tasks hold it by `Rc`; no borrow outlives a poll.
 pub struct Shard {
     /// What it shares with the others.
-    pub plane: Arc<Plane>,
-    serve: Serve,
+    pub plane: Arc<DataPlane>,
+    serve: ServeFn,
     /// Its number.
     pub index: usize,
     /// What it owns.
-    pub state: Shared,
+    pub state: StateCell,
     /// HTTP requests that are being answered.
     pub requests: Cell<usize>,
     /// WebSockets that are carried to peers.
     tunnels: Cell<usize>,
     /// Over which time clients of peers are to move, once this node drains.
-    moving: watch::Sender<Option<Duration>>,
+    drain_spread: watch::Sender<Option<Duration>>,
     buffer: RefCell<Box<[u8]>>,
     wake: Arc<Notify>,
 }
 
 /// Starts a shard's thread.
 pub fn spawn(
-    plane: Arc<Plane>,
-    serve: Serve,
+    plane: Arc<DataPlane>,
+    serve: ServeFn,
     index: usize,
     mailbox: mpsc::Receiver<Command>,
 ) -> std::io::Result<std::thread::JoinHandle<()>> {
-    let load = plane.shards[index].load.clone();
-    let loan = plane.shards[index].loan.clone();
+    let metrics = plane.shards[index].metrics.clone();
+    let parked_state = plane.shards[index].parked_state.clone();
     std::thread::Builder::new()
         .name(format!("shard-{index}"))
         .spawn(move || {
-            let runtime = runtime(index, loan).expect("a runtime can be made at start");
+            let runtime = runtime(index, parked_state).expect("a runtime can be made at start");
             // A task of its own: what a runtime blocks on is woken through the kernel, even by its
             // own thread.
             let ended = runtime.block_on(async move {
-                let shard = Rc::new(Shard::new(plane, serve, index, load));
+                let shard = Rc::new(Shard::new(plane, serve, index, metrics));
                 tokio::task::spawn_local(shard.run(mailbox)).await
             });
             if ended.is_err() {
-                has_panicked(index);
+                exit_after_panic(index);
             }
         })
 }
 
 /// A runtime that lends the state of its thread's shard out for as long as it sleeps.
-fn runtime(index: usize, loan: Arc<Loan>) -> std::io::Result<LocalRuntime> {
-    let lent = loan.clone();
+fn runtime(index: usize, parked_state: Arc<ParkedState>) -> std::io::Result<LocalRuntime> {
+    let parked = parked_state.clone();
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .on_thread_park(move || {
-            if let Some(state) = Shared::of_this_thread().and_then(|own| own.replace(None)) {
-                loan.give(state);
+            if let Some(state) = StateCell::current().and_then(|own| own.replace(None)) {
+                parked_state.park(state);
             }
         })
         .on_thread_unpark(move || {
-            if let Some(own) = Shared::of_this_thread() {
-                let state = lent.take_back().unwrap_or_else(|| has_panicked(index));
+            if let Some(own) = StateCell::current() {
+                let state = parked.unpark().unwrap_or_else(|| exit_after_panic(index));
                 own.replace(Some(state));
             }
         })
@@ -151,15 +153,20 @@ fn runtime(index: usize, loan: Arc<Loan>) -> std::io::Result<LocalRuntime> {
 }
 
 /// A shard's connections are lost and their clients would wait: start anew, and soon.
-fn has_panicked(index: usize) -> ! {
+fn exit_after_panic(index: usize) -> ! {
     tracing::error!(index, "a shard has panicked; the process ends");
     std::process::exit(EX_SOFTWARE)
 }
 
 impl Shard {
-    fn new(plane: Arc<Plane>, serve: Serve, index: usize, load: Arc<Load>) -> Self {
+    fn new(
+        plane: Arc<DataPlane>,
+        serve: ServeFn,
+        index: usize,
+        metrics: Arc<ShardMetrics>,
+    ) -> Self {
         let wake = plane.shards[index].wake.clone();
-        let state = Shared::new(State::new(plane.clone(), index, load, wake.clone()));
+        let state = StateCell::new(ShardState::new(plane.clone(), index, metrics, wake.clone()));
         Self {
             plane,
             serve,
@@ -167,39 +174,45 @@ impl Shard {
             state,
             requests: Cell::new(0),
             tunnels: Cell::new(0),
-            moving: watch::Sender::new(None),
-            buffer: RefCell::new(vec![0; READ_BUFFER].into_boxed_slice()),
+            drain_spread: watch::Sender::new(None),
+            buffer: RefCell::new(vec![0; READ_BUFFER_BYTES].into_boxed_slice()),
             wake,
         }
     }
 
     async fn run(self: Rc<Self>, mut mailbox: mpsc::Receiver<Command>) {
-        let mut commands = Vec::with_capacity(TURN);
-        let mut pace = Pace::new(Instant::now());
-        let mut sweep = Instant::now() + SWEEP;
-        let load = self.plane.shards[self.index].load.clone();
+        let mut commands = Vec::with_capacity(MAX_COMMANDS_PER_TURN);
+        let mut cooldown = FlushCooldown::new(Instant::now());
+        let mut sweep = Instant::now() + SWEEP_INTERVAL;
+        let metrics = self.plane.shards[self.index].metrics.clone();
         // Two, and kept: to set the one that ends next wakes the thread through the kernel, even if
         // it does so itself.
         let mut next_sweep = pin!(tokio::time::sleep_until(sweep.into()));
         let mut alarm = pin!(tokio::time::sleep_until(sweep.into()));
         loop {
             let now = Instant::now();
-            let (due, patience, sweeps) = {
+            let (due, barrier_deadline, sweeps) = {
                 let mut state = self.state.borrow_mut();
-                (state.tick(now), state.registered(now), state.has_chores())
+                (
+                    state.tick(now),
+                    state.poll_barrier(now),
+                    state.needs_sweep(),
+                )
             };
             // What comes during a rest is kept for its end; if nothing comes, its end wakes nobody.
-            let held = !commands.is_empty();
-            let kept = held.then(|| pace.rest(now).unwrap_or(now));
-            let again = self.is_backlogged().then(|| now + AGAIN);
+            let has_deferred = !commands.is_empty();
+            let resume_at = has_deferred.then(|| cooldown.active_until(now).unwrap_or(now));
+            let retry_at = self.is_backlogged().then(|| now + BACKLOG_RETRY_DELAY);
             let flush = self.is_dirty().then_some(now);
-            let until = [due, patience, kept, again, flush].into_iter().flatten();
+            let until = [due, barrier_deadline, resume_at, retry_at, flush]
+                .into_iter()
+                .flatten();
             let until = until.min().filter(|until| !sweeps || *until < sweep);
             {
                 let mut state = self.state.borrow_mut();
                 state.sleeps_until = until.unwrap_or(sweep);
                 // A task that panicked at its work has left it so.
-                state.stepping = false;
+                state.in_step = false;
             }
             if let Some(until) = until
                 && (alarm.is_elapsed() || alarm.deadline() > until.into())
@@ -209,7 +222,7 @@ impl Shard {
             tokio::select! {
                 biased;
                 // Cancel-safe: what is not received stays in the mailbox.
-                count = mailbox.recv_many(&mut commands, TURN), if !held => {
+                count = mailbox.recv_many(&mut commands, MAX_COMMANDS_PER_TURN), if !has_deferred => {
                     if count == 0 {
                         return;
                     }
@@ -219,33 +232,34 @@ impl Shard {
                 () = &mut next_sweep, if sweeps => {}
             }
             self.state.borrow_mut().holds_commands = !commands.is_empty();
-            let is_resting = |now| pace.rest(now).is_some() && !load.is_hurried();
-            let commanded = !commands.is_empty() && !is_resting(Instant::now());
-            if commanded {
-                self.take(&mut commands, &mut mailbox).await;
+            let is_cooling_down =
+                |now| cooldown.active_until(now).is_some() && !metrics.take_urgent();
+            let runs_commands = !commands.is_empty() && !is_cooling_down(Instant::now());
+            if runs_commands {
+                self.run_commands(&mut commands, &mut mailbox).await;
                 self.state.borrow_mut().holds_commands = false;
             }
-            self.state.borrow_mut().end_run();
+            self.state.borrow_mut().deliver_batch();
             let now = Instant::now();
             if sweeps && now >= sweep {
                 self.state.borrow_mut().sweep(now, now_ms());
-                sweep = now + SWEEP;
+                sweep = now + SWEEP_INTERVAL;
                 next_sweep.as_mut().reset(sweep.into());
             }
             if self.is_dirty() {
                 self.flush().await;
-                if commanded {
-                    pace.flushed(now, Instant::now());
+                if runs_commands {
+                    cooldown.record_flush(now, Instant::now());
                 }
             } else {
                 // Clients were closed instead.
-                self.state.borrow_mut().unwritten.clear();
+                self.state.borrow_mut().unflushed_emit_times.clear();
             }
             {
                 let mut state = self.state.borrow_mut();
-                state.report_leavers();
-                state.hand_over_jobs();
-                state.load.publish(&state.tally);
+                state.submit_record_releases();
+                state.drain_job_backlog();
+                state.metrics.publish(&state.counters);
             }
             if !mailbox.is_empty() {
                 // Others have their turn, too. Without this the next wait gives it to them.
@@ -255,28 +269,28 @@ impl Shard {
     }
 
     /// Carries out commands: those that were kept, and those that have come since.
-    async fn take(
+    async fn run_commands(
         self: &Rc<Self>,
         commands: &mut Vec<Command>,
         mailbox: &mut mpsc::Receiver<Command>,
     ) {
-        while commands.len() < TURN
+        while commands.len() < MAX_COMMANDS_PER_TURN
             && let Ok(command) = mailbox.try_recv()
         {
             commands.push(command);
         }
         for command in commands.drain(..) {
             self.handle(command);
-            if self.state.borrow().has_much_to_flush() {
+            if self.state.borrow().needs_early_flush() {
                 // Others may act during a flush: nothing may wait to be delivered.
-                self.state.borrow_mut().end_run();
+                self.state.borrow_mut().deliver_batch();
                 self.flush().await;
             }
         }
     }
 
     fn is_backlogged(&self) -> bool {
-        !self.state.borrow().backlog.is_empty()
+        !self.state.borrow().job_backlog.is_empty()
     }
 
     fn is_dirty(&self) -> bool {
@@ -285,11 +299,11 @@ impl Shard {
 
     async fn flush(&self) {
         let dirty = self.state.borrow_mut().begin_flush();
-        for slice in dirty.chunks(SLICE) {
+        for slice in dirty.chunks(FLUSH_SLICE_SIZE) {
             self.state.borrow_mut().flush_slice(slice);
-            if dirty.len() > SLICE {
+            if dirty.len() > FLUSH_SLICE_SIZE {
                 tokio::task::yield_now().await;
-                self.state.borrow_mut().flush_asked();
+                self.state.borrow_mut().flush_replies();
             }
         }
         self.state.borrow_mut().end_flush(dirty);
@@ -298,37 +312,39 @@ impl Shard {
     fn handle(self: &Rc<Self>, command: Command) {
         let mut state = self.state.borrow_mut();
         if !matches!(command, Command::Emit(_)) {
-            state.end_run();
+            state.deliver_batch();
         }
         match command {
-            Command::Accept(stream, peer, way) => {
+            Command::Accept(stream, peer, ingress) => {
                 drop(state);
-                (self.serve)(self, stream, peer, way);
+                (self.serve)(self, stream, peer, ingress);
             }
             Command::Adopt { sid, websocket } => {
                 drop(state);
                 self.adopt(&sid, *websocket);
             }
             Command::Poll { sid, reply } => state.poll(&sid, reply),
-            Command::PollGone { sid } => state.poll_gone(&sid),
+            Command::PollAborted { sid } => state.handle_poll_aborted(&sid),
             Command::Post { sid, body, reply } => state.post(&sid, body, reply),
-            Command::Emit(emit) => state.take_emit(&emit),
+            Command::Emit(emit) => state.batch_emit(&emit),
             Command::Effects {
                 socket,
                 effects,
-                settled,
-            } => match settled {
-                None => state.apply(socket, effects),
-                Some(number) => state.settled(socket, number, effects),
+                snapshot_id,
+            } => match snapshot_id {
+                None => state.apply_effects(socket, effects),
+                Some(number) => state.finish_snapshot(socket, number, effects),
             },
-            Command::Linked { backend, wishes } => {
-                let joins = wishes.iter().any(|(_, wish)| wish.joins());
-                state.asked_by_backend(backend, wishes);
+            Command::ClientCommands { server, commands } => {
+                let joins = commands
+                    .iter()
+                    .any(|(_, client_command)| client_command.may_join_rooms());
+                state.apply_client_commands(server, commands);
                 if joins {
-                    state.load.end_joining();
+                    state.metrics.end_join();
                 }
             }
-            Command::Run(question) => question(&mut state),
+            Command::Run(callback) => callback(&mut state),
             Command::Drain { spread, done } => {
                 drop(state);
                 tokio::task::spawn_local(self.clone().drain(spread, done));
@@ -337,15 +353,15 @@ impl Shard {
     }
 
     /// A WebSocket for a polling connection of this shard.
-    pub fn adopt(self: &Rc<Self>, sid: &str, websocket: Detached) {
+    pub fn adopt(self: &Rc<Self>, sid: &str, websocket: DetachedWebSocket) {
         let adopted = self.state.borrow_mut().adopt(sid, websocket);
         if let Some((key, id)) = adopted {
-            self.read(key, id);
+            self.spawn_reader(key, id);
         }
     }
 
     /// Starts the task that reads a WebSocket.
-    pub fn read(self: &Rc<Self>, key: ConnectionKey, id: u64) {
+    pub fn spawn_reader(self: &Rc<Self>, key: ConnectionKey, id: u64) {
         let shard = self.clone();
         tokio::task::spawn_local(std::future::poll_fn(move |cx| shard.poll_read(key, id, cx)));
     }
@@ -354,14 +370,14 @@ impl Shard {
     pub async fn read_once<T>(
         &self,
         stream: &mut TcpStream,
-        look: impl Fn(&[u8]) -> T,
+        inspect: impl Fn(&[u8]) -> T,
     ) -> Option<T> {
         let read = std::future::poll_fn(|cx| {
             let mut buffer = self.buffer.borrow_mut();
             let mut buffer = ReadBuf::new(&mut buffer);
             let read = Pin::new(&mut *stream).poll_read(cx, &mut buffer);
             read.map(|read| {
-                (read.is_ok() && !buffer.filled().is_empty()).then(|| look(buffer.filled()))
+                (read.is_ok() && !buffer.filled().is_empty()).then(|| inspect(buffer.filled()))
             })
         });
         read.await
@@ -374,36 +390,36 @@ impl Shard {
     }
 
     /// Works for a client whose connection a peer holds; `None` if the client has to move before.
-    pub async fn for_guest<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+    pub async fn run_proxied<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             done = work => Some(done),
-            () = self.turn_to_move() => None,
+            () = self.wait_for_drain_turn() => None,
         }
     }
 
     /// The same for a WebSocket, whose end a drain waits for. What is under way in the middle of a
     /// frame cannot be ended better: its client sees a connection that was lost, and comes back
     /// elsewhere.
-    pub async fn carry(&self, work: impl Future<Output = ()>) {
+    pub async fn run_tunnel(&self, work: impl Future<Output = ()>) {
         self.tunnels.set(self.tunnels.get() + 1);
-        self.for_guest(work).await;
+        self.run_proxied(work).await;
         self.tunnels.set(self.tunnels.get() - 1);
     }
 
     /// Ready once the node drains and it is the turn of one client, which is drawn by lot.
-    async fn turn_to_move(&self) {
-        let mut moving = self.moving.subscribe();
-        let spread = match moving.wait_for(Option::is_some).await {
+    async fn wait_for_drain_turn(&self) {
+        let mut drain_spread = self.drain_spread.subscribe();
+        let spread = match drain_spread.wait_for(Option::is_some).await {
             Ok(spread) => spread.unwrap_or_default(),
             Err(_) => return std::future::pending().await,
         };
-        let lot = f64::from(u32::from_ne_bytes(random::bytes())) / f64::from(u32::MAX);
-        tokio::time::sleep(spread.mul_f64(lot)).await;
+        let jitter = f64::from(u32::from_ne_bytes(random::bytes())) / f64::from(u32::MAX);
+        tokio::time::sleep(spread.mul_f64(jitter)).await;
     }
 
     /// Closes all connections, spread over a time; tells when the last one is gone.
     async fn drain(self: Rc<Self>, spread: Duration, done: tokio::sync::oneshot::Sender<()>) {
-        self.moving.send_replace(Some(spread));
+        self.drain_spread.send_replace(Some(spread));
         let keys = self.state.borrow().connection_keys();
         let pause = spread.checked_div(keys.len() as u32).unwrap_or_default();
         let started = tokio::time::Instant::now();
@@ -418,27 +434,27 @@ impl Shard {
                 self.state.borrow_mut().close(key, Reason::ShuttingDown);
             }
         }
-        let until = Instant::now() + UPGRADES;
+        let until = Instant::now() + DRAIN_UPGRADE_TIMEOUT;
         while self.state.borrow_mut().has_upgrades() && Instant::now() < until {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        let goodbyes = {
+        let closing = {
             let mut state = self.state.borrow_mut();
             for key in state.connection_keys() {
                 state.close(key, Reason::ShuttingDown);
             }
-            state.goodbyes.clone()
+            state.closing_websockets.clone()
         };
         while self.tunnels.get() > 0 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        let last_words = async {
-            goodbyes.are_said().await;
+        let linger = async {
+            closing.wait_until_closed().await;
             while self.requests.get() > 0 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        let _ = tokio::time::timeout(LAST_WORDS, last_words).await;
+        let _ = tokio::time::timeout(DRAIN_LINGER, linger).await;
         let _ = done.send(());
     }
 }
@@ -448,17 +464,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rests_as_long_as_a_flush_took_within_bounds() {
+    fn cooldown_equals_flush_duration_within_bounds() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
-        let mut pace = Pace::new(start);
-        assert_eq!(pace.rest(start), None);
-        pace.flushed(start, start);
-        assert_eq!(pace.rest(start), Some(at(1)));
-        pace.flushed(at(10), at(13));
-        assert_eq!(pace.rest(at(13)), Some(at(16)));
-        assert_eq!(pace.rest(at(16)), None);
-        pace.flushed(at(20), at(60));
-        assert_eq!(pace.rest(at(60)), Some(at(65)));
+        let mut cooldown = FlushCooldown::new(start);
+        assert_eq!(cooldown.active_until(start), None);
+        cooldown.record_flush(start, start);
+        assert_eq!(cooldown.active_until(start), Some(at(1)));
+        cooldown.record_flush(at(10), at(13));
+        assert_eq!(cooldown.active_until(at(13)), Some(at(16)));
+        assert_eq!(cooldown.active_until(at(16)), None);
+        cooldown.record_flush(at(20), at(60));
+        assert_eq!(cooldown.active_until(at(60)), Some(at(65)));
     }
 }

@@ -5,11 +5,11 @@ use std::{collections::BTreeSet, time::Instant};
 
 /// What a timer is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Due {
+pub(crate) enum TimerKey {
     /// A connection's next deadline, by its key.
     Connection(u64),
     /// When a connection may be read on, by its key.
-    Unread(u64),
+    ResumeReading(u64),
     /// A conflated room's next value, by its number in `Conflations`.
     Room(u64),
 }
@@ -17,12 +17,12 @@ pub(crate) enum Due {
 /// The ordered set.
 #[derive(Debug, Default)]
 pub(crate) struct Timers {
-    set: BTreeSet<(Instant, Due)>,
+    set: BTreeSet<(Instant, TimerKey)>,
 }
 
 impl Timers {
     /// Moves a timer from `from` (if it was armed) to `to` (if it shall be).
-    pub(crate) fn rearm(&mut self, due: Due, from: Option<Instant>, to: Option<Instant>) {
+    pub(crate) fn rearm(&mut self, due: TimerKey, from: Option<Instant>, to: Option<Instant>) {
         if from == to {
             return;
         }
@@ -40,7 +40,7 @@ impl Timers {
     }
 
     /// Takes one timer that is due at `now`.
-    pub(crate) fn pop(&mut self, now: Instant) -> Option<Due> {
+    pub(crate) fn pop(&mut self, now: Instant) -> Option<TimerKey> {
         let (at, due) = *self.set.first()?;
         if at > now {
             return None;
@@ -61,14 +61,14 @@ mod tests {
         let start = Instant::now();
         let at = |ms| Some(start + Duration::from_millis(ms));
         let mut timers = Timers::default();
-        timers.rearm(Due::Connection(1), None, at(20));
-        timers.rearm(Due::Connection(2), None, at(10));
-        timers.rearm(Due::Room(1), None, at(30));
-        timers.rearm(Due::Connection(1), at(20), at(5));
-        timers.rearm(Due::Room(1), at(30), None);
+        timers.rearm(TimerKey::Connection(1), None, at(20));
+        timers.rearm(TimerKey::Connection(2), None, at(10));
+        timers.rearm(TimerKey::Room(1), None, at(30));
+        timers.rearm(TimerKey::Connection(1), at(20), at(5));
+        timers.rearm(TimerKey::Room(1), at(30), None);
         assert_eq!(timers.next(), at(5));
         let now = start + Duration::from_millis(7);
-        assert_eq!(timers.pop(now), Some(Due::Connection(1)));
+        assert_eq!(timers.pop(now), Some(TimerKey::Connection(1)));
         assert_eq!(timers.pop(now), None);
         assert_eq!(timers.next(), at(10));
     }

@@ -4,76 +4,76 @@
 //! which sees the same bytes.
 
 /// The longest head: two bytes, eight of length, four of mask.
-const MAX_HEAD: usize = 14;
+const MAX_HEADER_LEN: usize = 14;
 
 /// How far a stream has come. At first it is between two messages.
 #[derive(Debug, Default)]
-pub(crate) struct Boundary {
+pub(crate) struct FrameBoundary {
     /// The start of a head that has not arrived whole.
-    head: [u8; MAX_HEAD],
+    header: [u8; MAX_HEADER_LEN],
     /// Bytes of it.
-    have: u8,
+    header_bytes_read: u8,
     /// Bytes of payload that are still to come.
-    payload: u64,
+    payload_remaining: u64,
     /// Whether a fragment was the last data frame but not the last of its message.
     fragmented: bool,
 }
 
-impl Boundary {
+impl FrameBoundary {
     /// Goes on over bytes that were read.
-    pub(crate) fn pass(&mut self, mut bytes: &[u8]) {
+    pub(crate) fn advance(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            if self.payload > 0 {
-                let skipped = self.payload.min(bytes.len() as u64);
-                self.payload -= skipped;
+            if self.payload_remaining > 0 {
+                let skipped = self.payload_remaining.min(bytes.len() as u64);
+                self.payload_remaining -= skipped;
                 bytes = &bytes[skipped as usize..];
                 continue;
             }
-            self.head[usize::from(self.have)] = bytes[0];
-            self.have += 1;
+            self.header[usize::from(self.header_bytes_read)] = bytes[0];
+            self.header_bytes_read += 1;
             bytes = &bytes[1..];
-            if usize::from(self.have) == self.head_len() {
-                self.end_head();
+            if usize::from(self.header_bytes_read) == self.header_len() {
+                self.finish_header();
             }
         }
     }
 
     /// Whether the stream stands between two messages.
-    pub(crate) fn is_clean(&self) -> bool {
-        self.have == 0 && self.payload == 0 && !self.fragmented
+    pub(crate) fn is_between_messages(&self) -> bool {
+        self.header_bytes_read == 0 && self.payload_remaining == 0 && !self.fragmented
     }
 
-    fn head_len(&self) -> usize {
-        if self.have < 2 {
+    fn header_len(&self) -> usize {
+        if self.header_bytes_read < 2 {
             return 2;
         }
-        let length = match self.head[1] & 0x7f {
+        let length = match self.header[1] & 0x7f {
             126 => 2,
             127 => 8,
             _ => 0,
         };
-        let mask = if self.head[1] & 0x80 != 0 { 4 } else { 0 };
+        let mask = if self.header[1] & 0x80 != 0 { 4 } else { 0 };
         2 + length + mask
     }
 
-    fn end_head(&mut self) {
+    fn finish_header(&mut self) {
         let long = |len: usize| {
-            let bytes = &self.head[2..2 + len];
+            let bytes = &self.header[2..2 + len];
             bytes
                 .iter()
                 .fold(0, |sum, byte| sum << 8 | u64::from(*byte))
         };
-        self.payload = match self.head[1] & 0x7f {
+        self.payload_remaining = match self.header[1] & 0x7f {
             126 => long(2),
             127 => long(8),
             short => u64::from(short),
         };
-        let (is_final, opcode) = (self.head[0] & 0x80 != 0, self.head[0] & 0x0f);
+        let (is_final, opcode) = (self.header[0] & 0x80 != 0, self.header[0] & 0x0f);
         // Control frames may stand between the fragments of a message.
         if opcode < 0x8 {
             self.fragmented = !is_final;
         }
-        self.have = 0;
+        self.header_bytes_read = 0;
     }
 }
 
@@ -103,20 +103,20 @@ mod tests {
 
     #[test]
     fn control_frames_do_not_end_a_fragmented_message() {
-        let mut boundary = Boundary::default();
-        boundary.pass(&frame(0x01, 3, true));
-        assert!(!boundary.is_clean());
-        boundary.pass(&frame(0x8a, 0, true));
-        assert!(!boundary.is_clean());
-        boundary.pass(&frame(0x00, 3, true));
-        assert!(!boundary.is_clean());
-        boundary.pass(&frame(0x80, 0, true));
-        assert!(boundary.is_clean());
+        let mut boundary = FrameBoundary::default();
+        boundary.advance(&frame(0x01, 3, true));
+        assert!(!boundary.is_between_messages());
+        boundary.advance(&frame(0x8a, 0, true));
+        assert!(!boundary.is_between_messages());
+        boundary.advance(&frame(0x00, 3, true));
+        assert!(!boundary.is_between_messages());
+        boundary.advance(&frame(0x80, 0, true));
+        assert!(boundary.is_between_messages());
     }
 
     proptest! {
         #[test]
-        fn clean_exactly_between_frames(
+        fn reports_a_boundary_exactly_between_frames(
             lens in proptest::collection::vec((0usize..70_000, any::<bool>()), 1..5),
             step in 1usize..100_000,
         ) {
@@ -126,18 +126,18 @@ mod tests {
                 stream.extend(frame(0x82, len, masked));
                 ends.push(stream.len());
             }
-            let mut boundary = Boundary::default();
+            let mut boundary = FrameBoundary::default();
             let mut at = 0;
             for chunk in stream.chunks(step) {
-                boundary.pass(chunk);
+                boundary.advance(chunk);
                 at += chunk.len();
-                prop_assert!(boundary.is_clean() == ends.contains(&at));
+                prop_assert!(boundary.is_between_messages() == ends.contains(&at));
             }
         }
 
         #[test]
         fn never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-            Boundary::default().pass(&bytes);
+            FrameBoundary::default().advance(&bytes);
         }
     }
 }

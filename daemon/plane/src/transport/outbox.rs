@@ -13,22 +13,22 @@ use crate::protocol::frame::Frame;
 
 /// Above this many waiting entries an outbox counts as backlogged and is searched for entries to
 /// replace; below it a linear look would cost more than it saves.
-const CONFLATE_ABOVE: usize = 4;
+const CONFLATE_THRESHOLD: usize = 4;
 
 /// How an entry may be treated when the reader is slow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Keep {
+pub enum DropPolicy {
     /// Never dropped: when it does not fit the connection is closed.
-    Always,
+    Never,
     /// Dropped first.
     Volatile,
     /// Replaced in place by a newer entry with the same key.
-    Newest(u64),
+    Conflate(u64),
 }
 
 /// What became of a pushed entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pushed {
+pub enum PushOutcome {
     /// It waits to be written.
     Queued,
     /// It took the place of an older value.
@@ -61,7 +61,7 @@ impl Item {
 struct Entry {
     item: Item,
     /// Whether it may be dropped, decided when it was pushed.
-    keep: Keep,
+    policy: DropPolicy,
 }
 
 /// Entries in order. Nearly every flush finds one, which needs no memory of its own: connections
@@ -143,11 +143,11 @@ pub struct Outbox {
     /// Bytes waiting, the written part of the front entry included.
     bytes: usize,
     /// Bytes of a replay, on top of the cap until the outbox has been empty once.
-    credit: usize,
+    replay_credit: usize,
     /// Sequence number of the front entry, so that `newest` survives pops.
-    base: u64,
+    front_seq: u64,
     /// Where the waiting entry of each conflation key is; made only when backlogged.
-    newest: Option<HashMap<u64, u64>>,
+    conflation_index: Option<HashMap<u64, u64>>,
 }
 
 impl Outbox {
@@ -162,26 +162,26 @@ impl Outbox {
     }
 
     /// Queues a frame under the cap of `limit` bytes (0: none).
-    pub fn push(&mut self, frame: Frame, keep: Keep, limit: usize) -> Pushed {
-        if let Keep::Newest(key) = keep
+    pub fn push(&mut self, frame: Frame, policy: DropPolicy, limit: usize) -> PushOutcome {
+        if let DropPolicy::Conflate(key) = policy
             && self.replace(key, &frame)
         {
-            return Pushed::Replaced;
+            return PushOutcome::Replaced;
         }
-        self.append_under(limit, Item::Packet(frame), keep)
+        self.append_within_limit(limit, Item::Packet(frame), policy)
     }
 
     /// Queues several frames that were joined, for a WebSocket, under the cap of `limit` bytes
     /// (0: none).
-    pub fn push_joined(&mut self, frames: bytes::Bytes, limit: usize) -> Pushed {
-        self.append_under(limit, Item::Raw(frames), Keep::Always)
+    pub fn push_coalesced(&mut self, frames: bytes::Bytes, limit: usize) -> PushOutcome {
+        self.append_within_limit(limit, Item::Raw(frames), DropPolicy::Never)
     }
 
     /// Queues a frame of a replay: bounded by the history's limits, not by the outbox's.
-    pub fn push_replay(&mut self, frame: Frame) -> Pushed {
-        self.credit += frame.ws_len();
-        self.append(Item::Packet(frame), Keep::Always);
-        Pushed::Queued
+    pub fn push_replay(&mut self, frame: Frame) -> PushOutcome {
+        self.replay_credit += frame.ws_len();
+        self.append(Item::Packet(frame), DropPolicy::Never);
+        PushOutcome::Queued
     }
 
     /// Queues a frame before all that waits for a poll. No entry may be half written.
@@ -189,26 +189,29 @@ impl Outbox {
         self.bytes += frame.ws_len();
         self.entries.push_front(Entry {
             item: Item::Packet(frame),
-            keep: Keep::Always,
+            policy: DropPolicy::Never,
         });
-        self.newest = self.newest.is_some().then(|| self.index());
+        self.conflation_index = self
+            .conflation_index
+            .is_some()
+            .then(|| self.build_conflation_index());
     }
 
     /// Queues bytes of the WebSocket layer itself.
     pub fn push_control(&mut self, bytes: bytes::Bytes) {
-        self.append(Item::Raw(bytes), Keep::Always);
+        self.append(Item::Raw(bytes), DropPolicy::Never);
     }
 
     /// Queues what another outbox holds, of which nothing was written yet.
     pub fn append_all(&mut self, mut other: Outbox) {
-        self.credit += other.credit;
+        self.replay_credit += other.replay_credit;
         while let Some(entry) = other.entries.pop_front() {
-            self.append(entry.item, entry.keep);
+            self.append(entry.item, entry.policy);
         }
     }
 
     /// The waiting bytes, if they are all of one entry.
-    pub fn only(&self) -> Option<&[u8]> {
+    pub fn single_slice(&self) -> Option<&[u8]> {
         let front = self.entries.front()?;
         (self.entries.len() == 1).then(|| &front.item.bytes()[self.offset..])
     }
@@ -244,12 +247,13 @@ impl Outbox {
 
     /// Takes the packets of one poll answer: at most `most`, and `payload` bytes beyond the first one. The
     /// attachments of a packet may fall into the next answer.
-    pub fn take_poll(&mut self, payload: usize, most: usize) -> Vec<Frame> {
+    pub fn take_poll(&mut self, payload: usize, max_packets: usize) -> Vec<Frame> {
         let mut frames = Vec::new();
         let mut bytes = 0;
         while let Some(front) = self.entries.front() {
             let len = front.item.bytes().len();
-            if frames.len() == most || (!frames.is_empty() && payload > 0 && bytes + len > payload)
+            if frames.len() == max_packets
+                || (!frames.is_empty() && payload > 0 && bytes + len > payload)
             {
                 break;
             }
@@ -263,75 +267,75 @@ impl Outbox {
     }
 
     /// Drops all but the entry whose writing has begun, which the peer must get whole.
-    pub fn keep_started(&mut self) {
+    pub fn discard_unstarted(&mut self) {
         self.entries.truncate(usize::from(self.offset > 0));
         self.bytes = self
             .entries
             .iter()
             .map(|entry| entry.item.bytes().len())
             .sum();
-        self.newest = None;
+        self.conflation_index = None;
     }
 
-    fn append_under(&mut self, limit: usize, item: Item, keep: Keep) -> Pushed {
+    fn append_within_limit(&mut self, limit: usize, item: Item, policy: DropPolicy) -> PushOutcome {
         let len = item.bytes().len();
-        let is_over = |outbox: &Self| outbox.bytes + len > limit + outbox.credit;
+        let is_over = |outbox: &Self| outbox.bytes + len > limit + outbox.replay_credit;
         if limit > 0 && is_over(self) && !self.entries.is_empty() {
-            if keep == Keep::Volatile {
-                return Pushed::Dropped;
+            if policy == DropPolicy::Volatile {
+                return PushOutcome::Dropped;
             }
             self.drop_volatile();
             if is_over(self) {
-                return Pushed::Overflow;
+                return PushOutcome::Overflow;
             }
         }
-        self.append(item, keep);
-        Pushed::Queued
+        self.append(item, policy);
+        PushOutcome::Queued
     }
 
-    fn append(&mut self, item: Item, keep: Keep) {
-        let seq = self.base + self.entries.len() as u64;
+    fn append(&mut self, item: Item, policy: DropPolicy) {
+        let seq = self.front_seq + self.entries.len() as u64;
         self.bytes += item.bytes().len();
-        self.entries.push_back(Entry { item, keep });
-        if let Keep::Newest(key) = keep {
-            if let Some(newest) = &mut self.newest {
-                newest.insert(key, seq);
-            } else if self.entries.len() > CONFLATE_ABOVE {
-                self.newest = Some(self.index());
+        self.entries.push_back(Entry { item, policy });
+        if let DropPolicy::Conflate(key) = policy {
+            if let Some(conflation_index) = &mut self.conflation_index {
+                conflation_index.insert(key, seq);
+            } else if self.entries.len() > CONFLATE_THRESHOLD {
+                self.conflation_index = Some(self.build_conflation_index());
             }
         }
     }
 
-    fn index(&self) -> HashMap<u64, u64> {
-        let keyed = self
-            .entries
-            .iter()
-            .zip(self.base..)
-            .filter_map(|(entry, seq)| match entry.keep {
-                Keep::Newest(key) => Some((key, seq)),
-                Keep::Always | Keep::Volatile => None,
-            });
+    fn build_conflation_index(&self) -> HashMap<u64, u64> {
+        let keyed =
+            self.entries
+                .iter()
+                .zip(self.front_seq..)
+                .filter_map(|(entry, seq)| match entry.policy {
+                    DropPolicy::Conflate(key) => Some((key, seq)),
+                    DropPolicy::Never | DropPolicy::Volatile => None,
+                });
         keyed.collect()
     }
 
     /// Puts `frame` in the place of the waiting entry of `key`, unless that one is half written.
     fn replace(&mut self, key: u64, frame: &Frame) -> bool {
         let Some(seq) = self
-            .newest
+            .conflation_index
             .as_ref()
-            .and_then(|newest| newest.get(&key))
+            .and_then(|conflation_index| conflation_index.get(&key))
             .copied()
         else {
             return false;
         };
-        let Some(at) = seq.checked_sub(self.base).map(|at| at as usize) else {
+        let Some(at) = seq.checked_sub(self.front_seq).map(|at| at as usize) else {
             return false;
         };
         let half_written = at == 0 && self.offset > 0;
         let Some(entry) = self.entries.get_mut(at).filter(|_| !half_written) else {
             return false;
         };
-        if entry.keep != Keep::Newest(key) {
+        if entry.policy != DropPolicy::Conflate(key) {
             return false;
         }
         self.bytes = self.bytes - entry.item.bytes().len() + frame.ws_len();
@@ -346,7 +350,7 @@ impl Outbox {
         self.entries.retain(|entry| {
             let first = index == 0;
             index += 1;
-            let keep = entry.keep != Keep::Volatile || (first && half_written);
+            let keep = entry.policy != DropPolicy::Volatile || (first && half_written);
             if !keep {
                 freed += entry.item.bytes().len();
             }
@@ -354,7 +358,10 @@ impl Outbox {
         });
         if freed > 0 {
             self.bytes -= freed;
-            self.newest = self.newest.is_some().then(|| self.index());
+            self.conflation_index = self
+                .conflation_index
+                .is_some()
+                .then(|| self.build_conflation_index());
         }
     }
 
@@ -362,14 +369,14 @@ impl Outbox {
         let entry = self.entries.pop_front()?;
         self.bytes -= entry.item.bytes().len();
         self.offset = 0;
-        self.base += 1;
+        self.front_seq += 1;
         Some(entry.item)
     }
 
     fn reset_if_empty(&mut self) {
         if self.entries.is_empty() {
-            self.credit = 0;
-            self.newest = None;
+            self.replay_credit = 0;
+            self.conflation_index = None;
         }
     }
 }

@@ -12,16 +12,16 @@ use tokio_tungstenite::tungstenite::{
     protocol::{Role, WebSocketConfig, WebSocketContext},
 };
 
-use super::{boundary::Boundary, outbox::Outbox};
+use super::{boundary::FrameBoundary, outbox::Outbox};
 
 /// What tungstenite keeps for a connection between two reads: room for the part of a frame.
-const READ_BUFFER: usize = 256;
+const READ_BUFFER_BYTES: usize = 256;
 
 /// The close code for a message that is longer than it may be.
-pub(crate) const TOO_BIG: u16 = 1009;
+pub(crate) const CLOSE_MESSAGE_TOO_BIG: u16 = 1009;
 
 /// What the bytes held.
-pub(crate) enum Received {
+pub(crate) enum WsMessage {
     /// A text message.
     Text(tungstenite::Utf8Bytes),
     /// A binary message.
@@ -29,38 +29,38 @@ pub(crate) enum Received {
     /// The peer closes.
     Close,
     /// The peer broke the protocol or a limit; the close code says which.
-    Broken(u16, &'static str),
+    Invalid(u16, &'static str),
 }
 
-impl Received {
+impl WsMessage {
     /// Bytes of a message.
     pub(crate) fn len(&self) -> usize {
         match self {
-            Received::Text(text) => text.len(),
-            Received::Binary(bytes) => bytes.len(),
-            Received::Close | Received::Broken(..) => 0,
+            WsMessage::Text(text) => text.len(),
+            WsMessage::Binary(bytes) => bytes.len(),
+            WsMessage::Close | WsMessage::Invalid(..) => 0,
         }
     }
 }
 
 /// Tungstenite's state, and where in its stream of frames it stands.
-struct Context {
+struct DecoderContext {
     websocket: WebSocketContext,
-    boundary: Boundary,
+    boundary: FrameBoundary,
 }
 
 /// Lends contexts to the connections of one shard.
-pub(crate) struct Readers {
+pub(crate) struct DecoderPool {
     config: WebSocketConfig,
     /// A context that has nothing to remember.
-    spare: Option<Box<Context>>,
+    spare: Option<Box<DecoderContext>>,
 }
 
-impl Readers {
+impl DecoderPool {
     /// `payload` is the largest message accepted.
     pub(crate) fn new(payload: usize) -> Self {
         let config = WebSocketConfig::default()
-            .read_buffer_size(READ_BUFFER)
+            .read_buffer_size(READ_BUFFER_BYTES)
             .write_buffer_size(0)
             .max_write_buffer_size(4096)
             .max_message_size(Some(payload))
@@ -71,11 +71,11 @@ impl Readers {
         }
     }
 
-    fn lend(&mut self) -> Box<Context> {
+    fn acquire(&mut self) -> Box<DecoderContext> {
         let fresh = || {
-            Box::new(Context {
+            Box::new(DecoderContext {
                 websocket: WebSocketContext::new(Role::Server, Some(self.config)),
-                boundary: Boundary::default(),
+                boundary: FrameBoundary::default(),
             })
         };
         self.spare.take().unwrap_or_else(fresh)
@@ -84,26 +84,26 @@ impl Readers {
 
 /// One connection's part in it: nothing between messages.
 #[derive(Default)]
-pub(crate) struct Reader(Option<Box<Context>>);
+pub(crate) struct Reader(Option<Box<DecoderContext>>);
 
 impl Reader {
     /// Makes messages of bytes that were read; false if the stream ended with them or broke. What
     /// must be answered at the WebSocket level goes into `outbox`.
     pub(crate) fn decode(
         &mut self,
-        readers: &mut Readers,
+        pool: &mut DecoderPool,
         bytes: &[u8],
         outbox: &mut Outbox,
-        out: &mut Vec<Received>,
+        out: &mut Vec<WsMessage>,
     ) -> bool {
-        let mut context = self.0.take().unwrap_or_else(|| readers.lend());
-        context.boundary.pass(bytes);
+        let mut context = self.0.take().unwrap_or_else(|| pool.acquire());
+        context.boundary.advance(bytes);
         if !context.read(bytes, outbox, out) {
             // What it left behind serves nobody.
             return false;
         }
-        if context.boundary.is_clean() {
-            readers.spare = Some(context);
+        if context.boundary.is_between_messages() {
+            pool.spare = Some(context);
         } else {
             self.0 = Some(context);
         }
@@ -111,50 +111,50 @@ impl Reader {
     }
 }
 
-impl Context {
+impl DecoderContext {
     /// False if the stream ended or broke.
-    fn read(&mut self, bytes: &[u8], outbox: &mut Outbox, out: &mut Vec<Received>) -> bool {
-        let mut feed = Feed {
+    fn read(&mut self, bytes: &[u8], outbox: &mut Outbox, out: &mut Vec<WsMessage>) -> bool {
+        let mut stream = MemoryStream {
             unread: bytes,
-            answers: Vec::new(),
+            written: Vec::new(),
         };
-        let goes_on = loop {
-            match self.websocket.read(&mut feed) {
-                Ok(Message::Text(text)) => out.push(Received::Text(text)),
-                Ok(Message::Binary(bytes)) => out.push(Received::Binary(bytes)),
+        let is_open = loop {
+            match self.websocket.read(&mut stream) {
+                Ok(Message::Text(text)) => out.push(WsMessage::Text(text)),
+                Ok(Message::Binary(bytes)) => out.push(WsMessage::Binary(bytes)),
                 Ok(Message::Ping(_)) => {
                     // The pong is written by the flush; a failed one shows at the next read.
-                    let _ = self.websocket.flush(&mut feed);
+                    let _ = self.websocket.flush(&mut stream);
                 }
                 Ok(Message::Pong(_) | Message::Frame(_)) => {}
                 Ok(Message::Close(_)) => {
-                    let _ = self.websocket.flush(&mut feed);
-                    out.push(Received::Close);
+                    let _ = self.websocket.flush(&mut stream);
+                    out.push(WsMessage::Close);
                     break false;
                 }
                 Err(tungstenite::Error::Io(error)) if error.kind() == io::ErrorKind::WouldBlock => {
                     break true;
                 }
                 Err(error) => {
-                    out.push(broken(&error));
+                    out.push(error_to_message(&error));
                     break false;
                 }
             }
         };
-        if !feed.answers.is_empty() {
-            outbox.push_control(feed.answers.into());
+        if !stream.written.is_empty() {
+            outbox.push_control(stream.written.into());
         }
-        goes_on
+        is_open
     }
 }
 
 /// Bytes that were read, as tungstenite takes them, and the place where its answers go.
-struct Feed<'a> {
+struct MemoryStream<'a> {
     unread: &'a [u8],
-    answers: Vec<u8>,
+    written: Vec<u8>,
 }
 
-impl Read for Feed<'_> {
+impl Read for MemoryStream<'_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         if self.unread.is_empty() {
             return Err(io::ErrorKind::WouldBlock.into());
@@ -163,9 +163,9 @@ impl Read for Feed<'_> {
     }
 }
 
-impl Write for Feed<'_> {
+impl Write for MemoryStream<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.answers.extend_from_slice(bytes);
+        self.written.extend_from_slice(bytes);
         Ok(bytes.len())
     }
 
@@ -174,12 +174,14 @@ impl Write for Feed<'_> {
     }
 }
 
-fn broken(error: &tungstenite::Error) -> Received {
+fn error_to_message(error: &tungstenite::Error) -> WsMessage {
     match error {
-        tungstenite::Error::Capacity(_) => Received::Broken(TOO_BIG, "message too big"),
-        tungstenite::Error::Utf8(_) => Received::Broken(1007, "text is not UTF-8"),
-        tungstenite::Error::Protocol(_) => Received::Broken(1002, "protocol error"),
-        _ => Received::Close,
+        tungstenite::Error::Capacity(_) => {
+            WsMessage::Invalid(CLOSE_MESSAGE_TOO_BIG, "message too big")
+        }
+        tungstenite::Error::Utf8(_) => WsMessage::Invalid(1007, "text is not UTF-8"),
+        tungstenite::Error::Protocol(_) => WsMessage::Invalid(1002, "protocol error"),
+        _ => WsMessage::Close,
     }
 }
 
@@ -205,43 +207,43 @@ mod tests {
         frame
     }
 
-    fn texts(received: Vec<Received>) -> Vec<String> {
+    fn texts(received: Vec<WsMessage>) -> Vec<String> {
         let text = |one| match one {
-            Received::Text(text) => text.to_string(),
-            Received::Binary(bytes) => format!("{bytes:?}"),
-            Received::Close => "close".into(),
-            Received::Broken(code, why) => format!("{code} {why}"),
+            WsMessage::Text(text) => text.to_string(),
+            WsMessage::Binary(bytes) => format!("{bytes:?}"),
+            WsMessage::Close => "close".into(),
+            WsMessage::Invalid(code, reason) => format!("{code} {reason}"),
         };
         received.into_iter().map(text).collect()
     }
 
     #[test]
-    fn a_context_is_kept_only_inside_a_message() {
-        let mut readers = Readers::new(1000);
+    fn context_is_held_only_during_a_partial_message() {
+        let mut pool = DecoderPool::new(1000);
         let (mut one, mut other) = (Reader::default(), Reader::default());
         let (mut outbox, mut out) = (Outbox::default(), Vec::new());
         let hello = frame(0x81, b"hello");
-        one.decode(&mut readers, &hello, &mut outbox, &mut out);
-        assert!(one.0.is_none() && readers.spare.is_some());
-        one.decode(&mut readers, &hello[..4], &mut outbox, &mut out);
-        assert!(one.0.is_some() && readers.spare.is_none());
-        other.decode(&mut readers, &frame(0x81, b"other"), &mut outbox, &mut out);
-        one.decode(&mut readers, &hello[4..], &mut outbox, &mut out);
+        one.decode(&mut pool, &hello, &mut outbox, &mut out);
+        assert!(one.0.is_none() && pool.spare.is_some());
+        one.decode(&mut pool, &hello[..4], &mut outbox, &mut out);
+        assert!(one.0.is_some() && pool.spare.is_none());
+        other.decode(&mut pool, &frame(0x81, b"other"), &mut outbox, &mut out);
+        one.decode(&mut pool, &hello[4..], &mut outbox, &mut out);
         assert!(one.0.is_none() && other.0.is_none());
         // A message in two frames, a ping between them.
-        one.decode(&mut readers, &frame(0x01, b"in "), &mut outbox, &mut out);
+        one.decode(&mut pool, &frame(0x01, b"in "), &mut outbox, &mut out);
         assert!(one.0.is_some());
-        one.decode(&mut readers, &frame(0x89, b"?"), &mut outbox, &mut out);
+        one.decode(&mut pool, &frame(0x89, b"?"), &mut outbox, &mut out);
         assert!(one.0.is_some());
-        one.decode(&mut readers, &frame(0x80, b"two"), &mut outbox, &mut out);
+        one.decode(&mut pool, &frame(0x80, b"two"), &mut outbox, &mut out);
         assert!(one.0.is_none());
         assert_eq!(texts(out), ["hello", "other", "hello", "in two"]);
         assert_eq!(outbox.bytes(), 3, "the pong");
     }
 
     #[test]
-    fn a_broken_stream_leaves_nothing_for_others() {
-        let mut readers = Readers::new(10);
+    fn broken_context_is_not_returned_to_the_pool() {
+        let mut pool = DecoderPool::new(10);
         let (mut outbox, mut out) = (Outbox::default(), Vec::new());
         for bad in [
             frame(0x81, &[b'x'; 11]),
@@ -249,10 +251,10 @@ mod tests {
             frame(0x81, &[0xff]),
             frame(0x88, &[]),
         ] {
-            Reader::default().decode(&mut readers, &bad, &mut outbox, &mut out);
-            assert!(readers.spare.is_none());
+            Reader::default().decode(&mut pool, &bad, &mut outbox, &mut out);
+            assert!(pool.spare.is_none());
         }
-        Reader::default().decode(&mut readers, &frame(0x81, b"ok"), &mut outbox, &mut out);
+        Reader::default().decode(&mut pool, &frame(0x81, b"ok"), &mut outbox, &mut out);
         let expected = [
             "1009 message too big",
             "1002 protocol error",
@@ -270,13 +272,13 @@ mod tests {
             sizes in proptest::collection::vec(0usize..300, 1..12),
             cuts in proptest::collection::vec((any::<bool>(), 1usize..200), 1..60),
         ) {
-            let whole = |letter: u8| {
+            let stream_of = |letter: u8| {
                 let frames = sizes.iter().map(|size| frame(0x81, &vec![letter; *size]));
                 frames.collect::<Vec<_>>().concat()
             };
-            let streams = [whole(b'a'), whole(b'b')];
+            let streams = [stream_of(b'a'), stream_of(b'b')];
             let mut rest = [&streams[0][..], &streams[1][..]];
-            let mut readers = Readers::new(1000);
+            let mut pool = DecoderPool::new(1000);
             let mut reader = [Reader::default(), Reader::default()];
             let mut out = [Vec::new(), Vec::new()];
             let mut outbox = Outbox::default();
@@ -285,7 +287,7 @@ mod tests {
                 let which = usize::from(second);
                 let (now, later) = rest[which].split_at(len.min(rest[which].len()));
                 rest[which] = later;
-                reader[which].decode(&mut readers, now, &mut outbox, &mut out[which]);
+                reader[which].decode(&mut pool, now, &mut outbox, &mut out[which]);
             }
             for (letter, out) in ["a", "b"].into_iter().zip(out) {
                 let expected: Vec<String> = sizes.iter().map(|size| letter.repeat(*size)).collect();

@@ -23,26 +23,26 @@ use tokio::{
 
 use super::{
     outbox::Outbox,
-    reader::{Reader, Readers, Received},
+    reader::{DecoderPool, Reader, WsMessage},
 };
 use crate::protocol::frame::close_frame;
 
 /// Frames in one vectored write.
-const SLICES: usize = 64;
+const MAX_IO_SLICES: usize = 64;
 
 /// A stream of this shard's runtime, or one that is registered with none.
 pub enum Stream {
     /// Registered here.
-    Here(TcpStream),
+    Registered(TcpStream),
     /// On its way between two shards.
-    Loose(std::net::TcpStream),
+    Unregistered(std::net::TcpStream),
 }
 
 impl Stream {
     fn attach(self) -> io::Result<TcpStream> {
         match self {
-            Stream::Here(stream) => Ok(stream),
-            Stream::Loose(stream) => TcpStream::from_std(stream),
+            Stream::Registered(stream) => Ok(stream),
+            Stream::Unregistered(stream) => TcpStream::from_std(stream),
         }
     }
 }
@@ -58,7 +58,7 @@ pub fn pair() -> io::Result<(UnixStream, std::net::TcpStream)> {
 }
 
 /// A WebSocket that no connection has yet.
-pub struct Detached {
+pub struct DetachedWebSocket {
     /// The TCP stream; non-blocking.
     pub stream: Stream,
     /// TLS state.
@@ -89,28 +89,28 @@ pub(crate) enum ReadStep {
     /// So many bytes were put into the shared buffer.
     Bytes(usize),
     /// Nothing was read; messages that had come before were handled.
-    Ahead,
+    Buffered,
     /// The peer is done, or the stream broke.
     End,
 }
 
 /// What became of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Written {
+pub(crate) enum WriteStatus {
     /// Everything is with the kernel.
-    All,
+    Complete,
     /// The kernel takes no more for now.
     Blocked,
     /// The stream broke.
     Broken,
 }
 
-impl Detached {
+impl DetachedWebSocket {
     /// Lets this shard's runtime go of the stream, so that it can move to another shard's.
-    pub fn loosen(self) -> io::Result<Self> {
+    pub fn deregister(self) -> io::Result<Self> {
         let stream = match self.stream {
-            Stream::Here(stream) => Stream::Loose(stream.into_std()?),
-            loose => loose,
+            Stream::Registered(stream) => Stream::Unregistered(stream.into_std()?),
+            unregistered => unregistered,
         };
         Ok(Self { stream, ..self })
     }
@@ -118,7 +118,7 @@ impl Detached {
 
 impl WebSocket {
     /// Takes a stream over on this shard's runtime.
-    pub(crate) fn attach(id: u64, detached: Detached) -> io::Result<Self> {
+    pub(crate) fn attach(id: u64, detached: DetachedWebSocket) -> io::Result<Self> {
         Ok(Self {
             id,
             stream: detached.stream.attach()?,
@@ -149,7 +149,7 @@ impl WebSocket {
     }
 
     /// The peer has closed and tungstenite has answered it.
-    pub(crate) fn closed_by_peer(&mut self) {
+    pub(crate) fn mark_closed_by_peer(&mut self) {
         self.closing = true;
     }
 
@@ -189,11 +189,11 @@ impl WebSocket {
     }
 
     /// Makes messages of what came along with the upgrade request; false if that is done.
-    pub(crate) fn take_ahead(
+    pub(crate) fn decode_read_ahead(
         &mut self,
-        readers: &mut Readers,
+        pool: &mut DecoderPool,
         outbox: &mut Outbox,
-        out: &mut Vec<Received>,
+        out: &mut Vec<WsMessage>,
     ) -> bool {
         let Some(mut ahead) = self.read_ahead.take() else {
             return false;
@@ -203,8 +203,10 @@ impl WebSocket {
             let _ = tls.reader().read_to_end(&mut ahead);
         }
         if !ahead.is_empty() {
-            self.reader.decode(readers, &ahead, outbox, out);
-            self.closing |= out.iter().any(|message| matches!(message, Received::Close));
+            self.reader.decode(pool, &ahead, outbox, out);
+            self.closing |= out
+                .iter()
+                .any(|message| matches!(message, WsMessage::Close));
         }
         !out.is_empty()
     }
@@ -214,42 +216,44 @@ impl WebSocket {
     pub(crate) fn receive(
         &mut self,
         bytes: &[u8],
-        readers: &mut Readers,
+        pool: &mut DecoderPool,
         outbox: &mut Outbox,
-        out: &mut Vec<Received>,
+        out: &mut Vec<WsMessage>,
     ) {
-        self.decode(bytes, readers, outbox, out);
+        self.decode(bytes, pool, outbox, out);
         // tungstenite has queued its answer: what the packets before it lead to comes too late.
-        self.closing |= out.iter().any(|message| matches!(message, Received::Close));
+        self.closing |= out
+            .iter()
+            .any(|message| matches!(message, WsMessage::Close));
     }
 
     fn decode(
         &mut self,
         bytes: &[u8],
-        readers: &mut Readers,
+        pool: &mut DecoderPool,
         outbox: &mut Outbox,
-        out: &mut Vec<Received>,
+        out: &mut Vec<WsMessage>,
     ) {
         let Some(tls) = &mut self.tls else {
-            self.reader.decode(readers, bytes, outbox, out);
+            self.reader.decode(pool, bytes, outbox, out);
             return;
         };
         let mut cipher = bytes;
         while !cipher.is_empty() {
             let read = tls.read_tls(&mut cipher);
             if read.is_err() || tls.process_new_packets().is_err() {
-                out.push(Received::Broken(1002, "tls"));
+                out.push(WsMessage::Invalid(1002, "tls"));
                 return;
             }
             let mut plain = [0; 4096];
             loop {
                 match tls.reader().read(&mut plain) {
                     Ok(0) => {
-                        out.push(Received::Close);
+                        out.push(WsMessage::Close);
                         return;
                     }
                     Ok(len) => {
-                        if !self.reader.decode(readers, &plain[..len], outbox, out) {
+                        if !self.reader.decode(pool, &plain[..len], outbox, out) {
                             return;
                         }
                     }
@@ -260,31 +264,31 @@ impl WebSocket {
     }
 
     /// Writes what waits until it is gone or the kernel refuses.
-    pub(crate) fn write(&mut self, outbox: &mut Outbox) -> Written {
+    pub(crate) fn write(&mut self, outbox: &mut Outbox) -> WriteStatus {
         let result = if self.tls.is_some() {
             self.write_encrypted(outbox)
         } else {
             self.write_plain(outbox)
         };
         match result {
-            Ok(()) => Written::All,
+            Ok(()) => WriteStatus::Complete,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 self.blocked = true;
                 self.wake();
-                Written::Blocked
+                WriteStatus::Blocked
             }
-            Err(_) => Written::Broken,
+            Err(_) => WriteStatus::Broken,
         }
     }
 
     fn write_plain(&mut self, outbox: &mut Outbox) -> io::Result<()> {
         while !outbox.is_empty() {
-            let written = match outbox.only() {
-                Some(bytes) => Kernel(&self.stream).write(bytes)?,
+            let written = match outbox.single_slice() {
+                Some(bytes) => DirectWriter(&self.stream).write(bytes)?,
                 None => {
-                    let mut slices = [IoSlice::new(&[]); SLICES];
+                    let mut slices = [IoSlice::new(&[]); MAX_IO_SLICES];
                     let filled = outbox.slices(&mut slices);
-                    Kernel(&self.stream).write_vectored(&slices[..filled])?
+                    DirectWriter(&self.stream).write_vectored(&slices[..filled])?
                 }
             };
             if written == 0 {
@@ -301,12 +305,12 @@ impl WebSocket {
         };
         loop {
             while tls.wants_write() {
-                tls.write_tls(&mut Kernel(&self.stream))?;
+                tls.write_tls(&mut DirectWriter(&self.stream))?;
             }
             if outbox.is_empty() {
                 return Ok(());
             }
-            let mut slices = [IoSlice::new(&[]); SLICES];
+            let mut slices = [IoSlice::new(&[]); MAX_IO_SLICES];
             let filled = outbox.slices(&mut slices);
             let taken = tls.writer().write_vectored(&slices[..filled])?;
             outbox.advance(taken);
@@ -314,14 +318,14 @@ impl WebSocket {
     }
 
     /// Ready once the peer has said something more, or has gone.
-    pub(crate) async fn heard(&self) {
+    pub(crate) async fn wait_for_input(&self) {
         let _ = self.stream.peek(&mut [0]).await;
     }
 
     /// Says goodbye: the rest of the outbox, the end of the stream, then waits for the peer's end.
     /// A stream closed with bytes unread would be reset and the last words lost.
     pub(crate) async fn finish(mut self, mut outbox: Outbox) {
-        while self.write(&mut outbox) == Written::Blocked {
+        while self.write(&mut outbox) == WriteStatus::Blocked {
             self.blocked = false;
             if self.stream.writable().await.is_err() {
                 return;
@@ -329,7 +333,7 @@ impl WebSocket {
         }
         if let Some(tls) = &mut self.tls {
             tls.send_close_notify();
-            let _ = tls.write_tls(&mut Kernel(&self.stream));
+            let _ = tls.write_tls(&mut DirectWriter(&self.stream));
         }
         let shutdown = socket2::SockRef::from(&self.stream).shutdown(std::net::Shutdown::Write);
         if shutdown.is_err() {
@@ -352,9 +356,9 @@ impl WebSocket {
 
 /// The non-blocking stream as bytes are written to it: straight to the kernel. What tokio knows of
 /// the stream stands elsewhere in memory, and is looked at only when the kernel takes no more.
-struct Kernel<'a>(&'a TcpStream);
+struct DirectWriter<'a>(&'a TcpStream);
 
-impl Kernel<'_> {
+impl DirectWriter<'_> {
     /// If the stream is full, it is tried again under tokio's eyes, which then waits for the kernel to say otherwise.
     /// Merely to tell tokio would not do: the shard's thread may have heard of room since, while another one sends.
     fn send(&self, mut send: impl FnMut() -> Result<usize, Errno>) -> io::Result<usize> {
@@ -365,7 +369,7 @@ impl Kernel<'_> {
     }
 }
 
-impl Write for Kernel<'_> {
+impl Write for DirectWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.send(|| rustix::net::send(self.0, bytes, SendFlags::NOSIGNAL))
     }

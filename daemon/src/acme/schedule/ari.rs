@@ -3,68 +3,86 @@
 use super::{DAY, HOUR};
 
 /// Between two questions, whatever the CA says (section 4.3.2).
-const PAUSES: (i64, i64) = (60, DAY);
+const POLL_INTERVAL_RANGE_SECS: (i64, i64) = (60, DAY);
 
 /// The pause after an error that will not pass soon (section 4.3.3).
-pub(in super::super) const LONG: i64 = 6 * HOUR;
+pub(in super::super) const LONG_RETRY_SECS: i64 = 6 * HOUR;
 
 /// Pauses after one that may pass; after further ones it is [`LONG`].
-const SHORT: [i64; 5] = [60, 2 * 60, 4 * 60, 8 * 60, 16 * 60];
+const TRANSIENT_BACKOFF_SECS: [i64; 5] = [60, 2 * 60, 4 * 60, 8 * 60, 16 * 60];
 
 /// What the CA said.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in super::super) struct Told {
+pub(in super::super) struct RenewalInfo {
     /// The time that it suggests, from and until.
     pub(in super::super) window: (i64, i64),
     /// A page that explains it.
-    pub(in super::super) why: Option<String>,
+    pub(in super::super) explanation_url: Option<String>,
     /// In how many seconds it is to be asked again.
-    pub(in super::super) pause: i64,
+    pub(in super::super) retry_after_secs: i64,
 }
 
 /// What is known of it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in super::super) struct Advice {
+pub(in super::super) struct AriState {
     /// What it said last.
     pub(in super::super) window: Option<(i64, i64)>,
     /// A moment of that.
-    pub(super) at: Option<i64>,
+    pub(super) renew_at: Option<i64>,
     /// A page that explains it.
-    pub(in super::super) why: Option<String>,
+    pub(in super::super) explanation_url: Option<String>,
     /// When it is asked again.
-    pub(in super::super) ask: i64,
+    pub(in super::super) next_poll_at: i64,
     /// Questions in a row that were not answered.
-    misses: usize,
+    failures: usize,
 }
 
-impl Advice {
+impl AriState {
     /// The CA has answered. `draw` is random, and the same for each answer about one certificate: what
     /// is drawn anew at each start, or whenever the CA moves the time a little, would come early too
     /// often.
-    pub(in super::super) fn told(self, told: Told, draw: u64, now: i64) -> Self {
-        let (from, until) = told.window;
+    pub(in super::super) fn updated(
+        self,
+        renewal_info: RenewalInfo,
+        jitter_seed: u64,
+        now: i64,
+    ) -> Self {
+        let (from, until) = renewal_info.window;
         if until <= from {
             // As good as no answer (section 4.2).
-            return self.missed(false, 0, now);
+            return self.after_failure(false, 0, now);
         }
         let width = u128::from(from.abs_diff(until));
-        let into = (width * u128::from(draw)) >> u64::BITS;
+        let offset = (width * u128::from(jitter_seed)) >> u64::BITS;
         Self {
-            window: Some(told.window),
-            at: Some(from.saturating_add_unsigned(into as u64)),
-            why: told.why,
-            ask: now + told.pause.clamp(PAUSES.0, PAUSES.1),
-            misses: 0,
+            window: Some(renewal_info.window),
+            renew_at: Some(from.saturating_add_unsigned(offset as u64)),
+            explanation_url: renewal_info.explanation_url,
+            next_poll_at: now
+                + renewal_info
+                    .retry_after_secs
+                    .clamp(POLL_INTERVAL_RANGE_SECS.0, POLL_INTERVAL_RANGE_SECS.1),
+            failures: 0,
         }
     }
 
     /// There was no answer, and the CA wants to be left alone for `rest` seconds. What it said before
     /// still counts.
-    pub(in super::super) fn missed(self, may_pass: bool, rest: i64, now: i64) -> Self {
-        let pause = SHORT.get(self.misses).filter(|_| may_pass);
+    pub(in super::super) fn after_failure(
+        self,
+        is_transient: bool,
+        retry_after_secs: i64,
+        now: i64,
+    ) -> Self {
+        let delay = TRANSIENT_BACKOFF_SECS
+            .get(self.failures)
+            .filter(|_| is_transient);
         Self {
-            ask: now + pause.unwrap_or(&LONG).max(&rest.min(DAY)),
-            misses: self.misses + 1,
+            next_poll_at: now
+                + delay
+                    .unwrap_or(&LONG_RETRY_SECS)
+                    .max(&retry_after_secs.min(DAY)),
+            failures: self.failures + 1,
             ..self
         }
     }
@@ -74,59 +92,82 @@ impl Advice {
 mod tests {
     use super::*;
 
-    fn told(window: (i64, i64), pause: i64) -> Told {
-        Told {
+    fn renewal_info(window: (i64, i64), delay: i64) -> RenewalInfo {
+        RenewalInfo {
             window,
-            why: None,
-            pause,
+            explanation_url: None,
+            retry_after_secs: delay,
         }
     }
 
     /// Section 4.2: "a uniform random time within the suggested window".
     #[test]
-    fn moments_are_spread_over_the_whole_of_windows_of_any_width() {
+    fn renewal_time_is_uniform_over_window() {
         for width in [2, 60, 3600, 2 * DAY, 400 * DAY] {
             let (from, until) = (1000 * DAY, 1000 * DAY + width);
-            let moment = |draw| {
-                let advice = Advice::default().told(told((from, until), 0), draw, 0);
-                advice.at.unwrap() - from
+            let renew_at = |jitter_seed| {
+                let advice =
+                    AriState::default().updated(renewal_info((from, until), 0), jitter_seed, 0);
+                advice.renew_at.unwrap() - from
             };
-            assert_eq!(moment(0), 0);
-            assert_eq!(moment(u64::MAX / 2 + 1), width / 2);
-            assert_eq!(moment(u64::MAX), width - 1);
+            assert_eq!(renew_at(0), 0);
+            assert_eq!(renew_at(u64::MAX / 2 + 1), width / 2);
+            assert_eq!(renew_at(u64::MAX), width - 1);
         }
     }
 
     #[test]
-    fn the_moment_stays_over_restarts_and_moves_with_the_window() {
-        let moment = |advice: Advice, from| advice.told(told((from, from + 100), 0), 1 << 62, 0);
-        let first = moment(Advice::default(), 1000);
-        assert_eq!(first.at, Some(1025));
-        assert_eq!(moment(first.clone(), 1000).at, first.at);
-        assert_eq!(moment(first, 2000).at, Some(2025));
-    }
-
-    #[test]
-    fn the_ca_is_asked_when_it_says_and_more_rarely_while_it_does_not_answer() {
-        let ask = |pause| {
-            let told = told((10, 20), pause);
-            Advice::default().told(told, 0, 1000).ask - 1000
+    fn renewal_time_is_stable_and_follows_window() {
+        let renew_at = |advice: AriState, from| {
+            advice.updated(renewal_info((from, from + 100), 0), 1 << 62, 0)
         };
-        assert_eq!([ask(0), ask(600), ask(i64::MAX)], [60, 600, DAY]);
+        let first = renew_at(AriState::default(), 1000);
+        assert_eq!(first.renew_at, Some(1025));
+        assert_eq!(renew_at(first.clone(), 1000).renew_at, first.renew_at);
+        assert_eq!(renew_at(first, 2000).renew_at, Some(2025));
+    }
 
-        let mut advice = Advice::default().told(told((10, 20), 0), 0, 0);
-        let mut pauses = Vec::new();
+    #[test]
+    fn polling_honors_retry_after_and_backs_off_on_errors() {
+        let poll_delay = |delay| {
+            let renewal_info = renewal_info((10, 20), delay);
+            AriState::default()
+                .updated(renewal_info, 0, 1000)
+                .next_poll_at
+                - 1000
+        };
+        assert_eq!(
+            [poll_delay(0), poll_delay(600), poll_delay(i64::MAX)],
+            [60, 600, DAY]
+        );
+
+        let mut advice = AriState::default().updated(renewal_info((10, 20), 0), 0, 0);
+        let mut delays = Vec::new();
         for _ in 0..7 {
-            advice = advice.missed(true, 0, 0);
-            pauses.push(advice.ask);
+            advice = advice.after_failure(true, 0, 0);
+            delays.push(advice.next_poll_at);
         }
-        assert_eq!(pauses, [60, 120, 240, 480, 960, LONG, LONG]);
+        assert_eq!(
+            delays,
+            [60, 120, 240, 480, 960, LONG_RETRY_SECS, LONG_RETRY_SECS]
+        );
         // What it said is not forgotten.
-        assert_eq!(advice.at, Some(10));
-        assert_eq!(Advice::default().missed(false, 0, 0).ask, LONG);
-        assert_eq!(Advice::default().missed(true, 7000, 0).ask, 7000);
+        assert_eq!(advice.renew_at, Some(10));
+        assert_eq!(
+            AriState::default().after_failure(false, 0, 0).next_poll_at,
+            LONG_RETRY_SECS
+        );
+        assert_eq!(
+            AriState::default()
+                .after_failure(true, 7000, 0)
+                .next_poll_at,
+            7000
+        );
         // Section 4.2: such a window is as good as no answer.
-        let kept = advice.told(told((30, 30), 60), 0, 0);
-        assert_eq!((kept.at, kept.ask), (Some(10), LONG));
+        let unchanged = advice.updated(renewal_info((30, 30), 60), 0, 0);
+        assert_eq!(
+            (unchanged.renew_at, unchanged.next_poll_at),
+            (Some(10), LONG_RETRY_SECS)
+        );
     }
 }

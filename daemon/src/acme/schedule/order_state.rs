@@ -7,74 +7,83 @@ use instant_acme::OrderStatus;
 use super::{DAY, HOUR};
 
 /// How long the node stays with an order. It comes again later if the CA needs longer.
-const VISIT: Duration = Duration::from_secs(180);
+const ACTIVE_POLL_DURATION: Duration = Duration::from_secs(180);
 
 /// The shortest and the longest pause in that time, if the CA names none.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
+const POLL_BACKOFF_RANGE: (Duration, Duration) =
+    (Duration::from_millis(250), Duration::from_secs(30));
 
 /// What to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in super::super) enum Step {
     /// Show that the domains lead here, and say so.
-    Prove,
+    SubmitChallenges,
     /// Hand in what the certificate is to be made of.
     Finalize,
     /// The CA has something to do.
     Wait,
     /// The certificate is there.
-    Fetch,
+    FetchCertificate,
     /// There will be none.
     GiveUp,
 }
 
 /// What an order's state asks for.
-pub(in super::super) fn step(status: OrderStatus, is_proved: bool) -> Step {
+pub(in super::super) fn next_step(status: OrderStatus, challenges_submitted: bool) -> Step {
     match status {
-        OrderStatus::Pending if is_proved => Step::Wait,
-        OrderStatus::Pending => Step::Prove,
+        OrderStatus::Pending if challenges_submitted => Step::Wait,
+        OrderStatus::Pending => Step::SubmitChallenges,
         OrderStatus::Ready => Step::Finalize,
         OrderStatus::Processing => Step::Wait,
-        OrderStatus::Valid => Step::Fetch,
+        OrderStatus::Valid => Step::FetchCertificate,
         OrderStatus::Invalid => Step::GiveUp,
     }
 }
 
 /// How long to wait for the next look, after so much of a visit; `None` if that is not worth staying.
 /// `told` is what the CA wants, in seconds.
-pub(in super::super) fn pause(stayed: Duration, told: Option<i64>) -> Option<Duration> {
-    let grown = (stayed / 4).clamp(PAUSES.0, PAUSES.1);
-    let told = told.and_then(|seconds| u64::try_from(seconds).ok());
-    let pause = told.filter(|it| *it > 0).map_or(grown, Duration::from_secs);
-    (stayed.saturating_add(pause) <= VISIT).then_some(pause)
+pub(in super::super) fn poll_delay(
+    elapsed: Duration,
+    retry_after: Option<i64>,
+) -> Option<Duration> {
+    let backoff = (elapsed / 4).clamp(POLL_BACKOFF_RANGE.0, POLL_BACKOFF_RANGE.1);
+    let retry_after = retry_after.and_then(|seconds| u64::try_from(seconds).ok());
+    let poll_delay = retry_after
+        .filter(|it| *it > 0)
+        .map_or(backoff, Duration::from_secs);
+    (elapsed.saturating_add(poll_delay) <= ACTIVE_POLL_DURATION).then_some(poll_delay)
 }
 
 /// How many seconds to stay away from an order of this age.
-pub(in super::super) fn away(age: i64, told: Option<i64>) -> i64 {
-    let grown = (age / 8).clamp(60, HOUR);
-    told.map_or(grown, |told| told.clamp(60, DAY))
+pub(in super::super) fn background_poll_delay_secs(age: i64, retry_after: Option<i64>) -> i64 {
+    let backoff = (age / 8).clamp(60, HOUR);
+    retry_after.map_or(backoff, |retry_after| retry_after.clamp(60, DAY))
 }
 
 /// How long an order is followed: until the CA forgets it, by its own word, or for a week, as long as
 /// Let's Encrypt keeps one. Never less than a day: clocks differ.
-pub(in super::super) fn expires(since: i64, told: Option<i64>) -> i64 {
-    told.unwrap_or(since + 7 * DAY).max(since + DAY)
+pub(in super::super) fn expires_at(created_at: i64, reported_expiry: Option<i64>) -> i64 {
+    reported_expiry
+        .unwrap_or(created_at + 7 * DAY)
+        .max(created_at + DAY)
 }
 
 /// Whether the same request may be answered otherwise a little later. `kind` is the problem's type
 /// (section 6.7) without what stands before it.
-pub(in super::super) fn may_pass(status: u16, kind: &str) -> bool {
-    const PASSING: [&str; 4] = ["badNonce", "orderNotReady", "rateLimited", "serverInternal"];
-    status >= 500 || matches!(status, 408 | 425 | 429) || PASSING.contains(&kind)
+pub(in super::super) fn is_transient(status: u16, kind: &str) -> bool {
+    const TRANSIENT_PROBLEMS: [&str; 4] =
+        ["badNonce", "orderNotReady", "rateLimited", "serverInternal"];
+    status >= 500 || matches!(status, 408 | 425 | 429) || TRANSIENT_PROBLEMS.contains(&kind)
 }
 
 /// Whether the CA has no such order, or not for this account.
-pub(in super::super) fn is_unknown(status: u16, kind: &str) -> bool {
-    const UNKNOWN: [&str; 3] = ["accountDoesNotExist", "malformed", "unauthorized"];
-    matches!(status, 404 | 410) || UNKNOWN.contains(&kind)
+pub(in super::super) fn is_order_not_found(status: u16, kind: &str) -> bool {
+    const NOT_FOUND_PROBLEMS: [&str; 3] = ["accountDoesNotExist", "malformed", "unauthorized"];
+    matches!(status, 404 | 410) || NOT_FOUND_PROBLEMS.contains(&kind)
 }
 
 /// Whether the CA wants another key for the certificate.
-pub(in super::super) fn is_of_key(kind: &str) -> bool {
+pub(in super::super) fn is_key_rejected(kind: &str) -> bool {
     matches!(kind, "badCSR" | "badPublicKey")
 }
 
@@ -85,41 +94,68 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn an_order_is_proved_once_and_goes_on_wherever_it_stands() {
-        assert_eq!(step(OrderStatus::Pending, false), Step::Prove);
-        assert_eq!(step(OrderStatus::Pending, true), Step::Wait);
+    fn next_step_follows_order_status() {
+        assert_eq!(
+            next_step(OrderStatus::Pending, false),
+            Step::SubmitChallenges
+        );
+        assert_eq!(next_step(OrderStatus::Pending, true), Step::Wait);
         // After a restart it may stand anywhere.
-        for is_proved in [false, true] {
-            assert_eq!(step(OrderStatus::Ready, is_proved), Step::Finalize);
-            assert_eq!(step(OrderStatus::Processing, is_proved), Step::Wait);
-            assert_eq!(step(OrderStatus::Valid, is_proved), Step::Fetch);
-            assert_eq!(step(OrderStatus::Invalid, is_proved), Step::GiveUp);
+        for challenges_submitted in [false, true] {
+            assert_eq!(
+                next_step(OrderStatus::Ready, challenges_submitted),
+                Step::Finalize
+            );
+            assert_eq!(
+                next_step(OrderStatus::Processing, challenges_submitted),
+                Step::Wait
+            );
+            assert_eq!(
+                next_step(OrderStatus::Valid, challenges_submitted),
+                Step::FetchCertificate
+            );
+            assert_eq!(
+                next_step(OrderStatus::Invalid, challenges_submitted),
+                Step::GiveUp
+            );
         }
     }
 
     #[test]
-    fn the_ca_says_when_to_look_again_and_else_pauses_grow() {
-        assert_eq!(pause(Duration::ZERO, None), Some(PAUSES.0));
-        assert_eq!(pause(8 * SECOND, None), Some(2 * SECOND));
-        assert_eq!(pause(8 * SECOND, Some(5)), Some(5 * SECOND));
-        assert_eq!(pause(8 * SECOND, Some(0)), Some(2 * SECOND));
-        assert_eq!(pause(VISIT, None), None);
-        assert_eq!(pause(Duration::ZERO, Some(3600)), None);
-        assert_eq!(pause(SECOND, Some(i64::MAX)), None);
-        assert_eq!([away(200, None), away(DAY, None)], [60, HOUR]);
-        assert_eq!([away(0, Some(5)), away(0, Some(7200))], [60, 7200]);
+    fn poll_delay_uses_retry_after_or_backoff() {
+        assert_eq!(poll_delay(Duration::ZERO, None), Some(POLL_BACKOFF_RANGE.0));
+        assert_eq!(poll_delay(8 * SECOND, None), Some(2 * SECOND));
+        assert_eq!(poll_delay(8 * SECOND, Some(5)), Some(5 * SECOND));
+        assert_eq!(poll_delay(8 * SECOND, Some(0)), Some(2 * SECOND));
+        assert_eq!(poll_delay(ACTIVE_POLL_DURATION, None), None);
+        assert_eq!(poll_delay(Duration::ZERO, Some(3600)), None);
+        assert_eq!(poll_delay(SECOND, Some(i64::MAX)), None);
+        assert_eq!(
+            [
+                background_poll_delay_secs(200, None),
+                background_poll_delay_secs(DAY, None)
+            ],
+            [60, HOUR]
+        );
+        assert_eq!(
+            [
+                background_poll_delay_secs(0, Some(5)),
+                background_poll_delay_secs(0, Some(7200))
+            ],
+            [60, 7200]
+        );
     }
 
     #[test]
-    fn an_order_is_followed_for_as_long_as_the_ca_knows_it() {
-        assert_eq!(expires(1000, None), 1000 + 7 * DAY);
-        assert_eq!(expires(1000, Some(30 * DAY)), 30 * DAY);
+    fn order_expiry_follows_ca_with_one_day_minimum() {
+        assert_eq!(expires_at(1000, None), 1000 + 7 * DAY);
+        assert_eq!(expires_at(1000, Some(30 * DAY)), 30 * DAY);
         // By this node's clock it ended years ago.
-        assert_eq!(expires(5000 * DAY, Some(30 * DAY)), 5001 * DAY);
+        assert_eq!(expires_at(5000 * DAY, Some(30 * DAY)), 5001 * DAY);
     }
 
     #[test]
-    fn what_passes_is_told_from_what_does_not() {
+    fn classifies_transient_and_permanent_errors() {
         for (status, kind) in [
             (400, "badNonce"),
             (403, "orderNotReady"),
@@ -128,11 +164,15 @@ mod tests {
             // What stands in front of the CA knows none of its types.
             (503, ""),
         ] {
-            assert!(may_pass(status, kind), "{status} {kind}");
+            assert!(is_transient(status, kind), "{status} {kind}");
         }
         for kind in ["badCSR", "userActionRequired", "caa", "unauthorized"] {
-            assert!(!may_pass(403, kind), "{kind}");
+            assert!(!is_transient(403, kind), "{kind}");
         }
-        assert!(is_unknown(404, "") && is_unknown(400, "malformed") && !is_unknown(403, ""));
+        assert!(
+            is_order_not_found(404, "")
+                && is_order_not_found(400, "malformed")
+                && !is_order_not_found(403, "")
+        );
     }
 }

@@ -13,8 +13,8 @@ use tokio::task::JoinHandle;
 use super::{AccountError, Accounts, sessions::MAX_TTL};
 use crate::{
     clock::now_ms,
-    hub::Local,
-    relay::{Ended, Relay},
+    hub::LocalNode,
+    relay::{EndedSessions, Relay},
 };
 
 /// How long a revocation is kept beyond the expiry of its sessions. Covers clocks that differ, and a node that
@@ -23,48 +23,55 @@ const TOMBSTONE_GRACE: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// Sessions that have ended, with their sockets.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Gone {
+pub struct RevokedSessions {
     /// Those that this node knew.
     pub sessions: Vec<Session>,
     /// Nodes that did not answer. They are told again until they do, and end the sessions then.
-    pub silent: Vec<Arc<str>>,
+    pub unreachable_nodes: Vec<Arc<str>>,
 }
 
 impl Accounts {
     /// Makes a session. The task ends once all nodes that answer know it, and sockets that lived under
     /// an earlier one of its id live as long as it does. `replaced` is that earlier one.
-    pub(super) async fn begin(
+    pub(super) async fn store_session(
         &self,
         session: Session,
         replaced: Option<Session>,
     ) -> Result<(Session, JoinHandle<()>), StoreError> {
-        let made = self.0.store.put_session(session).await?;
+        let stored = self.0.store.put_session(session).await?;
         // A node that is away must not bring back a version that outlasts this one.
-        let superseded = match replaced.filter(|it| it.expires_ms > made.expires_ms) {
-            Some(longer) if self.0.is_shared => {
-                Some(self.end(Revocation::of(&longer)).await?.revocation)
-            }
+        let superseded = match replaced.filter(|it| it.expires_ms > stored.expires_ms) {
+            Some(longer) if self.0.is_clustered => Some(
+                self.apply_revocation(Revocation::for_session(&longer))
+                    .await?
+                    .revocation,
+            ),
             _ => None,
         };
-        let (node, told) = (self.node(), made.clone());
-        let telling = tokio::spawn(async move {
+        let (node, announced) = (self.running_node(), stored.clone());
+        let replication = tokio::spawn(async move {
             if let Some((relay, local)) = node {
-                relay.session_made(&local, &told, superseded).await;
+                relay
+                    .replicate_session(&local, &announced, superseded)
+                    .await;
             }
         });
-        Ok((made, telling))
+        Ok((stored, replication))
     }
 
     /// Ends sessions; remembered where other nodes may have copies.
-    pub(super) async fn end(&self, mut revocation: Revocation) -> Result<Ended, StoreError> {
+    pub(super) async fn apply_revocation(
+        &self,
+        mut revocation: Revocation,
+    ) -> Result<EndedSessions, StoreError> {
         revocation.expires_ms = self.tombstone_expiry(&revocation);
         let store = &self.0.store;
         let sessions = match &revocation.session {
-            _ if self.0.is_shared => store.revoke(revocation.clone(), now_ms()).await?,
+            _ if self.0.is_clustered => store.revoke(revocation.clone(), now_ms()).await?,
             Some(id) => store.delete_session(id).await?.into_iter().collect(),
             None => store.delete_sessions_of(&revocation.user).await?,
         };
-        Ok(Ended {
+        Ok(EndedSessions {
             sessions,
             revocation,
         })
@@ -84,17 +91,20 @@ impl Accounts {
     }
 
     /// Ends the sockets that live under sessions which have ended, on all nodes.
-    pub(super) async fn tell_ended(&self, ended: Ended) -> Gone {
+    pub(super) async fn broadcast_revocation(&self, ended: EndedSessions) -> RevokedSessions {
         let sessions = ended.sessions.clone();
-        let silent = match self.node() {
+        let unreachable_nodes = match self.running_node() {
             Some((relay, local)) => relay.end_sessions(&local, ended).await,
             None => Vec::new(),
         };
-        Gone { sessions, silent }
+        RevokedSessions {
+            sessions,
+            unreachable_nodes,
+        }
     }
 
     /// The node that runs, if one does.
-    fn node(&self) -> Option<(Arc<Relay>, Arc<Local>)> {
+    fn running_node(&self) -> Option<(Arc<Relay>, Arc<LocalNode>)> {
         let relay = self.0.relay.clone()?;
         let local = relay.local()?;
         Some((relay, local))
@@ -102,11 +112,11 @@ impl Accounts {
 }
 
 /// Does something in a task of its own: once begun it is finished, whether or not the caller waits.
-pub(super) async fn finished<T: Send + 'static>(
+pub(super) async fn run_to_completion<T: Send + 'static>(
     work: impl Future<Output = Result<T, AccountError>> + Send + 'static,
 ) -> Result<T, AccountError> {
     match tokio::spawn(work).await {
-        Ok(done) => done,
+        Ok(result) => result,
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
             // The node stops.

@@ -31,11 +31,11 @@ impl Accounts {
     async fn apply(&self, change: &AccountChange) -> Result<(), StoreError> {
         match (change.table, change.superseded_ms) {
             (AccountTable::Users, Some(since_ms)) => {
-                self.end_late_logins(&change.key, since_ms).await?
+                self.revoke_late_logins(&change.key, since_ms).await?
             }
             (AccountTable::Users, None) => {}
             (AccountTable::Admins, _) => drop(self.0.admins.invalidate(&change.key)),
-            (AccountTable::Keys, _) => self.0.keys.forget(&change.key),
+            (AccountTable::Keys, _) => self.0.keys.invalidate(&change.key),
             (AccountTable::Secrets, _) => self.refresh_keyring().await?,
         }
         Ok(())
@@ -43,31 +43,34 @@ impl Accounts {
 
     /// Ends the sessions that were made after another node changed the user's password or removed the user, and
     /// before this node learned of it. That node's revocation covers only the earlier ones.
-    async fn end_late_logins(&self, user: &str, since_ms: u64) -> Result<(), StoreError> {
+    async fn revoke_late_logins(&self, user: &str, since_ms: u64) -> Result<(), StoreError> {
         let mut all_ended = Vec::new();
         {
-            let _changes = self.0.changes.lock().await;
+            let _changes = self.0.write_lock.lock().await;
             for session in self.0.store.sessions_of(user).await? {
                 if session.created_ms > since_ms {
-                    all_ended.push(self.end(Revocation::of(&session)).await?);
+                    all_ended.push(
+                        self.apply_revocation(Revocation::for_session(&session))
+                            .await?,
+                    );
                 }
             }
         }
         for ended in all_ended {
             let this = self.clone();
             // The peer that waits for this is among those that are told.
-            tokio::spawn(async move { this.tell_ended(ended).await });
+            tokio::spawn(async move { this.broadcast_revocation(ended).await });
         }
         Ok(())
     }
 
     /// Rebuilds the keyring from the store, unless secrets are configured.
     async fn refresh_keyring(&self) -> Result<(), StoreError> {
-        let _changes = self.0.changes.lock().await;
-        if self.0.keyring.now().is_generated() {
-            let keyring = secrets::generated(&self.0.store, self.0.relay.as_ref()).await?;
+        let _changes = self.0.write_lock.lock().await;
+        if self.0.keyring.load().is_generated() {
+            let keyring = secrets::load_or_generate(&self.0.store, self.0.relay.as_ref()).await?;
             // A reload may have come in between.
-            if self.0.keyring.now().is_generated() {
+            if self.0.keyring.load().is_generated() {
                 self.0.keyring.replace(keyring);
             }
         }

@@ -13,11 +13,11 @@ use tidings_storage::{AccountTable, Store, StoreError};
 use crate::{app::cookie::Keyring, random, relay::Relay};
 
 /// Name of the single value in which earlier releases kept their secret.
-const FORMER_SECRET: &str = "cookie-secret";
+const LEGACY_SECRET_KEY: &str = "cookie-secret";
 
 /// Adds the secret of an earlier release to the set.
-pub(super) async fn migrate(store: &Store) -> Result<(), StoreError> {
-    match store.meta(FORMER_SECRET).await? {
+pub(super) async fn migrate_legacy_secret(store: &Store) -> Result<(), StoreError> {
+    match store.meta(LEGACY_SECRET_KEY).await? {
         Some(secret) if !store.secrets().await?.contains(&secret) => {
             store.put_secret(&fingerprint(&secret), &secret).await
         }
@@ -26,7 +26,7 @@ pub(super) async fn migrate(store: &Store) -> Result<(), StoreError> {
 }
 
 /// Returns the keyring of the stored secrets. If there are none, one is generated, stored and replicated.
-pub(super) async fn generated(
+pub(super) async fn load_or_generate(
     store: &Store,
     relay: Option<&Arc<Relay>>,
 ) -> Result<Keyring, StoreError> {
@@ -42,11 +42,11 @@ pub(super) async fn generated(
             });
         }
     }
-    stored(store).await
+    load_keyring(store).await
 }
 
 /// Returns the keyring of the stored secrets. If there are none, it has a temporary one.
-pub(super) async fn stored(store: &Store) -> Result<Keyring, StoreError> {
+pub(super) async fn load_keyring(store: &Store) -> Result<Keyring, StoreError> {
     let mut secrets = store.secrets().await?;
     if secrets.is_empty() {
         secrets.push(random::bytes::<32>().to_vec());

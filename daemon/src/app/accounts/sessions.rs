@@ -1,11 +1,12 @@
 //! The sessions: made by a login or by a backend, looked at, ended.
 
 use super::{
-    AccountError, Accounts, Gone, changes::finished, check_user, invalid, is_session_id, rfc3339,
+    AccountError, Accounts, RevokedSessions, changes::run_to_completion, invalid,
+    is_valid_session_id, rfc3339, validate_user_id,
 };
 use crate::{
     random,
-    relay::{Ended, LookError},
+    relay::{EndedSessions, SessionLookupError},
 };
 use serde::Serialize;
 use std::time::Duration;
@@ -15,7 +16,7 @@ const MIN_TTL: Duration = Duration::from_secs(1);
 /// Ten years.
 pub(super) const MAX_TTL: Duration = Duration::from_secs(3_650 * 24 * 60 * 60);
 /// How many sessions are read at once to fill a page, as expired ones are passed over.
-const READ: usize = 256;
+const SCAN_BATCH_SIZE: usize = 256;
 
 /// A session as the HTTP API and the command line show it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -51,17 +52,17 @@ impl Accounts {
         id: Option<String>,
         now_ms: u64,
     ) -> Result<Session, AccountError> {
-        check_user(user)?;
+        validate_user_id(user)?;
         let ttl = ttl.unwrap_or(self.0.session_ttl);
-        let given = id.is_some();
+        let has_custom_id = id.is_some();
         let session = self.new_session(user, ttl, id, now_ms)?;
-        if given {
+        if has_custom_id {
             // It may be another node's. If that is not known, the caller's word counts.
-            let _ = self.find(&session.id).await;
+            let _ = self.find_session(&session.id).await;
         }
-        let (session, told) = {
-            let _changes = self.0.changes.lock().await;
-            let replaced = match given {
+        let (session, replication) = {
+            let _changes = self.0.write_lock.lock().await;
+            let replaced = match has_custom_id {
                 true => self.0.store.session(&session.id).await?,
                 false => None,
             };
@@ -69,20 +70,20 @@ impl Accounts {
             if replaced.as_ref().is_some_and(is_taken) {
                 return Err(AccountError::Conflict("session"));
             }
-            self.begin(session, replaced).await?
+            self.store_session(session, replaced).await?
         };
         // It has no result, and goes on without whoever waits here.
-        let _ = told.await;
+        let _ = replication.await;
         Ok(session)
     }
 
     /// The session of this id, unless it has ended.
     pub async fn session(&self, id: &str, now_ms: u64) -> Result<Session, AccountError> {
         let missing = AccountError::NotFound("session");
-        if !is_session_id(id) {
+        if !is_valid_session_id(id) {
             return Err(missing);
         }
-        let session = self.find(id).await?;
+        let session = self.find_session(id).await?;
         session
             .filter(|session| session.expires_ms > now_ms)
             .ok_or(missing)
@@ -90,7 +91,7 @@ impl Accounts {
 
     /// A user's sessions that have not ended, ordered by id.
     pub async fn sessions_of(&self, user: &str, now_ms: u64) -> Result<Vec<Session>, AccountError> {
-        check_user(user)?;
+        validate_user_id(user)?;
         let mut sessions = self.0.store.sessions_of(user).await?;
         sessions.retain(|session| session.expires_ms > now_ms);
         Ok(sessions)
@@ -106,7 +107,7 @@ impl Accounts {
     ) -> Result<Vec<Session>, AccountError> {
         let mut found = Vec::new();
         while found.len() < limit {
-            let page = self.0.store.sessions(after, READ).await?;
+            let page = self.0.store.sessions(after, SCAN_BATCH_SIZE).await?;
             let Some(last) = page.last() else { break };
             after = Some(last.id.clone());
             found.extend(
@@ -119,18 +120,22 @@ impl Accounts {
     }
 
     /// Ends a session, whichever node made it.
-    pub async fn revoke_session(&self, id: &str, now_ms: u64) -> Result<Gone, AccountError> {
+    pub async fn revoke_session(
+        &self,
+        id: &str,
+        now_ms: u64,
+    ) -> Result<RevokedSessions, AccountError> {
         let missing = || AccountError::NotFound("session");
-        if !is_session_id(id) {
+        if !is_valid_session_id(id) {
             return Err(missing());
         }
         let (this, id) = (self.clone(), id.to_owned());
-        finished(async move {
-            this.find(&id).await?;
+        run_to_completion(async move {
+            this.find_session(&id).await?;
             let ended = {
-                let _changes = this.0.changes.lock().await;
+                let _changes = this.0.write_lock.lock().await;
                 let session = this.0.store.session(&id).await?.ok_or_else(missing)?;
-                this.end(Revocation {
+                this.apply_revocation(Revocation {
                     session: Some(session.id),
                     user: session.user,
                     revoked_ms: now_ms.max(session.created_ms),
@@ -138,7 +143,7 @@ impl Accounts {
                 })
                 .await?
             };
-            Ok(this.tell_ended(ended).await)
+            Ok(this.broadcast_revocation(ended).await)
         })
         .await
     }
@@ -157,7 +162,7 @@ impl Accounts {
         };
         match ended {
             // Its end may be under way still: it is answered once that is kept.
-            Err(AccountError::NotFound(_)) if is_session_id(id) => {
+            Err(AccountError::NotFound(_)) if is_valid_session_id(id) => {
                 Ok(self.0.store.delete_session(id).await.map(drop)?)
             }
             Err(AccountError::NotFound(_)) => Ok(()),
@@ -166,23 +171,31 @@ impl Accounts {
     }
 
     /// Ends all sessions of a user.
-    pub async fn revoke_user(&self, user: &str, now_ms: u64) -> Result<Gone, AccountError> {
-        check_user(user)?;
+    pub async fn revoke_user(
+        &self,
+        user: &str,
+        now_ms: u64,
+    ) -> Result<RevokedSessions, AccountError> {
+        validate_user_id(user)?;
         let (this, user) = (self.clone(), user.to_owned());
-        finished(async move {
+        run_to_completion(async move {
             let ended = {
-                let _changes = this.0.changes.lock().await;
-                this.end_all(&user, now_ms).await?
+                let _changes = this.0.write_lock.lock().await;
+                this.revoke_all_sessions(&user, now_ms).await?
             };
-            Ok(this.tell_ended(ended).await)
+            Ok(this.broadcast_revocation(ended).await)
         })
         .await
     }
 
-    pub(super) async fn end_all(&self, user: &str, now_ms: u64) -> Result<Ended, StoreError> {
+    pub(super) async fn revoke_all_sessions(
+        &self,
+        user: &str,
+        now_ms: u64,
+    ) -> Result<EndedSessions, StoreError> {
         let sessions = self.0.store.sessions_of(user).await?;
         let last_ms = sessions.iter().map(|session| session.created_ms).max();
-        self.end(Revocation {
+        self.apply_revocation(Revocation {
             session: None,
             user: user.to_owned(),
             revoked_ms: now_ms.max(last_ms.unwrap_or_default()),
@@ -192,11 +205,11 @@ impl Accounts {
     }
 
     /// A session, whichever node made it; kept here from then on.
-    async fn find(&self, id: &str) -> Result<Option<Session>, AccountError> {
+    async fn find_session(&self, id: &str) -> Result<Option<Session>, AccountError> {
         match &self.0.relay {
             Some(relay) => relay.session(id).await.map_err(|error| match error {
-                LookError::Store(error) => AccountError::Store(error),
-                error => AccountError::Look(error),
+                SessionLookupError::Store(error) => AccountError::Store(error),
+                error => AccountError::Lookup(error),
             }),
             None => Ok(self.0.store.session(id).await?),
         }
@@ -213,7 +226,7 @@ impl Accounts {
             let allowed = "between 1 second and 10 years (315360000 seconds)";
             return invalid("the ttl of a session", allowed);
         }
-        if id.as_deref().is_some_and(|id| !is_session_id(id)) {
+        if id.as_deref().is_some_and(|id| !is_valid_session_id(id)) {
             return invalid("sessionID", "1 to 256 printable ASCII characters");
         }
         Ok(Session {

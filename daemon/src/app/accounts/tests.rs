@@ -1,4 +1,7 @@
-use super::{AccountError, AccountOptions, Accounts, SessionView, is_session_id, is_user, rfc3339};
+use super::{
+    AccountError, AccountOptions, Accounts, SessionView, is_valid_session_id, is_valid_user_id,
+    rfc3339,
+};
 use std::time::Duration;
 use tempfile::TempDir;
 use tidings_storage::{Session, Store, StoreConfig};
@@ -6,8 +9,8 @@ use tidings_storage::{Session, Store, StoreConfig};
 const T0: u64 = 1_800_000_000_000;
 const HOUR: Duration = Duration::from_secs(3_600);
 
-fn open_store(folder: &TempDir) -> Store {
-    Store::open(StoreConfig::new(folder.path().join("store")))
+fn open_store(dir: &TempDir) -> Store {
+    Store::open(StoreConfig::new(dir.path().join("store")))
         .unwrap()
         .0
 }
@@ -19,13 +22,13 @@ fn options() -> AccountOptions {
     }
 }
 
-async fn bench() -> (Accounts, Store, TempDir) {
-    let folder = tempfile::tempdir().unwrap();
-    let store = open_store(&folder);
+async fn setup() -> (Accounts, Store, TempDir) {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open_store(&dir);
     (
         Accounts::open(store.clone(), options()).await.unwrap(),
         store,
-        folder,
+        dir,
     )
 }
 
@@ -34,7 +37,7 @@ fn ids(sessions: &[Session]) -> Vec<&str> {
 }
 
 impl Accounts {
-    async fn seed(&self, user: &str, id: &str, ttl: Duration) -> Session {
+    async fn seed_session(&self, user: &str, id: &str, ttl: Duration) -> Session {
         self.create_session(user, Some(ttl), Some(id.to_owned()), T0)
             .await
             .unwrap()
@@ -42,8 +45,8 @@ impl Accounts {
 }
 
 #[tokio::test]
-async fn a_user_logs_in_with_the_password_alone() {
-    let (accounts, _store, _folder) = bench().await;
+async fn login_requires_correct_password() {
+    let (accounts, _store, _dir) = setup().await;
     let user = accounts.add_user("ann", "secret", T0).await.unwrap();
     assert_eq!(
         (user.name.as_str(), user.created.as_str()),
@@ -63,9 +66,9 @@ async fn a_user_logs_in_with_the_password_alone() {
         ("bob", "secret"),
         ("a\n", "secret"),
     ] {
-        let refused = accounts.login(name, password, T0).await.unwrap_err();
+        let error = accounts.login(name, password, T0).await.unwrap_err();
         assert_eq!(
-            (refused.code(), refused.status()),
+            (error.code(), error.status()),
             ("invalid_credentials", 401),
             "{name}"
         );
@@ -74,8 +77,8 @@ async fn a_user_logs_in_with_the_password_alone() {
 }
 
 #[tokio::test]
-async fn users_are_added_once_and_legally() {
-    let (accounts, _store, _folder) = bench().await;
+async fn duplicate_and_invalid_users_are_rejected() {
+    let (accounts, _store, _dir) = setup().await;
     accounts.add_user("ann", "secret", T0).await.unwrap();
     let twice = accounts.add_user("ann", "other", T0).await.unwrap_err();
     assert_eq!((twice.code(), twice.status()), ("conflict", 409));
@@ -86,8 +89,8 @@ async fn users_are_added_once_and_legally() {
         (&"x".repeat(129), "x"),
         ("bob", ""),
     ] {
-        let refused = accounts.add_user(name, password, T0).await.unwrap_err();
-        assert_eq!((refused.code(), refused.status()), ("invalid_params", 400));
+        let error = accounts.add_user(name, password, T0).await.unwrap_err();
+        assert_eq!((error.code(), error.status()), ("invalid_params", 400));
     }
     let (one, two) = tokio::join!(
         accounts.add_user("eve", "one", T0),
@@ -97,12 +100,12 @@ async fn users_are_added_once_and_legally() {
 }
 
 #[tokio::test]
-async fn another_password_or_no_user_ends_the_sessions() {
-    let (accounts, _store, _folder) = bench().await;
+async fn password_change_or_removal_revokes_sessions() {
+    let (accounts, _store, _dir) = setup().await;
     accounts.add_user("ann", "old", T0).await.unwrap();
-    accounts.seed("ann", "a1", HOUR).await;
-    accounts.seed("ann", "a2", HOUR).await;
-    accounts.seed("bob", "b1", HOUR).await;
+    accounts.seed_session("ann", "a1", HOUR).await;
+    accounts.seed_session("ann", "a2", HOUR).await;
+    accounts.seed_session("bob", "b1", HOUR).await;
     let ended = accounts.set_password("ann", "new", T0).await.unwrap();
     assert_eq!(ids(&ended.sessions), ["a1", "a2"]);
     accounts.login("ann", "old", T0).await.unwrap_err();
@@ -120,8 +123,8 @@ async fn another_password_or_no_user_ends_the_sessions() {
 }
 
 #[tokio::test]
-async fn a_login_under_way_does_not_outlive_its_password() {
-    let (accounts, _store, _folder) = bench().await;
+async fn concurrent_login_does_not_survive_password_change() {
+    let (accounts, _store, _dir) = setup().await;
     accounts.add_user("ann", "old", T0).await.unwrap();
     for round in 0..4 {
         let (old, new) = (["old", "new"][round % 2], ["new", "old"][round % 2]);
@@ -139,23 +142,23 @@ async fn a_login_under_way_does_not_outlive_its_password() {
 }
 
 #[tokio::test]
-async fn sessions_are_made_shown_and_ended() {
-    let (accounts, _store, _folder) = bench().await;
-    let made = accounts.create_session("app|7", None, None, T0).await;
-    let made = made.unwrap();
-    assert_eq!(made.expires_ms, T0 + 3_600_000);
-    let view = serde_json::to_value(SessionView::from(&made)).unwrap();
-    let shown = serde_json::json!({
-        "sessionID": made.id, "userId": "app|7", "expires": "2027-01-15T09:00:00.000Z",
+async fn sessions_can_be_created_listed_and_revoked() {
+    let (accounts, _store, _dir) = setup().await;
+    let created = accounts.create_session("app|7", None, None, T0).await;
+    let created = created.unwrap();
+    assert_eq!(created.expires_ms, T0 + 3_600_000);
+    let view = serde_json::to_value(SessionView::from(&created)).unwrap();
+    let expected = serde_json::json!({
+        "sessionID": created.id, "userId": "app|7", "expires": "2027-01-15T09:00:00.000Z",
     });
-    assert_eq!(view, shown);
+    assert_eq!(view, expected);
     let short = accounts
-        .seed("app|7", "my own", Duration::from_secs(1))
+        .seed_session("app|7", "my own", Duration::from_secs(1))
         .await;
     assert_eq!(accounts.sessions_of("app|7", T0).await.unwrap().len(), 2);
     assert_eq!(
         accounts.sessions_of("app|7", T0 + 1_000).await.unwrap(),
-        std::slice::from_ref(&made)
+        std::slice::from_ref(&created)
     );
     let ended = accounts.session("my own", T0 + 1_000).await.unwrap_err();
     assert_eq!(ended.to_string(), "there is no such session");
@@ -163,7 +166,7 @@ async fn sessions_are_made_shown_and_ended() {
     let ended = accounts.revoke_session("my own", T0).await.unwrap();
     assert_eq!(ended.sessions, [short]);
     let ended = accounts.revoke_user("app|7", T0).await.unwrap();
-    assert_eq!(ended.sessions, [made]);
+    assert_eq!(ended.sessions, [created]);
     let ended = accounts.revoke_user("app|7", T0).await.unwrap();
     assert_eq!(ended.sessions, []);
     for id in ["my own", "", "ä"] {
@@ -174,10 +177,10 @@ async fn sessions_are_made_shown_and_ended() {
 }
 
 #[tokio::test]
-async fn a_session_is_prolonged_but_never_taken_over() {
-    let (accounts, _store, _folder) = bench().await;
-    accounts.seed("ann", "id", HOUR).await;
-    let longer = accounts.seed("ann", "id", 2 * HOUR).await;
+async fn session_can_be_extended_but_not_by_another_user() {
+    let (accounts, _store, _dir) = setup().await;
+    accounts.seed_session("ann", "id", HOUR).await;
+    let longer = accounts.seed_session("ann", "id", 2 * HOUR).await;
     assert_eq!(accounts.session("id", T0).await.unwrap(), longer);
     let other = accounts
         .create_session("bob", None, Some("id".to_owned()), T0)
@@ -194,8 +197,8 @@ async fn a_session_is_prolonged_but_never_taken_over() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_a_session_is_refused() {
-    let (accounts, _store, _folder) = bench().await;
+async fn invalid_session_parameters_are_rejected() {
+    let (accounts, _store, _dir) = setup().await;
     let seconds = Duration::from_secs;
     for (user, ttl, id) in [
         ("", HOUR, "id"),
@@ -208,11 +211,11 @@ async fn what_cannot_be_a_session_is_refused() {
         ("ann", HOUR, "i\nd"),
         ("ann", HOUR, &"x".repeat(257)),
     ] {
-        let made = accounts
+        let created = accounts
             .create_session(user, Some(ttl), Some(id.to_owned()), T0)
             .await;
         assert_eq!(
-            made.unwrap_err().code(),
+            created.unwrap_err().code(),
             "invalid_params",
             "{user} {ttl:?} {id}"
         );
@@ -224,11 +227,13 @@ async fn what_cannot_be_a_session_is_refused() {
 }
 
 #[tokio::test]
-async fn sessions_are_listed_page_by_page() {
-    let (accounts, _store, _folder) = bench().await;
+async fn session_list_is_paginated() {
+    let (accounts, _store, _dir) = setup().await;
     for number in 0..10 {
         let ttl = [HOUR, Duration::from_secs(1)][number % 2];
-        accounts.seed("ann", &format!("s{number}"), ttl).await;
+        accounts
+            .seed_session("ann", &format!("s{number}"), ttl)
+            .await;
     }
     let later = T0 + 1_000;
     let page = accounts.sessions(None, 3, later).await.unwrap();
@@ -240,24 +245,27 @@ async fn sessions_are_listed_page_by_page() {
 }
 
 #[tokio::test]
-async fn a_secret_of_its_own_outlives_a_restart() {
-    let (accounts, store, folder) = bench().await;
-    let cookie = accounts.keyring().now().sign("id");
+async fn generated_cookie_secret_survives_restart() {
+    let (accounts, store, dir) = setup().await;
+    let cookie = accounts.keyring().load().sign("id");
     store.close().await.unwrap();
     drop((accounts, store));
-    let store = open_store(&folder);
+    let store = open_store(&dir);
     let again = Accounts::open(store.clone(), options()).await.unwrap();
-    assert_eq!(again.keyring().now().verify(&cookie).as_deref(), Some("id"));
+    assert_eq!(
+        again.keyring().load().verify(&cookie).as_deref(),
+        Some("id")
+    );
     let configured = AccountOptions {
         cookie_secrets: vec![crate::config::Secret::new("mine")],
         ..options()
     };
     let configured = Accounts::open(store, configured).await.unwrap();
-    assert_eq!(configured.keyring().now().verify(&cookie), None);
+    assert_eq!(configured.keyring().load().verify(&cookie), None);
 }
 
 #[test]
-fn ids_are_judged() {
+fn validates_user_and_session_ids() {
     for user in [
         "a",
         "ann@example.com",
@@ -266,66 +274,70 @@ fn ids_are_judged() {
         "Zoë Ω",
         &"é".repeat(128),
     ] {
-        assert!(is_user(user), "{user}");
+        assert!(is_valid_user_id(user), "{user}");
     }
     for user in ["", "a\tb", "\u{85}", "\u{7f}", &"é".repeat(129)] {
-        assert!(!is_user(user), "{user:?}");
+        assert!(!is_valid_user_id(user), "{user:?}");
     }
-    assert!(is_session_id("~ x!") && is_session_id(&"x".repeat(256)));
+    assert!(is_valid_session_id("~ x!") && is_valid_session_id(&"x".repeat(256)));
     for id in ["", "a\x7f", "a\n", "é", &"x".repeat(257)] {
-        assert!(!is_session_id(id), "{id:?}");
+        assert!(!is_valid_session_id(id), "{id:?}");
     }
 }
 
 #[test]
-fn times_never_leave_rfc_3339() {
+fn timestamps_are_clamped_to_rfc_3339_range() {
     assert_eq!(rfc3339(0), "1970-01-01T00:00:00.000Z");
     assert_eq!(rfc3339(u64::MAX), "9999-12-31T23:59:59.999Z");
 }
 
 #[tokio::test]
-async fn what_ended_stays_ended_whoever_has_a_copy() {
-    let folder = tempfile::tempdir().unwrap();
-    let store = open_store(&folder);
+async fn tombstones_reject_copies_of_revoked_sessions() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open_store(&dir);
     let shared = AccountOptions {
-        is_shared: true,
+        is_clustered: true,
         ..options()
     };
     let accounts = Accounts::open(store.clone(), shared).await.unwrap();
     accounts.add_user("ann", "old", T0).await.unwrap();
-    let one = accounts.seed("ann", "1", HOUR).await;
-    let two = accounts.seed("ann", "2", HOUR).await;
-    let bob = accounts.seed("bob", "3", HOUR).await;
+    let one = accounts.seed_session("ann", "1", HOUR).await;
+    let two = accounts.seed_session("ann", "2", HOUR).await;
+    let bob = accounts.seed_session("bob", "3", HOUR).await;
     accounts.revoke_session("1", T0).await.unwrap();
     let ended = accounts.set_password("ann", "new", T0).await.unwrap();
     assert_eq!(ended.sessions, std::slice::from_ref(&two));
     for copy in [&one, &two] {
-        assert!(!store.copy_session(copy.clone()).await.unwrap());
+        assert!(!store.merge_session(copy.clone()).await.unwrap());
     }
     // With the same clock, they are later than what ended the others.
-    let anew = accounts.seed("ann", "1", HOUR).await;
+    let recreated = accounts.seed_session("ann", "1", HOUR).await;
     let login = accounts.login("ann", "new", T0).await.unwrap();
-    for copy in [anew, login, bob.clone()] {
-        assert!(store.copy_session(copy).await.unwrap());
+    for copy in [recreated, login, bob.clone()] {
+        assert!(store.merge_session(copy).await.unwrap());
     }
-    let shorter = accounts.seed("bob", "3", HOUR / 2).await;
-    assert!(!store.copy_session(bob).await.unwrap());
+    let shorter = accounts.seed_session("bob", "3", HOUR / 2).await;
+    assert!(!store.merge_session(bob).await.unwrap());
     assert_eq!(accounts.session("3", T0).await.unwrap(), shorter);
-    let kept = store.revocations(None, 0, 9).await.unwrap();
-    let ends: Vec<u64> = kept.found.iter().map(|it| it.expires_ms).collect();
+    let revocations = store.revocations(None, 0, 9).await.unwrap();
+    let ends: Vec<u64> = revocations
+        .revocations
+        .iter()
+        .map(|it| it.expires_ms)
+        .collect();
     // No other node is in reach, so any may have a copy that lasts ten years.
     let latest_ms = T0 + (3_650 + 7) * 24 * 3_600_000;
     assert_eq!(ends, [latest_ms; 3]);
 }
 
 #[tokio::test]
-async fn a_node_that_is_alone_remembers_nothing_that_ended() {
-    let (accounts, store, _folder) = bench().await;
-    accounts.seed("ann", "1", HOUR).await;
-    accounts.seed("ann", "2", HOUR).await;
+async fn standalone_node_stores_no_tombstones() {
+    let (accounts, store, _dir) = setup().await;
+    accounts.seed_session("ann", "1", HOUR).await;
+    accounts.seed_session("ann", "2", HOUR).await;
     accounts.revoke_session("1", T0).await.unwrap();
     accounts.revoke_user("ann", T0).await.unwrap();
     assert!(accounts.sessions_of("ann", T0).await.unwrap().is_empty());
-    let kept = store.revocations(None, 0, 9).await.unwrap();
-    assert_eq!(kept.found, []);
+    let revocations = store.revocations(None, 0, 9).await.unwrap();
+    assert_eq!(revocations.revocations, []);
 }

@@ -11,23 +11,23 @@ use serde_json::{Map, Value, json};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum AdminCall {
     /// All of them.
-    People(People),
+    ListAccounts(AccountKind),
     /// Adds somebody.
-    Add {
-        of: People,
+    AddAccount {
+        kind: AccountKind,
         name: String,
         password: String,
     },
     /// Changes a password and ends the sessions of its owner.
     SetPassword {
-        of: People,
+        kind: AccountKind,
         name: String,
         password: String,
     },
     /// Removes somebody and ends the sessions.
-    Remove { of: People, name: String },
+    RemoveAccount { kind: AccountKind, name: String },
     /// A page of sessions.
-    Sessions {
+    ListSessions {
         /// Only this user's.
         user: Option<String>,
         after: Option<String>,
@@ -41,7 +41,7 @@ pub(crate) enum AdminCall {
     /// Ends a session.
     RevokeSession { id: String },
     /// All API keys.
-    Keys,
+    ListKeys,
     /// Makes an API key.
     CreateKey {
         /// What it is for.
@@ -54,14 +54,14 @@ pub(crate) enum AdminCall {
 
 /// Whose accounts are meant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum People {
+pub(crate) enum AccountKind {
     /// The clients'.
     Users,
     /// Of those who may use the admin page.
     Admins,
 }
 
-impl People {
+impl AccountKind {
     /// What they are called in paths and in answers.
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -70,7 +70,7 @@ impl People {
         }
     }
 
-    fn named(name: &str) -> Self {
+    fn from_name(name: &str) -> Self {
         match name {
             "users" => Self::Users,
             _ => Self::Admins,
@@ -86,11 +86,11 @@ pub(crate) enum CallError {
     NotFound(String),
     /// The body lacks something.
     #[error("the body must be {0}")]
-    Body(&'static str),
+    InvalidBody(&'static str),
 }
 
 /// All but the unreserved characters of RFC 3986.
-pub(crate) const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+pub(crate) const URL_ESCAPE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
     .remove(b'_')
@@ -100,20 +100,28 @@ impl AdminCall {
     /// The HTTP method, the path with its query, and the body.
     pub(crate) fn to_http(&self) -> (&'static str, String, Option<Value>) {
         match self {
-            Self::People(of) => ("GET", format!("/admin/{}", of.name()), None),
-            Self::Add { of, name, password } => {
+            Self::ListAccounts(kind) => ("GET", format!("/admin/{}", kind.name()), None),
+            Self::AddAccount {
+                kind,
+                name,
+                password,
+            } => {
                 let body = json!({"name": name, "password": password});
-                ("POST", format!("/admin/{}", of.name()), Some(body))
+                ("POST", format!("/admin/{}", kind.name()), Some(body))
             }
-            Self::SetPassword { of, name, password } => {
-                let path = format!("/admin/{}/{}/password", of.name(), escaped(name));
+            Self::SetPassword {
+                kind,
+                name,
+                password,
+            } => {
+                let path = format!("/admin/{}/{}/password", kind.name(), escape(name));
                 ("PUT", path, Some(json!({"password": password})))
             }
-            Self::Remove { of, name } => {
-                let path = format!("/admin/{}/{}", of.name(), escaped(name));
+            Self::RemoveAccount { kind, name } => {
+                let path = format!("/admin/{}/{}", kind.name(), escape(name));
                 ("DELETE", path, None)
             }
-            Self::Sessions { user, after } => {
+            Self::ListSessions { user, after } => {
                 let query = query(&[("user", user), ("after", after)]);
                 ("GET", format!("/admin/sessions{query}"), None)
             }
@@ -123,71 +131,81 @@ impl AdminCall {
                 ("POST", "/admin/sessions".into(), Some(Value::Object(body)))
             }
             Self::RevokeSession { id } => {
-                ("DELETE", format!("/admin/sessions/{}", escaped(id)), None)
+                ("DELETE", format!("/admin/sessions/{}", escape(id)), None)
             }
-            Self::Keys => ("GET", "/admin/keys".into(), None),
+            Self::ListKeys => ("GET", "/admin/keys".into(), None),
             Self::CreateKey { name, scopes } => {
                 let body = json!({"name": name, "scopes": scopes});
                 ("POST", "/admin/keys".into(), Some(body))
             }
-            Self::RevokeKey { id } => ("DELETE", format!("/admin/keys/{}", escaped(id)), None),
+            Self::RevokeKey { id } => ("DELETE", format!("/admin/keys/{}", escape(id)), None),
         }
     }
 
     /// Whether it changes what nodes of earlier releases do not share: users, admins and keys.
-    pub(super) fn changes_node(&self) -> bool {
+    pub(super) fn changes_accounts_or_keys(&self) -> bool {
         match self {
-            Self::Add { .. }
+            Self::AddAccount { .. }
             | Self::SetPassword { .. }
-            | Self::Remove { .. }
+            | Self::RemoveAccount { .. }
             | Self::CreateKey { .. }
             | Self::RevokeKey { .. } => true,
-            Self::People(_)
-            | Self::Sessions { .. }
+            Self::ListAccounts(_)
+            | Self::ListSessions { .. }
             | Self::CreateSession { .. }
             | Self::RevokeSession { .. }
-            | Self::Keys => false,
+            | Self::ListKeys => false,
         }
     }
 
     /// The call that a request over the admin socket makes. `path` may have a query.
     pub(crate) fn from_http(method: &str, path: &str, body: &[u8]) -> Result<Self, CallError> {
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
-        let steps: Vec<_> = path.split('/').map(unescaped).collect();
-        let steps: Vec<_> = steps.iter().map(|step| &**step).collect();
-        match (method, &steps[..]) {
-            ("GET", ["", "admin", of @ ("users" | "admins")]) => {
-                Ok(Self::People(People::named(of)))
+        let segments: Vec<_> = path.split('/').map(unescape).collect();
+        let segments: Vec<_> = segments.iter().map(|segment| &**segment).collect();
+        match (method, &segments[..]) {
+            ("GET", ["", "admin", kind @ ("users" | "admins")]) => {
+                Ok(Self::ListAccounts(AccountKind::from_name(kind)))
             }
-            ("POST", ["", "admin", of @ ("users" | "admins")]) => {
-                let Account { name, password } = read(body, r#"{"name", "password"}"#)?;
-                let of = People::named(of);
-                Ok(Self::Add { of, name, password })
+            ("POST", ["", "admin", kind @ ("users" | "admins")]) => {
+                let AccountBody { name, password } = parse_body(body, r#"{"name", "password"}"#)?;
+                let kind = AccountKind::from_name(kind);
+                Ok(Self::AddAccount {
+                    kind,
+                    name,
+                    password,
+                })
             }
-            ("PUT", ["", "admin", of @ ("users" | "admins"), name, "password"]) => {
-                let Password { password } = read(body, r#"{"password"}"#)?;
-                let (of, name) = (People::named(of), (*name).to_owned());
-                Ok(Self::SetPassword { of, name, password })
+            ("PUT", ["", "admin", kind @ ("users" | "admins"), name, "password"]) => {
+                let PasswordBody { password } = parse_body(body, r#"{"password"}"#)?;
+                let (kind, name) = (AccountKind::from_name(kind), (*name).to_owned());
+                Ok(Self::SetPassword {
+                    kind,
+                    name,
+                    password,
+                })
             }
-            ("DELETE", ["", "admin", of @ ("users" | "admins"), name]) => Ok(Self::Remove {
-                of: People::named(of),
-                name: (*name).to_owned(),
-            }),
-            ("GET", ["", "admin", "sessions"]) => Ok(Self::Sessions {
-                user: asked(query, "user"),
-                after: asked(query, "after"),
+            ("DELETE", ["", "admin", kind @ ("users" | "admins"), name]) => {
+                Ok(Self::RemoveAccount {
+                    kind: AccountKind::from_name(kind),
+                    name: (*name).to_owned(),
+                })
+            }
+            ("GET", ["", "admin", "sessions"]) => Ok(Self::ListSessions {
+                user: query_param(query, "user"),
+                after: query_param(query, "after"),
             }),
             ("POST", ["", "admin", "sessions"]) => {
-                let needed = r#"{"userId", "ttl"? in whole seconds}"#;
-                let NewSession { user, ttl } = read(body, needed)?;
+                let expected_shape = r#"{"userId", "ttl"? in whole seconds}"#;
+                let SessionBody { user, ttl } = parse_body(body, expected_shape)?;
                 Ok(Self::CreateSession { user, ttl })
             }
             ("DELETE", ["", "admin", "sessions", id]) => Ok(Self::RevokeSession {
                 id: (*id).to_owned(),
             }),
-            ("GET", ["", "admin", "keys"]) => Ok(Self::Keys),
+            ("GET", ["", "admin", "keys"]) => Ok(Self::ListKeys),
             ("POST", ["", "admin", "keys"]) => {
-                let NewKey { name, scopes } = read(body, r#"{"name", "scopes": [ … ]}"#)?;
+                let KeyBody { name, scopes } = parse_body(body, r#"{"name", "scopes": [ … ]}"#)?;
                 Ok(Self::CreateKey { name, scopes })
             }
             ("DELETE", ["", "admin", "keys", id]) => Ok(Self::RevokeKey {
@@ -199,41 +217,44 @@ impl AdminCall {
 }
 
 #[derive(Deserialize)]
-struct Account {
+struct AccountBody {
     name: String,
     password: String,
 }
 
 #[derive(Deserialize)]
-struct Password {
+struct PasswordBody {
     password: String,
 }
 
 #[derive(Deserialize)]
-struct NewSession {
+struct SessionBody {
     #[serde(rename = "userId", deserialize_with = "tidings_base::id::deserialize")]
     user: String,
     ttl: Option<u64>,
 }
 
 #[derive(Deserialize)]
-struct NewKey {
+struct KeyBody {
     name: String,
     scopes: Vec<String>,
 }
 
 /// What is no JSON object has no members; `needed` says what it lacks.
-fn read<T: DeserializeOwned>(body: &[u8], needed: &'static str) -> Result<T, CallError> {
+fn parse_body<T: DeserializeOwned>(
+    body: &[u8],
+    expected_shape: &'static str,
+) -> Result<T, CallError> {
     let object: Map<String, Value> = serde_json::from_slice(body).unwrap_or_default();
-    serde_json::from_value(object.into()).map_err(|_| CallError::Body(needed))
+    serde_json::from_value(object.into()).map_err(|_| CallError::InvalidBody(expected_shape))
 }
 
-fn escaped(step: &str) -> impl std::fmt::Display {
-    utf8_percent_encode(step, ESCAPED)
+fn escape(segment: &str) -> impl std::fmt::Display {
+    utf8_percent_encode(segment, URL_ESCAPE_SET)
 }
 
-fn unescaped(step: &str) -> Cow<'_, str> {
-    percent_decode_str(step).decode_utf8_lossy()
+fn unescape(segment: &str) -> Cow<'_, str> {
+    percent_decode_str(segment).decode_utf8_lossy()
 }
 
 fn query(pairs: &[(&str, &Option<String>)]) -> String {
@@ -241,7 +262,7 @@ fn query(pairs: &[(&str, &Option<String>)]) -> String {
         .iter()
         .filter_map(|(name, value)| Some((name, value.as_ref()?)));
     let pairs: Vec<_> = pairs
-        .map(|(name, value)| format!("{name}={}", escaped(value)))
+        .map(|(name, value)| format!("{name}={}", escape(value)))
         .collect();
     if pairs.is_empty() {
         String::new()
@@ -250,11 +271,11 @@ fn query(pairs: &[(&str, &Option<String>)]) -> String {
     }
 }
 
-fn asked(query: &str, name: &str) -> Option<String> {
+fn query_param(query: &str, name: &str) -> Option<String> {
     let mut pairs = query.split('&').filter_map(|pair| pair.split_once('='));
     pairs
         .find(|(key, _)| *key == name)
-        .map(|(_, value)| unescaped(value).into_owned())
+        .map(|(_, value)| unescape(value).into_owned())
 }
 
 #[cfg(test)]
@@ -265,50 +286,52 @@ mod tests {
     use crate::test_table::cases;
 
     fn calls() -> impl Strategy<Value = AdminCall> {
-        let word = any::<String>;
-        let of = || prop_oneof![Just(People::Users), Just(People::Admins)];
+        let string = any::<String>;
+        let kind = || prop_oneof![Just(AccountKind::Users), Just(AccountKind::Admins)];
         prop_oneof![
-            Just(AdminCall::Keys),
-            of().prop_map(AdminCall::People),
-            (of(), word(), word()).prop_map(|(of, name, password)| AdminCall::Add {
-                of,
+            Just(AdminCall::ListKeys),
+            kind().prop_map(AdminCall::ListAccounts),
+            (kind(), string(), string()).prop_map(|(kind, name, password)| AdminCall::AddAccount {
+                kind,
                 name,
                 password
             }),
-            (of(), word(), word()).prop_map(|(of, name, password)| AdminCall::SetPassword {
-                of,
-                name,
-                password
+            (kind(), string(), string()).prop_map(|(kind, name, password)| {
+                AdminCall::SetPassword {
+                    kind,
+                    name,
+                    password,
+                }
             }),
-            (of(), word()).prop_map(|(of, name)| AdminCall::Remove { of, name }),
+            (kind(), string()).prop_map(|(kind, name)| AdminCall::RemoveAccount { kind, name }),
             any::<(Option<String>, Option<String>)>()
-                .prop_map(|(user, after)| AdminCall::Sessions { user, after }),
+                .prop_map(|(user, after)| AdminCall::ListSessions { user, after }),
             any::<(String, Option<u64>)>()
                 .prop_map(|(user, ttl)| AdminCall::CreateSession { user, ttl }),
-            word().prop_map(|id| AdminCall::RevokeSession { id }),
+            string().prop_map(|id| AdminCall::RevokeSession { id }),
             any::<(String, Vec<String>)>()
                 .prop_map(|(name, scopes)| AdminCall::CreateKey { name, scopes }),
-            word().prop_map(|id| AdminCall::RevokeKey { id }),
+            string().prop_map(|id| AdminCall::RevokeKey { id }),
         ]
     }
 
     proptest! {
         #[test]
-        fn arrives_as_it_was_sent(call in calls()) {
+        fn calls_round_trip_over_http(call in calls()) {
             let (method, path, body) = call.to_http();
             let body = body.map(|body| body.to_string()).unwrap_or_default();
             prop_assert_eq!(AdminCall::from_http(method, &path, body.as_bytes()), Ok(call));
         }
 
         #[test]
-        fn never_panics(method in ".*", path in ".*", body in any::<Vec<u8>>()) {
+        fn parsing_never_panics(method in ".*", path in ".*", body in any::<Vec<u8>>()) {
             let _ = AdminCall::from_http(&method, &path, &body);
         }
     }
 
     #[test]
-    fn says_what_a_body_lacks() {
-        for (request, lacking) in cases(
+    fn invalid_body_error_states_expected_shape() {
+        for (request, expected_shape) in cases(
             r#"
             POST /admin/users {"name":"a"} => {"name", "password"}
             PUT /admin/users/a/password [] => {"password"}
@@ -321,7 +344,7 @@ mod tests {
                 panic!("{request}");
             };
             let error = AdminCall::from_http(method, path, body.as_bytes());
-            assert_eq!(error, Err(CallError::Body(lacking)));
+            assert_eq!(error, Err(CallError::InvalidBody(expected_shape)));
         }
         let error = AdminCall::from_http("PATCH", "/admin/users?x=1", b"");
         assert_eq!(error, Err(CallError::NotFound("PATCH /admin/users".into())));

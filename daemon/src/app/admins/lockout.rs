@@ -8,110 +8,116 @@ use std::hash::{BuildHasher, Hash, RandomState};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use crate::limits::{Net, RetryAfter};
+use crate::limits::{IpPrefix, RetryAfter};
 
 /// Failures of one name that cost no wait.
-const FREE_FOR_NAME: u32 = 5;
+const FREE_ATTEMPTS_PER_NAME: u32 = 5;
 
 /// The same of one address, which several people may share: all who come through a tunnel do.
-const FREE_FOR_NET: u32 = 20;
+const FREE_ATTEMPTS_PER_NET: u32 = 20;
 
 /// The first wait; it doubles with each further failure.
-const FIRST_WAIT_MS: u64 = 1_000;
+const INITIAL_BACKOFF_MS: u64 = 1_000;
 
 /// The longest wait.
-const LONGEST_WAIT_MS: u64 = 15 * 60_000;
+const MAX_BACKOFF_MS: u64 = 15 * 60_000;
 
 /// After so long without an attempt all is forgotten.
-const REMEMBERED_MS: u64 = 60 * 60_000;
+const FAILURE_TTL_MS: u64 = 60 * 60_000;
 
 /// Places for names, and for addresses, of 16 bytes each.
-const PLACES: usize = 8192;
+const BUCKET_COUNT: usize = 8192;
 
 /// The failures of this node's admin page.
 #[derive(Debug)]
-pub(super) struct Locks {
-    names: Table,
-    nets: Table,
+pub(super) struct Lockouts {
+    names: FailureTable,
+    nets: FailureTable,
 }
 
 #[derive(Debug)]
-struct Table {
-    free: u32,
+struct FailureTable {
+    free_attempts: u32,
     hasher: RandomState,
-    places: Box<[Failures]>,
+    buckets: Box<[Failures]>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Failures {
     count: u32,
     /// The latest attempt that was let through.
-    last_ms: u64,
+    last_attempt_ms: u64,
     /// Whether somebody was refused since.
-    told: bool,
+    is_reported: bool,
 }
 
 /// An attempt is not looked at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Locked {
+pub struct Lockout {
     /// How long the next has to wait.
-    pub after: RetryAfter,
+    pub retry_after: RetryAfter,
     /// Whether it is the first that this wait refuses; the others are not worth a line of a log.
     pub is_first: bool,
 }
 
-impl Default for Locks {
+impl Default for Lockouts {
     fn default() -> Self {
         Self {
-            names: Table::new(FREE_FOR_NAME),
-            nets: Table::new(FREE_FOR_NET),
+            names: FailureTable::new(FREE_ATTEMPTS_PER_NAME),
+            nets: FailureTable::new(FREE_ATTEMPTS_PER_NET),
         }
     }
 }
 
-impl Locks {
+impl Lockouts {
     /// Lets an attempt through and counts it as failed, or says how long to wait. One that has to
     /// wait does not count.
-    pub(super) fn attempt(&mut self, name: &str, from: IpAddr, now_ms: u64) -> Result<(), Locked> {
+    pub(super) fn try_attempt(
+        &mut self,
+        name: &str,
+        from: IpAddr,
+        now_ms: u64,
+    ) -> Result<(), Lockout> {
         let net = net(from);
-        let (name, net) = (self.names.place(name), self.nets.place(&net));
+        let (name, net) = (self.names.bucket(name), self.nets.bucket(&net));
         let longer = name.wait_ms(now_ms).max(net.wait_ms(now_ms));
         if longer > 0 {
-            let after = RetryAfter(Duration::from_millis(longer));
-            let told = [name, net].map(|it| std::mem::replace(&mut it.failures.told, true));
-            return Err(Locked {
-                after,
-                is_first: told != [true, true],
+            let retry_after = RetryAfter(Duration::from_millis(longer));
+            let is_reported =
+                [name, net].map(|it| std::mem::replace(&mut it.failures.is_reported, true));
+            return Err(Lockout {
+                retry_after,
+                is_first: is_reported != [true, true],
             });
         }
-        name.count(now_ms);
-        net.count(now_ms);
+        name.record_attempt(now_ms);
+        net.record_attempt(now_ms);
         Ok(())
     }
 
     /// The attempt did not fail. What was counted of the name is forgotten; of the address only
     /// this attempt, so that nobody covers up guesses by logging in between.
-    pub(super) fn succeeded(&mut self, name: &str, from: IpAddr) {
-        self.forget(name);
-        self.nets.place(&net(from)).take_back();
+    pub(super) fn record_success(&mut self, name: &str, from: IpAddr) {
+        self.reset_name(name);
+        self.nets.bucket(&net(from)).refund();
     }
 
     /// The attempt was not looked at.
-    pub(super) fn took_back(&mut self, name: &str, from: IpAddr) {
-        self.names.place(name).take_back();
-        self.nets.place(&net(from)).take_back();
+    pub(super) fn refund_attempt(&mut self, name: &str, from: IpAddr) {
+        self.names.bucket(name).refund();
+        self.nets.bucket(&net(from)).refund();
     }
 
     /// Nobody has to wait for what was guessed of a name.
-    pub(super) fn forget(&mut self, name: &str) {
-        *self.names.place(name).failures = Failures::default();
+    pub(super) fn reset_name(&mut self, name: &str) {
+        *self.names.bucket(name).failures = Failures::default();
     }
 }
 
 /// Any address of this machine is the same: whoever has one has millions.
-fn net(from: IpAddr) -> Net {
-    let is_here = from.to_canonical().is_loopback();
-    Net::from(if is_here {
+fn net(from: IpAddr) -> IpPrefix {
+    let is_loopback = from.to_canonical().is_loopback();
+    IpPrefix::from(if is_loopback {
         Ipv4Addr::LOCALHOST.into()
     } else {
         from
@@ -119,60 +125,60 @@ fn net(from: IpAddr) -> Net {
 }
 
 /// What is counted at a place, and how many failures are free there.
-struct Place<'t> {
+struct Bucket<'t> {
     failures: &'t mut Failures,
-    free: u32,
+    free_attempts: u32,
 }
 
-impl Table {
-    fn new(free: u32) -> Self {
+impl FailureTable {
+    fn new(free_attempts: u32) -> Self {
         Self {
-            free,
+            free_attempts,
             hasher: RandomState::new(),
-            places: vec![Failures::default(); PLACES].into(),
+            buckets: vec![Failures::default(); BUCKET_COUNT].into(),
         }
     }
 
-    fn place(&mut self, key: &(impl Hash + ?Sized)) -> Place<'_> {
-        let at = self.hasher.hash_one(key) as usize % PLACES;
-        Place {
-            failures: &mut self.places[at],
-            free: self.free,
+    fn bucket(&mut self, key: &(impl Hash + ?Sized)) -> Bucket<'_> {
+        let at = self.hasher.hash_one(key) as usize % BUCKET_COUNT;
+        Bucket {
+            failures: &mut self.buckets[at],
+            free_attempts: self.free_attempts,
         }
     }
 }
 
-impl Place<'_> {
+impl Bucket<'_> {
     /// How many milliseconds are left to wait.
     fn wait_ms(&self, now_ms: u64) -> u64 {
-        if self.failures.is_forgotten(now_ms) {
+        if self.failures.is_expired(now_ms) {
             return 0;
         }
-        let Some(beyond) = self.failures.count.checked_sub(self.free) else {
+        let Some(beyond) = self.failures.count.checked_sub(self.free_attempts) else {
             return 0;
         };
-        let wait = FIRST_WAIT_MS << beyond.min(20);
-        let until = self.failures.last_ms + wait.min(LONGEST_WAIT_MS);
+        let wait = INITIAL_BACKOFF_MS << beyond.min(20);
+        let until = self.failures.last_attempt_ms + wait.min(MAX_BACKOFF_MS);
         until.saturating_sub(now_ms)
     }
 
-    fn count(self, now_ms: u64) {
-        if self.failures.is_forgotten(now_ms) {
+    fn record_attempt(self, now_ms: u64) {
+        if self.failures.is_expired(now_ms) {
             self.failures.count = 0;
         }
         self.failures.count = self.failures.count.saturating_add(1);
-        self.failures.last_ms = now_ms;
-        self.failures.told = false;
+        self.failures.last_attempt_ms = now_ms;
+        self.failures.is_reported = false;
     }
 
-    fn take_back(self) {
+    fn refund(self) {
         self.failures.count = self.failures.count.saturating_sub(1);
     }
 }
 
 impl Failures {
-    fn is_forgotten(&self, now_ms: u64) -> bool {
-        now_ms.saturating_sub(self.last_ms) >= REMEMBERED_MS
+    fn is_expired(&self, now_ms: u64) -> bool {
+        now_ms.saturating_sub(self.last_attempt_ms) >= FAILURE_TTL_MS
     }
 }
 
@@ -180,100 +186,121 @@ impl Failures {
 mod tests {
     use super::*;
 
-    const HOME: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+    const LOCALHOST: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
-    fn seconds(waited: Result<(), Locked>) -> Option<u64> {
-        waited.err().map(|locked| locked.after.seconds())
+    fn seconds(result: Result<(), Lockout>) -> Option<u64> {
+        result.err().map(|locked| locked.retry_after.seconds())
     }
 
-    fn other(number: u32) -> IpAddr {
+    fn remote_ip(number: u32) -> IpAddr {
         IpAddr::V4((0x0a00_0000 + number).into())
     }
 
     #[test]
-    fn waits_of_a_name_grow_and_are_forgotten() {
-        let mut locks = Locks::default();
-        for number in 0..FREE_FOR_NAME {
-            assert_eq!(seconds(locks.attempt("root", other(number), 0)), None);
+    fn backoff_per_name_doubles_and_expires() {
+        let mut lockouts = Lockouts::default();
+        for number in 0..FREE_ATTEMPTS_PER_NAME {
+            assert_eq!(
+                seconds(lockouts.try_attempt("root", remote_ip(number), 0)),
+                None
+            );
         }
         let mut now = 0;
         for wait in [1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 900, 900] {
-            let waited = locks.attempt("root", other(now as u32 + 100), now);
-            assert_eq!(seconds(waited), Some(wait));
-            assert_eq!(locks.attempt("admin", other(now as u32 + 100), now), Ok(()));
+            let result = lockouts.try_attempt("root", remote_ip(now as u32 + 100), now);
+            assert_eq!(seconds(result), Some(wait));
+            assert_eq!(
+                lockouts.try_attempt("admin", remote_ip(now as u32 + 100), now),
+                Ok(())
+            );
             now += wait * 1000;
-            let waited = locks.attempt("root", other(now as u32 + 101), now - 1);
-            assert_eq!(seconds(waited), Some(1), "it has to wait to the end");
-            assert_eq!(locks.attempt("root", other(now as u32 + 102), now), Ok(()));
-            locks.forget("admin");
+            let result = lockouts.try_attempt("root", remote_ip(now as u32 + 101), now - 1);
+            assert_eq!(seconds(result), Some(1), "it has to wait to the end");
+            assert_eq!(
+                lockouts.try_attempt("root", remote_ip(now as u32 + 102), now),
+                Ok(())
+            );
+            lockouts.reset_name("admin");
         }
-        now += REMEMBERED_MS;
-        for _ in 0..FREE_FOR_NAME {
-            assert_eq!(locks.attempt("root", HOME, now), Ok(()));
+        now += FAILURE_TTL_MS;
+        for _ in 0..FREE_ATTEMPTS_PER_NAME {
+            assert_eq!(lockouts.try_attempt("root", LOCALHOST, now), Ok(()));
         }
     }
 
     #[test]
-    fn waits_of_an_address_cover_all_names() {
-        let mut locks = Locks::default();
-        for number in 0..FREE_FOR_NET {
-            assert_eq!(locks.attempt(&number.to_string(), HOME, 0), Ok(()));
+    fn address_lockout_applies_to_all_names() {
+        let mut lockouts = Lockouts::default();
+        for number in 0..FREE_ATTEMPTS_PER_NET {
+            assert_eq!(
+                lockouts.try_attempt(&number.to_string(), LOCALHOST, 0),
+                Ok(())
+            );
         }
-        assert_eq!(seconds(locks.attempt("another", HOME, 0)), Some(1));
-        assert_eq!(locks.attempt("another", other(1), 0), Ok(()));
+        assert_eq!(
+            seconds(lockouts.try_attempt("another", LOCALHOST, 0)),
+            Some(1)
+        );
+        assert_eq!(lockouts.try_attempt("another", remote_ip(1), 0), Ok(()));
         // Its own /64 is one address.
         let six = |last: &str| format!("2001:db8::{last}").parse::<IpAddr>().unwrap();
-        for number in 0..FREE_FOR_NET {
+        for number in 0..FREE_ATTEMPTS_PER_NET {
             let from = six(&format!("{number:x}"));
-            assert_eq!(locks.attempt(&format!("six-{number}"), from, 0), Ok(()));
+            assert_eq!(
+                lockouts.try_attempt(&format!("six-{number}"), from, 0),
+                Ok(())
+            );
         }
-        assert_eq!(seconds(locks.attempt("seven", six("ffff"), 0)), Some(1));
-    }
-
-    #[test]
-    fn success_forgives_the_name_but_not_the_address() {
-        let mut locks = Locks::default();
-        for _ in 0..FREE_FOR_NAME - 1 {
-            assert_eq!(locks.attempt("root", HOME, 0), Ok(()));
-        }
-        assert_eq!(locks.attempt("root", HOME, 0), Ok(()));
-        locks.succeeded("root", HOME);
         assert_eq!(
-            locks.nets.place(&net(HOME)).failures.count,
-            FREE_FOR_NAME - 1
+            seconds(lockouts.try_attempt("seven", six("ffff"), 0)),
+            Some(1)
         );
-        for _ in 0..FREE_FOR_NAME {
-            assert_eq!(locks.attempt("root", HOME, 0), Ok(()));
-        }
-        assert!(locks.attempt("root", HOME, 0).is_err());
-        locks.took_back("root", HOME);
-        assert_eq!(locks.attempt("root", HOME, 0), Ok(()));
     }
 
     #[test]
-    fn no_number_of_other_names_ends_a_wait() {
-        let mut locks = Locks::default();
-        for number in 0..=FREE_FOR_NAME + 10 {
-            let _ = locks.attempt("root", other(number), 0);
+    fn success_resets_name_but_not_address() {
+        let mut lockouts = Lockouts::default();
+        for _ in 0..FREE_ATTEMPTS_PER_NAME - 1 {
+            assert_eq!(lockouts.try_attempt("root", LOCALHOST, 0), Ok(()));
         }
-        for number in 0..3 * PLACES as u32 {
-            let _ = locks.attempt(&number.to_string(), other(number), 1);
+        assert_eq!(lockouts.try_attempt("root", LOCALHOST, 0), Ok(()));
+        lockouts.record_success("root", LOCALHOST);
+        assert_eq!(
+            lockouts.nets.bucket(&net(LOCALHOST)).failures.count,
+            FREE_ATTEMPTS_PER_NAME - 1
+        );
+        for _ in 0..FREE_ATTEMPTS_PER_NAME {
+            assert_eq!(lockouts.try_attempt("root", LOCALHOST, 0), Ok(()));
         }
-        assert!(locks.attempt("root", other(1 << 20), 1).is_err());
-        locks.forget("root");
-        assert_eq!(locks.names.place("root").wait_ms(1), 0);
+        assert!(lockouts.try_attempt("root", LOCALHOST, 0).is_err());
+        lockouts.refund_attempt("root", LOCALHOST);
+        assert_eq!(lockouts.try_attempt("root", LOCALHOST, 0), Ok(()));
     }
 
     #[test]
-    fn this_machine_is_one_address() {
-        let mut locks = Locks::default();
-        for number in 0..FREE_FOR_NET {
+    fn flooding_other_names_does_not_evict_a_lockout() {
+        let mut lockouts = Lockouts::default();
+        for number in 0..=FREE_ATTEMPTS_PER_NAME + 10 {
+            let _ = lockouts.try_attempt("root", remote_ip(number), 0);
+        }
+        for number in 0..3 * BUCKET_COUNT as u32 {
+            let _ = lockouts.try_attempt(&number.to_string(), remote_ip(number), 1);
+        }
+        assert!(lockouts.try_attempt("root", remote_ip(1 << 20), 1).is_err());
+        lockouts.reset_name("root");
+        assert_eq!(lockouts.names.bucket("root").wait_ms(1), 0);
+    }
+
+    #[test]
+    fn loopback_addresses_share_one_bucket() {
+        let mut lockouts = Lockouts::default();
+        for number in 0..FREE_ATTEMPTS_PER_NET {
             let from = IpAddr::V4((0x7f00_0001 + number * 300).into());
-            assert_eq!(locks.attempt(&number.to_string(), from, 0), Ok(()));
+            assert_eq!(lockouts.try_attempt(&number.to_string(), from, 0), Ok(()));
         }
         for from in ["127.9.9.9", "::1", "::ffff:127.0.0.1"] {
             assert!(
-                locks.attempt("x", from.parse().unwrap(), 0).is_err(),
+                lockouts.try_attempt("x", from.parse().unwrap(), 0).is_err(),
                 "{from}"
             );
         }

@@ -13,13 +13,13 @@ use subtle::ConstantTimeEq;
 use crate::random;
 
 /// How long a session lasts at most.
-pub const ABSOLUTE_MS: u64 = 8 * 60 * 60_000;
+pub const MAX_LIFETIME_MS: u64 = 8 * 60 * 60_000;
 
 /// How long a session lasts with nobody at the page. What the page asks by itself does not count.
-const IDLE_MS: u64 = 30 * 60_000;
+const IDLE_TIMEOUT_MS: u64 = 30 * 60_000;
 
 /// Sessions of one admin at once; a further one ends the oldest.
-const MOST: usize = 8;
+const MAX_SESSIONS_PER_ADMIN: usize = 8;
 
 /// Characters of a token: 256 bits.
 const TOKEN_LEN: usize = 43;
@@ -33,84 +33,87 @@ pub(super) struct Sessions(HashMap<Fingerprint, Session>);
 #[derive(Debug)]
 struct Session {
     name: Arc<str>,
-    proof: Arc<str>,
+    csrf_token: Arc<str>,
     opened_ms: u64,
     /// When the admin was last seen to be there.
-    seen_ms: u64,
+    last_active_ms: u64,
 }
 
 /// A session that was just opened.
-pub struct Opened {
+pub struct NewAdminSession {
     /// Opens it: for the cookie only.
     pub token: String,
     /// The rest.
-    pub signed: Signed,
+    pub session: AdminSession,
 }
 
 /// Who has a session.
 #[derive(Clone)]
-pub struct Signed {
+pub struct AdminSession {
     /// The admin's name.
     pub name: Arc<str>,
     /// What the page sends with each request, beside the cookie that the browser sends by itself.
-    proof: Arc<str>,
+    csrf_token: Arc<str>,
     /// When it ends if nobody is there, unix milliseconds.
-    pub idle_end_ms: u64,
+    pub idle_expires_ms: u64,
     /// When it ends in any case.
-    pub end_ms: u64,
+    pub expires_ms: u64,
 }
 
-impl Signed {
+impl AdminSession {
     /// What the page proves itself with.
-    pub fn proof(&self) -> &str {
-        &self.proof
+    pub fn csrf_token(&self) -> &str {
+        &self.csrf_token
     }
 
     /// Whether this is the session's proof.
-    pub fn is_proved_by(&self, given: &str) -> bool {
-        self.proof.as_bytes().ct_eq(given.as_bytes()).into()
+    pub fn verify_csrf_token(&self, given: &str) -> bool {
+        self.csrf_token.as_bytes().ct_eq(given.as_bytes()).into()
     }
 }
 
 impl Sessions {
-    pub(super) fn open(&mut self, name: &str, now_ms: u64) -> Opened {
+    pub(super) fn open(&mut self, name: &str, now_ms: u64) -> NewAdminSession {
         self.0.retain(|_, session| session.is_open(now_ms));
-        let of_name = |session: &Session| *session.name == *name;
-        if self.0.values().filter(|it| of_name(it)).count() >= MOST {
-            let own = self.0.iter().filter(|(_, it)| of_name(it));
+        let belongs_to_admin = |session: &Session| *session.name == *name;
+        if self.0.values().filter(|it| belongs_to_admin(it)).count() >= MAX_SESSIONS_PER_ADMIN {
+            let own = self.0.iter().filter(|(_, it)| belongs_to_admin(it));
             let oldest = own.min_by_key(|(_, it)| it.opened_ms).map(|(key, _)| *key);
             oldest.and_then(|key| self.0.remove(&key));
         }
-        let (token, proof) = (secret(), secret());
+        let (token, csrf_token) = (random_token(), random_token());
         let session = Session {
             name: name.into(),
-            proof: proof.into(),
+            csrf_token: csrf_token.into(),
             opened_ms: now_ms,
-            seen_ms: now_ms,
+            last_active_ms: now_ms,
         };
-        let signed = session.signed();
+        let info = session.info();
         self.0.insert(fingerprint(&token), session);
-        Opened { token, signed }
+        NewAdminSession {
+            token,
+            session: info,
+        }
     }
 
-    pub(super) fn find(&mut self, token: &str, now_ms: u64) -> Option<Signed> {
+    pub(super) fn find(&mut self, token: &str, now_ms: u64) -> Option<AdminSession> {
         if token.len() != TOKEN_LEN {
             return None;
         }
         let key = fingerprint(token);
         let session = self.0.get(&key)?;
         if session.is_open(now_ms) {
-            return Some(session.signed());
+            return Some(session.info());
         }
         self.0.remove(&key);
         None
     }
 
-    pub(super) fn renew(&mut self, token: &str, now_ms: u64) -> Option<Signed> {
+    pub(super) fn renew(&mut self, token: &str, now_ms: u64) -> Option<AdminSession> {
         self.find(token, now_ms)?;
         let session = self.0.get_mut(&fingerprint(token))?;
-        session.seen_ms = session.seen_ms.max(now_ms);
-        Some(session.signed())
+        session.last_active_ms = session.last_active_ms.max(now_ms);
+        Some(session.info())
     }
 
     pub(super) fn end(&mut self, token: &str) -> Option<Arc<str>> {
@@ -126,25 +129,25 @@ impl Sessions {
 }
 
 impl Session {
-    fn signed(&self) -> Signed {
-        Signed {
+    fn info(&self) -> AdminSession {
+        AdminSession {
             name: self.name.clone(),
-            proof: self.proof.clone(),
-            idle_end_ms: self.idle_end_ms(),
-            end_ms: self.opened_ms + ABSOLUTE_MS,
+            csrf_token: self.csrf_token.clone(),
+            idle_expires_ms: self.idle_expires_ms(),
+            expires_ms: self.opened_ms + MAX_LIFETIME_MS,
         }
     }
 
-    fn idle_end_ms(&self) -> u64 {
-        (self.seen_ms + IDLE_MS).min(self.opened_ms + ABSOLUTE_MS)
+    fn idle_expires_ms(&self) -> u64 {
+        (self.last_active_ms + IDLE_TIMEOUT_MS).min(self.opened_ms + MAX_LIFETIME_MS)
     }
 
     fn is_open(&self, now_ms: u64) -> bool {
-        now_ms < self.idle_end_ms()
+        now_ms < self.idle_expires_ms()
     }
 }
 
-fn secret() -> String {
+fn random_token() -> String {
     BASE64_URL_SAFE_NO_PAD.encode(random::bytes::<32>())
 }
 
@@ -157,34 +160,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_ends_when_nobody_is_there_and_in_any_case() {
+    fn session_expires_when_idle_and_at_max_lifetime() {
         let mut sessions = Sessions::default();
         let idle = sessions.open("root", 0);
         assert_eq!(idle.token.len(), TOKEN_LEN);
         // Being looked at is not being there.
-        assert!(sessions.find(&idle.token, IDLE_MS - 1).is_some());
-        assert!(sessions.find(&idle.token, IDLE_MS).is_none());
-        assert!(sessions.renew(&idle.token, IDLE_MS - 1).is_none(), "gone");
+        assert!(sessions.find(&idle.token, IDLE_TIMEOUT_MS - 1).is_some());
+        assert!(sessions.find(&idle.token, IDLE_TIMEOUT_MS).is_none());
+        assert!(
+            sessions.renew(&idle.token, IDLE_TIMEOUT_MS - 1).is_none(),
+            "gone"
+        );
 
         let busy = sessions.open("root", 0);
         let mut now = 0;
-        while now < ABSOLUTE_MS - IDLE_MS {
-            now += IDLE_MS - 1;
-            let signed = sessions.renew(&busy.token, now).unwrap();
-            assert!(signed.idle_end_ms <= signed.end_ms);
+        while now < MAX_LIFETIME_MS - IDLE_TIMEOUT_MS {
+            now += IDLE_TIMEOUT_MS - 1;
+            let info = sessions.renew(&busy.token, now).unwrap();
+            assert!(info.idle_expires_ms <= info.expires_ms);
         }
-        assert!(sessions.find(&busy.token, ABSOLUTE_MS - 1).is_some());
-        assert!(sessions.renew(&busy.token, ABSOLUTE_MS).is_none());
+        assert!(sessions.find(&busy.token, MAX_LIFETIME_MS - 1).is_some());
+        assert!(sessions.renew(&busy.token, MAX_LIFETIME_MS).is_none());
     }
 
     #[test]
-    fn tokens_and_proofs_are_of_one_session_each() {
+    fn tokens_are_unique_per_session() {
         let mut sessions = Sessions::default();
         let (one, other) = (sessions.open("root", 0), sessions.open("root", 0));
         assert_ne!(one.token, other.token);
-        assert!(one.signed.is_proved_by(one.signed.proof()));
-        assert!(!one.signed.is_proved_by(other.signed.proof()));
-        assert!(!one.signed.is_proved_by("") && !one.signed.is_proved_by(&one.token));
+        assert!(one.session.verify_csrf_token(one.session.csrf_token()));
+        assert!(!one.session.verify_csrf_token(other.session.csrf_token()));
+        assert!(!one.session.verify_csrf_token("") && !one.session.verify_csrf_token(&one.token));
         assert_eq!(sessions.end(&one.token).as_deref(), Some("root"));
         assert!(sessions.find(&one.token, 0).is_none());
         assert!(sessions.find(&other.token, 0).is_some());
@@ -194,16 +200,16 @@ mod tests {
     }
 
     #[test]
-    fn an_admin_has_few_and_loses_all_at_once() {
+    fn sessions_per_admin_are_capped_and_revoked_together() {
         let mut sessions = Sessions::default();
         let eve = sessions.open("eve", 0);
-        let tokens: Vec<_> = (0..MOST as u64 + 1)
+        let tokens: Vec<_> = (0..MAX_SESSIONS_PER_ADMIN as u64 + 1)
             .map(|now| sessions.open("root", now).token)
             .collect();
         assert!(sessions.find(&tokens[0], 9).is_none(), "the oldest went");
         assert!(sessions.find(&tokens[1], 9).is_some());
-        assert_eq!(sessions.end_all("root"), MOST);
-        assert!(sessions.find(&tokens[MOST], 9).is_none());
+        assert_eq!(sessions.end_all("root"), MAX_SESSIONS_PER_ADMIN);
+        assert!(sessions.find(&tokens[MAX_SESSIONS_PER_ADMIN], 9).is_none());
         assert!(sessions.find(&eve.token, 9).is_some());
     }
 }

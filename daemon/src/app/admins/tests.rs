@@ -4,16 +4,16 @@ use tidings_storage::{Store, StoreConfig};
 
 use super::*;
 
-const HOME: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const PASSWORD: &str = "correct horse battery";
 
 async fn admins() -> (tempfile::TempDir, Admins) {
-    let folder = tempfile::tempdir().unwrap();
-    let config = StoreConfig::new(folder.path().join("store"));
+    let dir = tempfile::tempdir().unwrap();
+    let config = StoreConfig::new(dir.path().join("store"));
     let (store, _) = Store::open(config).unwrap();
-    let admins = Admins::new(store, Passwords::default(), None);
+    let admins = Admins::new(store, PasswordPool::default(), None);
     admins.add("root", PASSWORD, 0).await.unwrap();
-    (folder, admins)
+    (dir, admins)
 }
 
 fn code(error: LoginError) -> &'static str {
@@ -24,12 +24,15 @@ fn code(error: LoginError) -> &'static str {
 }
 
 #[tokio::test]
-async fn an_admin_logs_in_until_the_account_changes() {
-    let (_folder, admins) = admins().await;
-    let login = async |password| admins.login("root", password, HOME, 0).await;
+async fn account_change_ends_admin_sessions() {
+    let (_dir, admins) = admins().await;
+    let login = async |password| admins.login("root", password, LOCALHOST, 0).await;
     let one = login(PASSWORD).await.unwrap();
-    let signed = admins.session(&one.token, 1).unwrap();
-    assert_eq!((&*signed.name, signed.end_ms), ("root", ABSOLUTE_MS));
+    let session = admins.session(&one.token, 1).unwrap();
+    assert_eq!(
+        (&*session.name, session.expires_ms),
+        ("root", MAX_LIFETIME_MS)
+    );
     assert_eq!(admins.logout(&one.token).as_deref(), Some("root"));
     assert!(admins.session(&one.token, 1).is_none());
 
@@ -49,43 +52,50 @@ async fn an_admin_logs_in_until_the_account_changes() {
 }
 
 #[tokio::test]
-async fn nobody_is_told_from_somebody_by_no_answer() {
-    let (_folder, admins) = admins().await;
+async fn unknown_and_existing_names_get_same_errors() {
+    let (_dir, admins) = admins().await;
     for name in ["root", "nobody", "\n"] {
-        let mut seen = Vec::new();
+        let mut codes = Vec::new();
         for _ in 0..7 {
-            let refused = admins.login(name, "a wrong password", other(name), 0).await;
-            seen.push(refused.map(drop).map_err(code).unwrap_err());
+            let refused = admins
+                .login(name, "a wrong password", ip_for(name), 0)
+                .await;
+            codes.push(refused.map(drop).map_err(code).unwrap_err());
         }
         let expected = ["invalid_credentials"; 5].into_iter().chain(["locked"; 2]);
-        assert_eq!(seen, expected.collect::<Vec<_>>(), "{name:?}");
+        assert_eq!(codes, expected.collect::<Vec<_>>(), "{name:?}");
     }
     // Locked, the right password opens nothing either.
-    let refused = admins.login("root", PASSWORD, HOME, 0).await;
+    let refused = admins.login("root", PASSWORD, LOCALHOST, 0).await;
     assert_eq!(refused.map(drop).map_err(code), Err("locked"));
-    assert!(admins.login("root", PASSWORD, HOME, 1_000).await.is_ok());
+    assert!(
+        admins
+            .login("root", PASSWORD, LOCALHOST, 1_000)
+            .await
+            .is_ok()
+    );
 }
 
 /// An address for each name, so that only names are locked.
-fn other(name: &str) -> IpAddr {
+fn ip_for(name: &str) -> IpAddr {
     let number = name.len() as u8;
     IpAddr::V4(Ipv4Addr::new(10, 0, 0, number))
 }
 
 #[tokio::test]
-async fn attempts_at_the_same_time_do_not_slip_past() {
-    let (_folder, admins) = admins().await;
-    let attempts = (0..12).map(|_| admins.login("root", "a wrong password", HOME, 0));
-    let judged = futures_util::future::join_all(attempts).await;
-    let locked = judged
+async fn concurrent_attempts_cannot_bypass_lockout() {
+    let (_dir, admins) = admins().await;
+    let attempts = (0..12).map(|_| admins.login("root", "a wrong password", LOCALHOST, 0));
+    let results = futures_util::future::join_all(attempts).await;
+    let locked = results
         .into_iter()
         .filter(|it| matches!(it, Err(LoginError::Locked(_))));
     assert_eq!(locked.count(), 7);
 }
 
 #[tokio::test]
-async fn accounts_are_checked_and_never_replaced() {
-    let (_folder, admins) = admins().await;
+async fn duplicate_and_invalid_admins_are_rejected() {
+    let (_dir, admins) = admins().await;
     for (name, password, code) in [
         ("root", PASSWORD, "conflict"),
         ("", PASSWORD, "invalid_params"),

@@ -1,5 +1,5 @@
-use super::{AuthRefusal, Authenticator, Credentials, FinalCode, Login};
-use crate::{app::cookie::Keyring, reloadable::Live, test_table::cases};
+use super::{AuthError, Authenticator, Credentials, Identity, RejectionCode};
+use crate::{app::cookie::Keyring, reloadable::Reloadable, test_table::cases};
 use proptest::prelude::{any, prop_assert, proptest};
 use tempfile::TempDir;
 use tidings_storage::{Session, Store, StoreConfig};
@@ -7,9 +7,9 @@ use tidings_storage::{Session, Store, StoreConfig};
 const T0: u64 = 1_800_000_000_000;
 
 /// An authenticator over one session, `good` of ann, and one that has ended, `old` of ann.
-async fn bench() -> (Authenticator, Store, TempDir) {
-    let folder = tempfile::tempdir().unwrap();
-    let (store, _) = Store::open(StoreConfig::new(folder.path().join("store"))).unwrap();
+async fn setup() -> (Authenticator, Store, TempDir) {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, _) = Store::open(StoreConfig::new(dir.path().join("store"))).unwrap();
     for (id, expires_ms) in [("good", T0 + 1), ("old", T0)] {
         let (id, user) = (id.to_owned(), "ann".to_owned());
         let session = Session {
@@ -20,17 +20,22 @@ async fn bench() -> (Authenticator, Store, TempDir) {
         };
         store.put_session(session).await.unwrap();
     }
-    let authenticator =
-        Authenticator::sessions(store.clone(), "connect.sid", Live::new(ring()), None, None);
-    (authenticator, store, folder)
+    let authenticator = Authenticator::with_sessions(
+        store.clone(),
+        "connect.sid",
+        Reloadable::new(keyring()),
+        None,
+        None,
+    );
+    (authenticator, store, dir)
 }
 
-fn ring() -> Keyring {
+fn keyring() -> Keyring {
     Keyring::new(["new secret", "old secret"]).unwrap()
 }
 
-fn ann() -> Login {
-    Login {
+fn ann() -> Identity {
+    Identity {
         session: "good".into(),
         user: "ann".into(),
         expires_ms: T0 + 1,
@@ -39,28 +44,32 @@ fn ann() -> Login {
 
 async fn code(authenticator: &Authenticator, auth: &str, cookie: Option<&str>) -> String {
     let cookie = cookie.map(|value| format!("theme=dark; connect.sid={value}"));
-    match authenticator.connect(Some(auth), cookie, T0).await {
+    match authenticator.authenticate(Some(auth), cookie, T0).await {
         Ok(login) => {
             assert_eq!(login, ann());
             "ok".to_owned()
         }
-        Err(AuthRefusal::Final { code, message }) => format!("{}: {message}", code.as_str()),
-        Err(refusal) => panic!("{refusal}"),
+        Err(AuthError::Rejected { code, message }) => format!("{}: {message}", code.as_str()),
+        Err(error) => panic!("{error}"),
     }
 }
 
 #[tokio::test]
-async fn of_a_session_that_is_long_over_the_store_is_asked() {
-    let (authenticator, _store, _folder) = bench().await;
+async fn long_expired_session_skips_fast_path() {
+    let (authenticator, _store, _dir) = setup().await;
     let auth = Some(r#"{"sessionID":"old","userId":"ann"}"#);
-    let is_decided = |now_ms| authenticator.connect_now(auth, None, now_ms).is_some();
-    assert!(is_decided(T0 + tidings_storage::SESSION_KEPT_MS - 1));
-    assert!(!is_decided(T0 + tidings_storage::SESSION_KEPT_MS));
+    let is_decided = |now_ms| authenticator.try_authenticate(auth, None, now_ms).is_some();
+    assert!(is_decided(
+        T0 + tidings_storage::EXPIRED_SESSION_RETENTION_MS - 1
+    ));
+    assert!(!is_decided(
+        T0 + tidings_storage::EXPIRED_SESSION_RETENTION_MS
+    ));
 }
 
 #[tokio::test]
-async fn a_session_of_the_user_lets_in() {
-    let (authenticator, _store, _folder) = bench().await;
+async fn auth_payload_requires_valid_session_of_user() {
+    let (authenticator, _store, _dir) = setup().await;
     for (auth, outcome) in cases(
         r#"
         {"sessionID":"good","userId":"ann"} => ok
@@ -80,14 +89,17 @@ async fn a_session_of_the_user_lets_in() {
         7 => missing_credentials: auth must be an object
         "#,
     ) {
-        let answer = code(&authenticator, auth, None).await;
-        assert!(answer.starts_with(outcome), "{auth}: {answer}");
+        let actual = code(&authenticator, auth, None).await;
+        assert!(actual.starts_with(outcome), "{auth}: {actual}");
     }
-    let nothing = authenticator.connect(None, None, T0).await.unwrap_err();
+    let nothing = authenticator
+        .authenticate(None, None, T0)
+        .await
+        .unwrap_err();
     assert!(matches!(
         nothing,
-        AuthRefusal::Final {
-            code: FinalCode::MissingCredentials,
+        AuthError::Rejected {
+            code: RejectionCode::MissingCredentials,
             ..
         }
     ));
@@ -100,20 +112,24 @@ async fn a_session_of_the_user_lets_in() {
 }
 
 #[tokio::test]
-async fn a_signed_cookie_lets_in() {
-    let (authenticator, _store, _folder) = bench().await;
+async fn signed_cookie_authenticates() {
+    let (authenticator, _store, _dir) = setup().await;
     let old_secret = Keyring::new(["old secret"]).unwrap();
     let foreign = Keyring::new(["foreign"]).unwrap().sign("good");
-    let stale_first = format!("{foreign}; connect.sid={}", ring().sign("good"));
+    let stale_first = format!("{foreign}; connect.sid={}", keyring().sign("good"));
     for (auth, cookie, outcome) in [
-        ("{}", ring().sign("good"), "ok"),
+        ("{}", keyring().sign("good"), "ok"),
         ("{}", old_secret.sign("good"), "ok"),
         ("{}", stale_first, "ok"),
-        (r#"{"userId":"ann"}"#, ring().sign("good"), "ok"),
-        (r#"{"userId":"bob"}"#, ring().sign("good"), "user_mismatch"),
-        ("{}", ring().sign("old"), "expired_session"),
-        ("{}", ring().sign("none"), "invalid_session"),
-        ("{}", ring().sign("go\nod"), "invalid_session"),
+        (r#"{"userId":"ann"}"#, keyring().sign("good"), "ok"),
+        (
+            r#"{"userId":"bob"}"#,
+            keyring().sign("good"),
+            "user_mismatch",
+        ),
+        ("{}", keyring().sign("old"), "expired_session"),
+        ("{}", keyring().sign("none"), "invalid_session"),
+        ("{}", keyring().sign("go\nod"), "invalid_session"),
         (
             "{}",
             foreign,
@@ -126,34 +142,34 @@ async fn a_signed_cookie_lets_in() {
         ),
         (
             r#"{"sessionID":"none","userId":"ann"}"#,
-            ring().sign("good"),
+            keyring().sign("good"),
             "invalid_session",
         ),
         (
             r#"{"sessionID":"good"}"#,
-            ring().sign("good"),
+            keyring().sign("good"),
             "missing_credentials",
         ),
     ] {
-        let answer = code(&authenticator, auth, Some(&cookie)).await;
-        assert!(answer.starts_with(outcome), "{auth} {cookie}: {answer}");
+        let actual = code(&authenticator, auth, Some(&cookie)).await;
+        assert!(actual.starts_with(outcome), "{auth} {cookie}: {actual}");
     }
 }
 
 #[tokio::test]
-async fn a_store_that_fails_refuses_only_for_now() {
-    let (authenticator, store, _folder) = bench().await;
+async fn store_failure_is_transient() {
+    let (authenticator, store, _dir) = setup().await;
     store.close().await.unwrap();
     let auth = r#"{"sessionID":"good","userId":"ann"}"#;
-    let refusal = authenticator
-        .connect(Some(auth), None, T0)
+    let error = authenticator
+        .authenticate(Some(auth), None, T0)
         .await
         .unwrap_err();
-    assert!(matches!(refusal, AuthRefusal::Unavailable(_)));
+    assert!(matches!(error, AuthError::Unavailable(_)));
 }
 
 #[tokio::test]
-async fn where_nobody_is_asked_everyone_is_who_they_say() {
+async fn open_mode_trusts_claimed_user_id() {
     let long = format!(r#"{{"userId":"{}"}}"#, "x".repeat(129));
     for (auth, user) in [
         (Some(r#"{"userId":"ann"}"#), "ann"),
@@ -163,7 +179,10 @@ async fn where_nobody_is_asked_everyone_is_who_they_say() {
         (Some(long.as_str()), "anonymous"),
         (None, "anonymous"),
     ] {
-        let login = Authenticator::open().connect(auth, None, T0).await.unwrap();
+        let login = Authenticator::allow_all()
+            .authenticate(auth, None, T0)
+            .await
+            .unwrap();
         assert_eq!(
             (&*login.user, &*login.session, login.expires_ms),
             (user, "", u64::MAX)
@@ -173,7 +192,7 @@ async fn where_nobody_is_asked_everyone_is_who_they_say() {
 
 proptest! {
     #[test]
-    fn any_auth_is_parsed_or_refused(auth in any::<String>(), id in any::<String>()) {
+    fn parsing_auth_never_panics(auth in any::<String>(), id in any::<String>()) {
         let _ = Credentials::parse(Some(&auth), None);
         let auth = serde_json::json!({ "sessionID": id, "userId": "ann", "more": auth });
         let credentials = Credentials::parse(Some(&auth.to_string()), None).unwrap();

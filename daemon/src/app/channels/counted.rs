@@ -10,26 +10,26 @@ use crate::locks::lock;
 /// Which subscriptions each socket was counted for, so that each is counted once and taken back
 /// once, whoever else joins or leaves rooms.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Ledger(Arc<Mutex<Sockets>>);
+pub(super) struct CountedSubscriptions(Arc<Mutex<SubscriptionsBySocket>>);
 
-type Sockets = HashMap<Arc<str>, HashMap<Arc<str>, Counted>>;
+type SubscriptionsBySocket = HashMap<Arc<str>, HashMap<Arc<str>, SubscriptionState>>;
 
 /// One socket's subscription to one room.
 #[derive(Debug, Default)]
-struct Counted {
+struct SubscriptionState {
     /// It was granted.
-    is_sure: bool,
+    is_confirmed: bool,
     /// Requests that have yet to be granted. If all of them fail, nothing was subscribed to.
-    claims: HashSet<u64>,
+    pending_claims: HashSet<u64>,
 }
 
-impl Ledger {
+impl CountedSubscriptions {
     /// True if this socket is not counted for the room yet.
     pub(super) fn add(&self, socket: &Arc<str>, room: &Arc<str>) -> bool {
         let mut sockets = lock(&self.0);
         let rooms = sockets.entry(socket.clone()).or_default();
         let is_new = !rooms.contains_key(room);
-        rooms.entry(room.clone()).or_default().is_sure = true;
+        rooms.entry(room.clone()).or_default().is_confirmed = true;
         is_new
     }
 
@@ -38,24 +38,28 @@ impl Ledger {
         let mut sockets = lock(&self.0);
         let rooms = sockets.entry(socket.clone()).or_default();
         let is_new = !rooms.contains_key(room);
-        rooms.entry(room.clone()).or_default().claims.insert(claim);
+        rooms
+            .entry(room.clone())
+            .or_default()
+            .pending_claims
+            .insert(claim);
         is_new
     }
 
     /// A request was granted.
-    pub(super) fn grant(&self, socket: &str, room: &str, claim: u64) {
+    pub(super) fn confirm_claim(&self, socket: &str, room: &str, claim: u64) {
         let mut sockets = lock(&self.0);
         let rooms = sockets.get_mut(socket);
         if let Some(counted) = rooms.and_then(|rooms| rooms.get_mut(room))
-            && counted.claims.remove(&claim)
+            && counted.pending_claims.remove(&claim)
         {
-            counted.is_sure = true;
+            counted.is_confirmed = true;
         }
     }
 
     /// A request has failed. True if with it the subscription is gone: it was counted, and nobody
     /// else relies on it.
-    pub(super) fn refuse(&self, socket: &str, room: &str, claim: u64) -> bool {
+    pub(super) fn cancel_claim(&self, socket: &str, room: &str, claim: u64) -> bool {
         let mut sockets = lock(&self.0);
         let Some(rooms) = sockets.get_mut(socket) else {
             return false;
@@ -63,8 +67,8 @@ impl Ledger {
         let Some(counted) = rooms.get_mut(room) else {
             return false;
         };
-        let was_claimed = counted.claims.remove(&claim);
-        let is_gone = was_claimed && !counted.is_sure && counted.claims.is_empty();
+        let was_claimed = counted.pending_claims.remove(&claim);
+        let is_gone = was_claimed && !counted.is_confirmed && counted.pending_claims.is_empty();
         if is_gone {
             rooms.remove(room);
         }
@@ -90,25 +94,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_subscription_is_gone_with_the_last_request_that_relied_on_it() {
-        let ledger = Ledger::default();
+    fn subscription_is_released_when_last_claim_fails() {
+        let counted = CountedSubscriptions::default();
         let (socket, room): (Arc<str>, Arc<str>) = ("s".into(), "r".into());
-        assert!(ledger.claim(&socket, &room, 1));
-        assert!(!ledger.claim(&socket, &room, 2));
-        assert!(!ledger.refuse(&socket, &room, 1), "the second relies on it");
-        assert!(ledger.refuse(&socket, &room, 2));
-        assert!(!ledger.refuse(&socket, &room, 2));
+        assert!(counted.claim(&socket, &room, 1));
+        assert!(!counted.claim(&socket, &room, 2));
+        assert!(
+            !counted.cancel_claim(&socket, &room, 1),
+            "the second relies on it"
+        );
+        assert!(counted.cancel_claim(&socket, &room, 2));
+        assert!(!counted.cancel_claim(&socket, &room, 2));
 
-        assert!(ledger.claim(&socket, &room, 3));
-        ledger.grant(&socket, &room, 3);
-        assert!(!ledger.claim(&socket, &room, 4));
-        assert!(!ledger.refuse(&socket, &room, 4), "it was granted before");
-        assert!(ledger.remove(&socket, &room));
+        assert!(counted.claim(&socket, &room, 3));
+        counted.confirm_claim(&socket, &room, 3);
+        assert!(!counted.claim(&socket, &room, 4));
+        assert!(
+            !counted.cancel_claim(&socket, &room, 4),
+            "it was granted before"
+        );
+        assert!(counted.remove(&socket, &room));
 
-        assert!(ledger.claim(&socket, &room, 5));
-        assert!(ledger.remove(&socket, &room), "it was left meanwhile");
-        ledger.grant(&socket, &room, 5);
-        assert!(ledger.add(&socket, &room));
-        assert_eq!(ledger.clear(&socket), [room]);
+        assert!(counted.claim(&socket, &room, 5));
+        assert!(counted.remove(&socket, &room), "it was left meanwhile");
+        counted.confirm_claim(&socket, &room, 5);
+        assert!(counted.add(&socket, &room));
+        assert_eq!(counted.clear(&socket), [room]);
     }
 }

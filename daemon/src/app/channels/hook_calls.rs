@@ -7,55 +7,57 @@ use serde_json::{json, value::RawValue};
 
 use super::{
     Channels,
-    params::{Chosen, Failure, Params, Wanted},
-    reply::{error_event, raw, refused},
-    snapshot::{Reads, Taken},
-    stored::{Told, tell},
-    subscribe::{Outcome, gone, user_of},
+    params::{EventError, Params, Selection, Subscription},
+    reply::{error_event, error_reply, to_raw_json},
+    snapshot::{SnapshotField, SnapshotQueries},
+    stored::{ReplyMode, send_reply},
+    subscribe::{Outcome, channel_removed, user_of},
 };
 use crate::{
     config::Channel,
-    event::shown,
+    event::inline_attachments,
     handler::{BoxFuture, ClientEvent, Effect, SocketContext},
-    hooks::{Answered, Full, Hook, HookAnswer, Hooks, Question, Refused, Trouble},
+    hooks::{
+        Hook, HookError, HookRejection, HookRequest, HookResponse, HookResult, Hooks, QueueFull,
+    },
     protocol::socket::RESERVED_NAMES,
 };
 
 /// Where a subscriber's snapshot comes from.
-pub(super) enum First {
+pub(super) enum SnapshotSource {
     /// Documents of the application.
-    Reads(Reads),
+    Mongo(SnapshotQueries),
     /// A hook, which is asked by this event.
     Hook(Hooks, Arc<Hook>, String),
 }
 
-impl First {
+impl SnapshotSource {
     /// The snapshot of what was joined, taken once it is polled: then the client is in the rooms.
-    pub(super) fn of(
+    pub(super) fn fetch(
         self,
         context: &SocketContext<'_>,
         joined: &[String],
         rooms: &[Arc<str>],
-    ) -> BoxFuture<Result<Taken, Failure>> {
+    ) -> BoxFuture<Result<SnapshotField, EventError>> {
         match self {
-            Self::Reads(mut reads) => {
-                reads.only(joined);
-                Box::pin(reads.take())
+            Self::Mongo(mut reads) => {
+                reads.retain_granted(joined);
+                Box::pin(reads.execute())
             }
             Self::Hook(hooks, hook, event) => {
-                let question = Question {
+                let request = HookRequest {
                     event,
-                    args: vec![raw(&joined)],
+                    args: vec![to_raw_json(&joined)],
                     rooms: rooms.to_vec(),
                     ack: true,
                 };
-                let answer = hooks.snapshot(&hook, &context.socket, question);
+                let response = hooks.snapshot(&hook, &context.socket, request);
                 Box::pin(async move {
-                    let answer = answer.await.map_err(|trouble| unanswered(&trouble))?;
-                    if let Some(refused) = answer.refuse {
-                        return Err(failure(refused));
+                    let response = response.await.map_err(|error| hook_unavailable(&error))?;
+                    if let Some(refused) = response.rejection {
+                        return Err(hook_rejection(refused));
                     }
-                    let snapshot = answer.snapshot.unwrap_or(RawValue::NULL.to_owned());
+                    let snapshot = response.snapshot.unwrap_or(RawValue::NULL.to_owned());
                     Ok(("snapshot", snapshot))
                 })
             }
@@ -65,118 +67,137 @@ impl First {
 
 impl Channels {
     /// Sends an event to the hook that answers it; false if there is none.
-    pub(super) fn pass_on(
+    pub(super) fn forward_to_hook(
         &self,
         context: &mut SocketContext<'_>,
         event: &ClientEvent<'_>,
-    ) -> Result<bool, Failure> {
+    ) -> Result<bool, EventError> {
         let (name, ack) = (&*event.event.name, event.ack);
         // Only the node itself says these.
         if RESERVED_NAMES.contains(&name) || name.starts_with("snapshot:") {
             return Ok(false);
         }
-        let Some(hook) = self.hooks.that_wants(context.socket.namespace, name) else {
+        let Some(hook) = self.hooks.find_handler(context.socket.namespace, name) else {
             return Ok(false);
         };
         let args = event.event.args.iter().map(|arg| (*arg).to_owned());
-        let question = Question {
+        let request = HookRequest {
             event: name.to_owned(),
-            args: shown(args, event.attachments),
+            args: inline_attachments(args, event.attachments),
             rooms: Vec::new(),
             ack: ack.is_some(),
         };
-        let reply = move |answer: Answered| {
-            let answer = match answer {
-                Ok(HookAnswer {
-                    refuse: Some(refused),
+        let reply = move |response: HookResult| {
+            let response = match response {
+                Ok(HookResponse {
+                    rejection: Some(refused),
                     ..
-                }) => Err(failure(refused)),
-                Ok(answer) => Ok(answer.ack),
-                Err(trouble) => Err(unanswered(&trouble)),
+                }) => Err(hook_rejection(refused)),
+                Ok(response) => Ok(response.ack),
+                Err(error) => Err(hook_unavailable(&error)),
             };
-            match (answer, ack) {
+            match (response, ack) {
                 (Ok(args), Some(id)) => vec![acknowledge(id, args)],
                 (Ok(_), None) => Vec::new(),
-                (Err(failure), ack) => vec![refusal(&failure, ack)],
+                (Err(failure), ack) => vec![error_effect(&failure, ack)],
             }
         };
-        hook.ask(context, question, reply).map_err(too_much)?;
+        hook.enqueue_event(context, request, reply)
+            .map_err(hook_queue_full)?;
         Ok(true)
     }
 
     /// Where the snapshot of a channel comes from, if it has one.
-    pub(super) fn first(
+    pub(super) fn snapshot_source(
         &self,
         context: &SocketContext<'_>,
-        called: &str,
+        channel_name: &str,
         channel: &Channel,
-        wanted: &[Wanted],
-    ) -> Option<First> {
-        let event = format!("snapshot:{called}");
-        if let Some(hook) = self.hooks.that_wants(context.socket.namespace, &event) {
-            return Some(First::Hook(self.hooks.clone(), hook.clone(), event));
+        subscriptions: &[Subscription],
+    ) -> Option<SnapshotSource> {
+        let event = format!("snapshot:{channel_name}");
+        if let Some(hook) = self.hooks.find_handler(context.socket.namespace, &event) {
+            return Some(SnapshotSource::Hook(
+                self.hooks.clone(),
+                hook.clone(),
+                event,
+            ));
         }
         let snapshots = self.snapshots.as_ref()?;
-        let reads = snapshots.reads(channel, &user_of(context), wanted)?;
-        Some(First::Reads(reads))
+        let reads = snapshots.prepare_queries(channel, &user_of(context), subscriptions)?;
+        Some(SnapshotSource::Mongo(reads))
     }
 
     /// Subscribes to what was chosen, once the hook that decides over it allows that.
-    pub(super) fn ask_to_subscribe(
+    pub(super) fn authorize_and_subscribe(
         &self,
         context: &mut SocketContext<'_>,
-        called: &str,
+        channel_name: &str,
         channel: &Channel,
         params: &Params,
-        chosen: Chosen,
-        told: Told,
-    ) -> Result<Outcome, Failure> {
-        let event = format!("subscribe:{called}");
-        let hook = self.hooks.that_wants(context.socket.namespace, &event);
+        selection: Selection,
+        reply_mode: ReplyMode,
+    ) -> Result<Outcome, EventError> {
+        let event = format!("subscribe:{channel_name}");
+        let hook = self.hooks.find_handler(context.socket.namespace, &event);
         // A request without a valid value is refused here, and is no question for the hook.
-        let Some(hook) = hook.filter(|_| !chosen.wanted.is_empty() || chosen.rejected.is_empty())
+        let Some(hook) =
+            hook.filter(|_| !selection.accepted.is_empty() || selection.rejected.is_empty())
         else {
-            return self.subscribe(context, called, channel, chosen, told.ack());
+            return self.subscribe(context, channel_name, channel, selection, reply_mode.ack());
         };
-        let rooms = chosen.wanted.iter().flat_map(|wanted| &wanted.rooms);
-        let question = Question {
+        let rooms = selection
+            .accepted
+            .iter()
+            .flat_map(|subscriptions| &subscriptions.rooms);
+        let request = HookRequest {
             event,
-            args: vec![raw(params)],
+            args: vec![to_raw_json(params)],
             rooms: rooms.cloned().collect(),
-            ack: told.ack().is_some(),
+            ack: reply_mode.ack().is_some(),
         };
-        let asked = self.pending.begin(context.socket.id);
-        let (channels, called) = (self.clone(), called.to_owned());
-        let then = move |context: &mut SocketContext<'_>| {
-            let mut chosen = chosen;
-            let was_left = |wanted: &Wanted| wanted.rooms.iter().any(|room| asked.was_left(room));
-            chosen.wanted.retain(|wanted| !was_left(wanted));
-            let now = channels.channels.now();
-            let channel = now.get(&called).ok_or_else(|| gone(&called));
+        let pending = self.pending.begin(context.socket.id);
+        let (channels, channel_name) = (self.clone(), channel_name.to_owned());
+        let on_allowed = move |context: &mut SocketContext<'_>| {
+            let mut selection = selection;
+            let was_left = |subscriptions: &Subscription| {
+                subscriptions
+                    .rooms
+                    .iter()
+                    .any(|room| pending.was_left(room))
+            };
+            selection
+                .accepted
+                .retain(|subscriptions| !was_left(subscriptions));
+            let now = channels.channels.load();
+            let channel = now
+                .get(&channel_name)
+                .ok_or_else(|| channel_removed(&channel_name));
             let outcome = channel.and_then(|channel| {
-                channels.subscribe(context, &called, channel, chosen, told.ack())
+                channels.subscribe(context, &channel_name, channel, selection, reply_mode.ack())
             });
-            tell(context, &called, outcome, told);
+            send_reply(context, &channel_name, outcome, reply_mode);
         };
-        let reply = move |answer: Answered| match answer.map(|answer| answer.refuse) {
-            Ok(None) => vec![Effect::Decide(Box::new(then))],
-            Ok(Some(refused)) => vec![refusal(&failure(refused), told.ack())],
-            Err(trouble) => vec![refusal(&unanswered(&trouble), told.ack())],
+        let reply = move |response: HookResult| match response.map(|response| response.rejection) {
+            Ok(None) => vec![Effect::Callback(Box::new(on_allowed))],
+            Ok(Some(refused)) => vec![error_effect(&hook_rejection(refused), reply_mode.ack())],
+            Err(error) => vec![error_effect(&hook_unavailable(&error), reply_mode.ack())],
         };
-        hook.ask(context, question, reply).map_err(too_much)?;
-        Ok(Outcome::Later)
+        hook.enqueue_event(context, request, reply)
+            .map_err(hook_queue_full)?;
+        Ok(Outcome::Deferred)
     }
 
     /// What becomes of a client that a hook does not want.
-    pub(super) fn turn_away(refused: Refused) -> Effect {
-        let Refused { code, message } = refused;
+    pub(super) fn reject_connection(refused: HookRejection) -> Effect {
+        let HookRejection { code, message } = refused;
         let message = match &*message {
             "" => "refused".to_owned(),
             _ => message,
         };
-        Effect::Refuse {
+        Effect::Reject {
             message,
-            data: raw(&json!({ "code": code })),
+            data: to_raw_json(&json!({ "code": code })),
         }
     }
 }
@@ -190,27 +211,29 @@ fn acknowledge(id: u64, args: Vec<Box<RawValue>>) -> Effect {
 }
 
 /// How a client learns that an event has failed.
-fn refusal(failure: &Failure, ack: Option<u64>) -> Effect {
+fn error_effect(failure: &EventError, ack: Option<u64>) -> Effect {
     match ack {
-        Some(id) => acknowledge(id, vec![refused(failure)]),
+        Some(id) => acknowledge(id, vec![error_reply(failure)]),
         None => Effect::Emit(error_event(failure)),
     }
 }
 
-fn failure(refused: Refused) -> Failure {
-    Failure::new(refused.code, refused.message)
+fn hook_rejection(refused: HookRejection) -> EventError {
+    EventError::new(refused.code, refused.message)
 }
 
-fn unanswered(trouble: &Trouble) -> Failure {
-    let message = match trouble {
-        Trouble::Late => "the application did not answer in time; what became of this is not known",
+fn hook_unavailable(error: &HookError) -> EventError {
+    let message = match error {
+        HookError::Timeout => {
+            "the application did not answer in time; what became of this is not known"
+        }
         _ => "the application cannot be reached now; try again",
     };
-    Failure::new("unavailable", message)
+    EventError::new("unavailable", message)
 }
 
-fn too_much(_: Full) -> Failure {
-    Failure::new(
+fn hook_queue_full(_: QueueFull) -> EventError {
+    EventError::new(
         "unavailable",
         "too many events wait for the application; try again",
     )

@@ -18,78 +18,84 @@ use super::Channels;
 use crate::{
     config::{Channel, Config, Namespace},
     handler::{Admission, BoxFuture},
-    ids::stranger,
+    ids::anonymous_user,
 };
 
 /// Where the store says that there was a backend.
-const MET: &str = "met_backend";
+const WAS_LINKED_META_KEY: &str = "met_backend";
 
 /// Which namespaces are linked.
 #[derive(Clone, Default)]
-pub struct Linked {
+pub struct LinkedNamespaces {
     /// All that the configuration names.
-    named: Arc<[Namespace]>,
+    configured: Arc<[Namespace]>,
     /// Whether all others are.
-    others: Arc<AtomicBool>,
+    links_unconfigured: Arc<AtomicBool>,
     /// What is given up for a backend, if anything is.
-    gives_way: Option<Arc<Own>>,
+    yieldable: Option<Arc<YieldableDefaults>>,
     /// Whether the backend alone lets clients in.
-    backend_decides: bool,
+    server_authenticates: bool,
 }
 
 /// What a gateway has of which its operator has said nothing.
-struct Own {
+struct YieldableDefaults {
     channels: BTreeMap<String, Channel>,
     store: Store,
 }
 
-impl Linked {
+impl LinkedNamespaces {
     /// Those of a configuration, given what the store remembers.
-    pub async fn of(config: &Config, store: &Store) -> Result<Self, StoreError> {
+    pub async fn load(config: &Config, store: &Store) -> Result<Self, StoreError> {
         let is_any = config.namespaces.iter().any(|namespace| namespace.linked);
-        let gives_way = config.gives_way();
-        let has_met = gives_way && store.meta(MET).await?.is_some();
-        let named = match gives_way {
+        let yieldable = config.yields_to_linked_server();
+        let was_linked = yieldable && store.meta(WAS_LINKED_META_KEY).await?.is_some();
+        let configured = match yieldable {
             true => Vec::new(),
             false => config.namespaces.clone(),
         };
-        let own = || Own {
+        let defaults = || YieldableDefaults {
             channels: config.channels.clone(),
             store: store.clone(),
         };
         Ok(Self {
-            named: named.into(),
-            others: Arc::new(AtomicBool::new(is_any || has_met)),
-            gives_way: gives_way.then(|| Arc::new(own())),
-            backend_decides: config.backend_decides(),
+            configured: configured.into(),
+            links_unconfigured: Arc::new(AtomicBool::new(is_any || was_linked)),
+            yieldable: yieldable.then(|| Arc::new(defaults())),
+            server_authenticates: config.linked_server_authenticates(),
         })
     }
 
     /// Whether there are any.
-    pub(super) fn is_any(&self) -> bool {
-        self.others.load(Relaxed)
+    pub(super) fn any_linked(&self) -> bool {
+        self.links_unconfigured.load(Relaxed)
     }
 
     /// Whether a namespace is one of them.
-    pub(super) fn has(&self, name: &str) -> bool {
-        let mut named = self.named.iter().filter(|namespace| namespace.linked);
-        named.any(|namespace| namespace.matches(name)) || self.has_unnamed(name)
+    pub(super) fn contains(&self, name: &str) -> bool {
+        let mut configured = self.configured.iter().filter(|namespace| namespace.linked);
+        configured.any(|namespace| namespace.matches(name)) || self.is_implicitly_linked(name)
     }
 
     /// Whether it is one though the configuration does not name it.
-    pub(super) fn has_unnamed(&self, name: &str) -> bool {
-        self.is_any() && !self.named.iter().any(|namespace| namespace.matches(name))
+    pub(super) fn is_implicitly_linked(&self, name: &str) -> bool {
+        self.any_linked()
+            && !self
+                .configured
+                .iter()
+                .any(|namespace| namespace.matches(name))
     }
 
     /// A backend has come. True if it gets by that what was the gateway's own, with these channels.
-    pub(super) fn meet(&self, channels: &BTreeMap<String, Channel>) -> BoxFuture<bool> {
-        let own = self.gives_way.clone();
+    pub(super) fn yield_to_server(&self, channels: &BTreeMap<String, Channel>) -> BoxFuture<bool> {
+        let defaults = self.yieldable.clone();
         // Others may have been named since the start.
-        let own = own.filter(|own| own.channels == *channels);
-        let own = own.filter(|_| !self.others.swap(true, Relaxed));
+        let defaults = defaults.filter(|defaults| defaults.channels == *channels);
+        let defaults = defaults.filter(|_| !self.links_unconfigured.swap(true, Relaxed));
         Box::pin(async move {
-            let Some(own) = own else { return false };
-            if let Err(error) = own.store.put_meta(MET, vec![1]).await {
+            let Some(defaults) = defaults else {
+                return false;
+            };
+            if let Err(error) = defaults.store.put_meta(WAS_LINKED_META_KEY, vec![1]).await {
                 tracing::warn!(%error, "the next run will not know that a backend was linked");
             }
             true
@@ -98,8 +104,8 @@ impl Linked {
 
     /// As whom a client is let in if its backend alone decides.
     pub(super) fn admission(&self, namespace: &str) -> Option<Admission> {
-        (self.backend_decides && self.has(namespace)).then(|| Admission {
-            user: Some(stranger()),
+        (self.server_authenticates && self.contains(namespace)).then(|| Admission {
+            user: Some(anonymous_user()),
             ..Admission::default()
         })
     }
@@ -107,12 +113,12 @@ impl Linked {
 
 impl Channels {
     /// Whether an event is one of a channel in that namespace.
-    pub(super) fn is_of_channel(&self, namespace: &str, event: &str) -> bool {
-        let Some(("subscribe" | "unsubscribe", called)) = event.split_once(':') else {
+    pub(super) fn is_channel_event(&self, namespace: &str, event: &str) -> bool {
+        let Some(("subscribe" | "unsubscribe", channel_name)) = event.split_once(':') else {
             return false;
         };
-        let channels = self.channels.now();
-        let channel = channels.get(called);
-        channel.is_some_and(|channel| self.is_in(channel, namespace))
+        let channels = self.channels.load();
+        let channel = channels.get(channel_name);
+        channel.is_some_and(|channel| self.is_offered_in(channel, namespace))
     }
 }

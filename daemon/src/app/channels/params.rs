@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use tidings_base::id;
 
-use super::reply::raw;
+use super::reply::to_raw_json;
 use crate::{
     config::{Channel, USER_VARIABLE},
     event::RoomName,
@@ -17,14 +17,14 @@ const MAX_VALUES: usize = 1000;
 
 /// What a client's event is answered with when it fails.
 #[derive(Debug, Serialize)]
-pub(super) struct Failure {
+pub(super) struct EventError {
     pub(super) code: Cow<'static, str>,
     pub(super) message: String,
     #[serde(rename = "retryAfter", skip_serializing_if = "Option::is_none")]
     pub(super) retry_after: Option<u64>,
 }
 
-impl Failure {
+impl EventError {
     pub(super) fn new(code: impl Into<Cow<'static, str>>, message: impl Into<String>) -> Self {
         Self {
             code: code.into(),
@@ -36,7 +36,7 @@ impl Failure {
 
 /// A value that was not taken.
 #[derive(Debug, Serialize)]
-pub(super) struct Rejected {
+pub(super) struct RejectedValue {
     /// As the client wrote it, which may be more than a text or number here can hold.
     pub(super) value: Box<RawValue>,
     pub(super) code: &'static str,
@@ -49,69 +49,73 @@ pub(super) type Params = BTreeMap<String, Box<RawValue>>;
 
 /// A subscription asked for: what the client called it, and the rooms behind it.
 #[derive(Debug)]
-pub(super) struct Wanted {
+pub(super) struct Subscription {
     pub(super) value: String,
     pub(super) rooms: Vec<Arc<str>>,
     /// The values of the channel's variables.
-    pub(super) choice: BTreeMap<String, String>,
+    pub(super) variables: BTreeMap<String, String>,
 }
 
 /// What a client wants of a channel, and what it cannot have.
 #[derive(Debug)]
-pub(super) struct Chosen {
-    pub(super) wanted: Vec<Wanted>,
-    pub(super) rejected: Vec<Rejected>,
+pub(super) struct Selection {
+    pub(super) accepted: Vec<Subscription>,
+    pub(super) rejected: Vec<RejectedValue>,
 }
 
 /// An event's first argument as an object; a client may not speak for another user.
-pub(super) fn parameters(arg: Option<&RawValue>, user: &str) -> Result<Params, Failure> {
+pub(super) fn parse_params(arg: Option<&RawValue>, user: &str) -> Result<Params, EventError> {
     let read = serde_json::from_str::<Option<Params>>(arg.unwrap_or(RawValue::NULL).get());
     let params = read.map_err(|_| {
         let message = "the argument must be an object";
-        Failure::new("invalid_params", message)
+        EventError::new("invalid_params", message)
     })?;
     let params = params.unwrap_or_default();
     let other = |name: &&&str| {
         let value = params.get(**name);
-        value.is_some_and(|value| id::text(value).as_deref() != Some(user))
+        value.is_some_and(|value| id::from_json(value).as_deref() != Some(user))
     };
     match [USER_VARIABLE, "userId"].iter().find(other) {
         Some(name) => {
             let message = format!("{name} must be the session's own user, or left out");
-            Err(Failure::new("forbidden", message))
+            Err(EventError::new("forbidden", message))
         }
         None => Ok(params),
     }
 }
 
 /// Whether a client leaves it open which values of a channel it means.
-pub(super) fn names_none(channel: &Channel, params: &Params) -> bool {
+pub(super) fn has_no_values(channel: &Channel, params: &Params) -> bool {
     let mut names = channel.params.keys();
     !names.any(|name| params.contains_key(name) || params.contains_key(&format!("{name}s")))
 }
 
 /// The parameters that name these values of a channel's one variable.
-pub(super) fn naming(channel: &Channel, values: Vec<String>) -> Params {
+pub(super) fn params_for_values(channel: &Channel, values: Vec<String>) -> Params {
     let name = channel.params.keys().next();
-    name.map(|name| (format!("{name}s"), raw(&values)))
+    name.map(|name| (format!("{name}s"), to_raw_json(&values)))
         .into_iter()
         .collect()
 }
 
 /// The subscriptions that the parameters name, and the values that are not allowed.
-pub(super) fn wanted(channel: &Channel, params: &Params, user: &str) -> Result<Chosen, Failure> {
+pub(super) fn select_subscriptions(
+    channel: &Channel,
+    params: &Params,
+    user: &str,
+) -> Result<Selection, EventError> {
     let mut rejected = Vec::new();
     // Every combination of the variables' values; mostly there is one variable or none.
-    let mut choices: Vec<BTreeMap<&str, String>> = vec![BTreeMap::new()];
+    let mut combinations: Vec<BTreeMap<&str, String>> = vec![BTreeMap::new()];
     for (name, rule) in &channel.params {
         let mut accepted: Vec<String> = Vec::new();
-        for value in values(params, name)? {
-            match id::text(&value).and_then(|text| rule.accept(&text)) {
+        for value in param_values(params, name)? {
+            match id::from_json(&value).and_then(|text| rule.accept(&text)) {
                 Some(text) if accepted.contains(&text) => {}
                 Some(text) => accepted.push(text),
                 None => {
-                    let value = clipped(&value);
-                    rejected.push(Rejected {
+                    let value = truncate_for_echo(&value);
+                    rejected.push(RejectedValue {
                         message: format!("{name} {value} is not allowed"),
                         value,
                         code: "invalid_params",
@@ -119,57 +123,60 @@ pub(super) fn wanted(channel: &Channel, params: &Params, user: &str) -> Result<C
                 }
             }
         }
-        choices = combine(&choices, name, &accepted)?;
+        combinations = cartesian_product(&combinations, name, &accepted)?;
     }
-    let chosen = choices.into_iter().map(|choice| {
+    let candidate = combinations.into_iter().map(|variables| {
         let expand = |variable: &str| match variable {
             USER_VARIABLE => user.to_owned(),
-            _ => choice.get(variable).cloned().unwrap_or_default(),
+            _ => variables.get(variable).cloned().unwrap_or_default(),
         };
         let rooms: Vec<Arc<str>> = channel
             .rooms
             .iter()
             .map(|template| template.expand(expand).into())
             .collect();
-        let value = match choice.len() {
+        let value = match variables.len() {
             0 => rooms
                 .first()
                 .map(|room| room.to_string())
                 .unwrap_or_default(),
-            _ => choice.values().cloned().collect::<Vec<_>>().join(":"),
+            _ => variables.values().cloned().collect::<Vec<_>>().join(":"),
         };
-        let choice = choice.into_iter();
-        Wanted {
+        let variables = variables.into_iter();
+        Subscription {
             value,
             rooms,
-            choice: choice
+            variables: variables
                 .map(|(name, value)| (name.to_owned(), value))
                 .collect(),
         }
     });
-    let mut wanted = Vec::new();
-    for chosen in chosen {
-        match chosen
+    let mut selected_subscriptions = Vec::new();
+    for candidate in candidate {
+        match candidate
             .rooms
             .iter()
             .try_for_each(|room| RoomName::check(room))
         {
-            Ok(()) => wanted.push(chosen),
+            Ok(()) => selected_subscriptions.push(candidate),
             // Nobody could send anything there.
-            Err(error) => rejected.push(Rejected {
-                value: clipped(&raw(&chosen.value)),
+            Err(error) => rejected.push(RejectedValue {
+                value: truncate_for_echo(&to_raw_json(&candidate.value)),
                 code: "invalid_params",
                 message: error.to_string(),
             }),
         }
     }
-    Ok(Chosen { wanted, rejected })
+    Ok(Selection {
+        accepted: selected_subscriptions,
+        rejected,
+    })
 }
 
 /// The values of a parameter `x`: of `x` itself, or of the list `xs`.
-fn values(params: &Params, name: &str) -> Result<Vec<Box<RawValue>>, Failure> {
+fn param_values(params: &Params, name: &str) -> Result<Vec<Box<RawValue>>, EventError> {
     let list = format!("{name}s");
-    let invalid = |message: String| Failure::new("invalid_params", message);
+    let invalid = |message: String| EventError::new("invalid_params", message);
     let values: Vec<Box<RawValue>> = match (params.get(&list), params.get(name)) {
         (Some(values), None) => serde_json::from_str(values.get())
             .map_err(|_| invalid(format!("{list} must be a list of strings")))?,
@@ -195,38 +202,38 @@ fn text(value: &RawValue) -> Option<String> {
 }
 
 /// A value as it is echoed: nobody gets back more than tells it.
-fn clipped(value: &RawValue) -> Box<RawValue> {
-    const MAX_ECHO: usize = 64;
+fn truncate_for_echo(value: &RawValue) -> Box<RawValue> {
+    const MAX_ECHO_CHARS: usize = 64;
     /// Of what is one character, `\u0000`.
-    const MAX_BYTES: usize = 6 * MAX_ECHO;
+    const MAX_ECHO_BYTES: usize = 6 * MAX_ECHO_CHARS;
     match text(value) {
-        Some(text) if text.chars().nth(MAX_ECHO).is_some() => {
-            let text = text.chars().take(MAX_ECHO).chain(['…']);
-            raw(&text.collect::<String>())
+        Some(text) if text.chars().nth(MAX_ECHO_CHARS).is_some() => {
+            let text = text.chars().take(MAX_ECHO_CHARS).chain(['…']);
+            to_raw_json(&text.collect::<String>())
         }
         None if value.get().starts_with(['[', '{']) => RawValue::NULL.to_owned(),
-        None if value.get().len() > MAX_BYTES => RawValue::NULL.to_owned(),
+        None if value.get().len() > MAX_ECHO_BYTES => RawValue::NULL.to_owned(),
         _ => value.to_owned(),
     }
 }
 
-fn combine<'a>(
-    choices: &[BTreeMap<&'a str, String>],
+fn cartesian_product<'a>(
+    combinations: &[BTreeMap<&'a str, String>],
     name: &'a str,
     values: &[String],
-) -> Result<Vec<BTreeMap<&'a str, String>>, Failure> {
-    if choices.len() * values.len() > MAX_VALUES {
+) -> Result<Vec<BTreeMap<&'a str, String>>, EventError> {
+    if combinations.len() * values.len() > MAX_VALUES {
         let message = format!("at most {MAX_VALUES} combinations of values are allowed");
-        return Err(Failure::new("invalid_params", message));
+        return Err(EventError::new("invalid_params", message));
     }
-    let with = |choice: &BTreeMap<&'a str, String>, value: &String| {
-        let mut choice = choice.clone();
-        choice.insert(name, value.clone());
-        choice
+    let with = |variables: &BTreeMap<&'a str, String>, value: &String| {
+        let mut variables = variables.clone();
+        variables.insert(name, value.clone());
+        variables
     };
-    Ok(choices
+    Ok(combinations
         .iter()
-        .flat_map(|choice| values.iter().map(move |value| with(choice, value)))
+        .flat_map(|variables| values.iter().map(move |value| with(variables, value)))
         .collect())
 }
 
@@ -235,7 +242,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_echoed_as_it_was_written_unless_it_is_long() {
+    fn values_are_echoed_verbatim_unless_too_long() {
         let long = "é".repeat(99);
         for (value, echo) in [
             (r#""A\u0042""#, r#""A\u0042""#),
@@ -248,7 +255,7 @@ mod tests {
             (&"9".repeat(1_000), "null"),
         ] {
             let value = RawValue::from_string(value.to_owned()).unwrap();
-            assert_eq!(clipped(&value).get(), echo, "{value}");
+            assert_eq!(truncate_for_echo(&value).get(), echo, "{value}");
         }
     }
 }

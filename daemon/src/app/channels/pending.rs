@@ -9,41 +9,41 @@ use crate::locks::lock;
 
 /// Those of all sockets; a cheap handle.
 #[derive(Clone, Default)]
-pub(super) struct Pending(Arc<Mutex<HashMap<Arc<str>, Waiting>>>);
+pub(super) struct PendingSubscriptions(Arc<Mutex<HashMap<Arc<str>, SocketPending>>>);
 
 #[derive(Default)]
-struct Waiting {
+struct SocketPending {
     /// How many are being asked about.
-    asked: usize,
+    in_flight: usize,
     /// The rooms that were left since the first of them.
-    left: Vec<Arc<str>>,
+    left_rooms: Vec<Arc<str>>,
 }
 
 /// One subscription, until it is decided over or its client is gone.
 pub(super) struct PendingSubscription {
-    pending: Pending,
+    pending: PendingSubscriptions,
     socket: Arc<str>,
     /// How many rooms had been left when it began.
-    since: usize,
+    left_rooms_start: usize,
 }
 
-impl Pending {
+impl PendingSubscriptions {
     /// A subscription of a socket begins.
     pub(super) fn begin(&self, socket: &Arc<str>) -> PendingSubscription {
         let mut sockets = lock(&self.0);
-        let waiting = sockets.entry(socket.clone()).or_default();
-        waiting.asked += 1;
+        let entry = sockets.entry(socket.clone()).or_default();
+        entry.in_flight += 1;
         PendingSubscription {
             pending: self.clone(),
             socket: socket.clone(),
-            since: waiting.left.len(),
+            left_rooms_start: entry.left_rooms.len(),
         }
     }
 
     /// A socket gives up rooms.
-    pub(super) fn leave<'a>(&self, socket: &str, rooms: impl Iterator<Item = &'a Arc<str>>) {
-        if let Some(waiting) = lock(&self.0).get_mut(socket) {
-            waiting.left.extend(rooms.cloned());
+    pub(super) fn record_leave<'a>(&self, socket: &str, rooms: impl Iterator<Item = &'a Arc<str>>) {
+        if let Some(entry) = lock(&self.0).get_mut(socket) {
+            entry.left_rooms.extend(rooms.cloned());
         }
     }
 }
@@ -52,17 +52,17 @@ impl PendingSubscription {
     /// Whether a room was given up since.
     pub(super) fn was_left(&self, room: &Arc<str>) -> bool {
         let sockets = lock(&self.pending.0);
-        let waiting = sockets.get(&self.socket);
-        waiting.is_some_and(|waiting| waiting.left[self.since..].contains(room))
+        let entry = sockets.get(&self.socket);
+        entry.is_some_and(|entry| entry.left_rooms[self.left_rooms_start..].contains(room))
     }
 }
 
 impl Drop for PendingSubscription {
     fn drop(&mut self) {
         let mut sockets = lock(&self.pending.0);
-        if let Some(waiting) = sockets.get_mut(&self.socket) {
-            waiting.asked -= 1;
-            if waiting.asked == 0 {
+        if let Some(entry) = sockets.get_mut(&self.socket) {
+            entry.in_flight -= 1;
+            if entry.in_flight == 0 {
                 sockets.remove(&self.socket);
             }
         }
@@ -74,13 +74,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_left_since_is_known_until_all_is_decided() {
-        let pending = Pending::default();
+    fn leaves_are_tracked_while_subscriptions_are_pending() {
+        let pending = PendingSubscriptions::default();
         let (socket, room): (Arc<str>, Arc<str>) = ("s".into(), "r".into());
-        pending.leave(&socket, [&room].into_iter());
+        pending.record_leave(&socket, [&room].into_iter());
         let first = pending.begin(&socket);
         assert!(!first.was_left(&room));
-        pending.leave(&socket, [&room].into_iter());
+        pending.record_leave(&socket, [&room].into_iter());
         let second = pending.begin(&socket);
         assert!(first.was_left(&room) && !second.was_left(&room));
         drop(first);

@@ -2,9 +2,9 @@
 
 use super::{
     Channels,
-    params::{Failure, naming, wanted},
-    reply::{Subscribed, error_event, raw, refused},
-    subscribe::{Outcome, gone, user_of},
+    params::{EventError, params_for_values, select_subscriptions},
+    reply::{SubscribeReply, error_event, error_reply, to_raw_json},
+    subscribe::{Outcome, channel_removed, user_of},
 };
 use crate::{
     config::Stored,
@@ -14,15 +14,15 @@ use crate::{
 
 /// What begins the name of the event that tells a client what it was subscribed to without having
 /// asked.
-const TOLD: &str = "subscribed:";
+const SUBSCRIBED_EVENT_PREFIX: &str = "subscribed:";
 
 /// How a client learns what came of its list.
 #[derive(Clone, Copy)]
-pub(super) enum Told {
+pub(super) enum ReplyMode {
     /// By the acknowledgement that it asked for.
-    Answer(u64),
+    Ack(u64),
     /// It asked for none: of a failure only.
-    Failure,
+    ErrorsOnly,
     /// It did not ask for anything: by an event.
     Event,
 }
@@ -30,13 +30,13 @@ pub(super) enum Told {
 impl Channels {
     /// Subscribes a client that has connected to the lists that are to be joined then.
     pub(super) fn join_at_connect(&self, context: &mut SocketContext<'_>) {
-        let channels = self.channels.now();
+        let channels = self.channels.load();
         for (name, channel) in channels.iter() {
             if let Some(stored) = &channel.stored
                 && stored.at_connect
-                && self.is_in(channel, context.socket.namespace)
+                && self.is_offered_in(channel, context.socket.namespace)
             {
-                self.join_stored(context, name, stored, Told::Event);
+                self.join_stored(context, name, stored, ReplyMode::Event);
             }
         }
     }
@@ -47,90 +47,92 @@ impl Channels {
         context: &mut SocketContext<'_>,
         name: &str,
         stored: &Stored,
-        told: Told,
+        reply_mode: ReplyMode,
     ) {
         let user = user_of(context);
         let snapshots = self.snapshots.as_ref();
-        let reading = snapshots.map(|snapshots| snapshots.values(stored, &user));
+        let reading = snapshots.map(|snapshots| snapshots.read_stored_values(stored, &user));
         let (channels, name) = (self.clone(), name.to_owned());
-        context.ask(Effect::Later(Box::pin(async move {
+        context.push_effect(Effect::Spawn(Box::pin(async move {
             let read = match reading {
                 Some(reading) => reading.await,
                 None => Ok(Vec::new()),
             };
-            vec![Effect::Decide(Box::new(move |context| {
-                let outcome = read.and_then(|values| channels.join(context, &name, values, told));
-                tell(context, &name, outcome, told);
+            vec![Effect::Callback(Box::new(move |context| {
+                let outcome = read.and_then(|values| {
+                    channels.subscribe_to_values(context, &name, values, reply_mode)
+                });
+                send_reply(context, &name, outcome, reply_mode);
             }))]
         })));
     }
 
-    fn join(
+    fn subscribe_to_values(
         &self,
         context: &mut SocketContext<'_>,
         name: &str,
         values: Vec<String>,
-        told: Told,
-    ) -> Result<Outcome, Failure> {
-        let channels = self.channels.now();
-        let channel = channels.get(name).ok_or_else(|| gone(name))?;
+        reply_mode: ReplyMode,
+    ) -> Result<Outcome, EventError> {
+        let channels = self.channels.load();
+        let channel = channels.get(name).ok_or_else(|| channel_removed(name))?;
         if values.is_empty() {
-            let nothing = Subscribed {
+            let nothing = SubscribeReply {
                 ok: true,
                 joined: Vec::new(),
                 rejected: Vec::new(),
             };
-            return Ok(Outcome::Done(raw(&nothing)));
+            return Ok(Outcome::Reply(to_raw_json(&nothing)));
         }
-        let params = naming(channel, values);
-        let chosen = wanted(channel, &params, &user_of(context))?;
-        self.ask_to_subscribe(context, name, channel, &params, chosen, told)
+        let params = params_for_values(channel, values);
+        let selection = select_subscriptions(channel, &params, &user_of(context))?;
+        self.authorize_and_subscribe(context, name, channel, &params, selection, reply_mode)
     }
 }
 
-impl Told {
+impl ReplyMode {
     /// The acknowledgement that the client asked for.
     pub(super) fn ack(self) -> Option<u64> {
         match self {
-            Self::Answer(id) => Some(id),
-            Self::Failure | Self::Event => None,
+            Self::Ack(id) => Some(id),
+            Self::ErrorsOnly | Self::Event => None,
         }
     }
 }
 
 /// Tells a client what came of a subscription, unless that is told later.
-pub(super) fn tell(
+pub(super) fn send_reply(
     context: &mut SocketContext<'_>,
     name: &str,
-    outcome: Result<Outcome, Failure>,
-    told: Told,
+    outcome: Result<Outcome, EventError>,
+    reply_mode: ReplyMode,
 ) {
-    let answer = match (&outcome, told) {
-        (Ok(Outcome::Later), _) | (Ok(_), Told::Failure) => return,
-        (Err(failure), Told::Failure) => return context.emit(error_event(failure)),
-        (Ok(Outcome::Done(answer)), _) => answer.clone(),
-        (Err(failure), _) => refused(failure),
+    let reply = match (&outcome, reply_mode) {
+        (Ok(Outcome::Deferred), _) | (Ok(_), ReplyMode::ErrorsOnly) => return,
+        (Err(failure), ReplyMode::ErrorsOnly) => return context.emit(error_event(failure)),
+        (Ok(Outcome::Reply(reply)), _) => reply.clone(),
+        (Err(failure), _) => error_reply(failure),
     };
-    if let Told::Answer(id) = told {
-        return context.ack(id, answer);
+    if let ReplyMode::Ack(id) = reply_mode {
+        return context.ack(id, reply);
     }
     let event = Event {
-        name: format!("{TOLD}{name}"),
-        args: vec![answer],
+        name: format!("{SUBSCRIBED_EVENT_PREFIX}{name}"),
+        args: vec![reply],
         attachments: Vec::new(),
     };
     // As an acknowledgement would, it waits until what it tells of is so.
-    context.ask(Effect::Settled {
-        rooms: joined(context),
+    context.push_effect(Effect::Snapshot {
+        rooms: joined_rooms(context),
         work: Box::pin(async move { vec![Effect::Emit(event)] }),
     });
 }
 
 /// The rooms that were asked for just now.
-fn joined(context: &SocketContext<'_>) -> Vec<std::sync::Arc<str>> {
-    let asked = context.effects.iter().filter_map(|effect| match effect {
+fn joined_rooms(context: &SocketContext<'_>) -> Vec<std::sync::Arc<str>> {
+    let rooms = context.effects.iter().filter_map(|effect| match effect {
         Effect::Join(room) => Some(room.clone()),
         _ => None,
     });
-    asked.collect()
+    rooms.collect()
 }

@@ -7,11 +7,14 @@ use serde_json::value::RawValue;
 
 use super::{
     Channels,
-    counted::Ledger,
-    params::{Chosen, Failure, Rejected, Wanted, names_none, parameters, wanted},
-    reply::{Subscribed, Unsubscribed, raw, refused, with_member},
-    snapshot::Taken,
-    stored::Told,
+    counted::CountedSubscriptions,
+    params::{
+        EventError, RejectedValue, Selection, Subscription, has_no_values, parse_params,
+        select_subscriptions,
+    },
+    reply::{SubscribeReply, UnsubscribeReply, error_reply, to_raw_json, with_field},
+    snapshot::SnapshotField,
+    stored::ReplyMode,
 };
 use crate::{
     clock::now_ms,
@@ -24,47 +27,55 @@ use crate::{
 /// What a client's event comes to.
 pub(super) enum Outcome {
     /// The answer.
-    Done(Box<RawValue>),
+    Reply(Box<RawValue>),
     /// It is answered later.
-    Later,
+    Deferred,
 }
 
 impl Channels {
     /// Decides over an event; the answer for its acknowledgement.
-    pub(super) fn decide(
+    pub(super) fn handle_channel_event(
         &self,
         context: &mut SocketContext<'_>,
         event: &ClientEvent<'_>,
-    ) -> Result<Outcome, Failure> {
+    ) -> Result<Outcome, EventError> {
         let name = &*event.event.name;
         let namespace = &**context.socket.namespace;
         let unknown = || {
             let message = format!("there is no event {name:?}; see the configured channels");
-            Failure::new("unknown_event", message)
+            EventError::new("unknown_event", message)
         };
-        let (verb, called) = name.split_once(':').ok_or_else(unknown)?;
-        let channels = self.channels.now();
-        let channel = channels.get(called);
+        let (verb, channel_name) = name.split_once(':').ok_or_else(unknown)?;
+        let channels = self.channels.load();
+        let channel = channels.get(channel_name);
         let channel = channel.filter(|channel| channel.namespace == namespace);
         let channel = channel.ok_or_else(unknown)?;
         let user = user_of(context);
-        let params = parameters(event.event.args.first().copied(), &user)?;
+        let params = parse_params(event.event.args.first().copied(), &user)?;
         match verb {
             "subscribe" => {
-                let told = event.ack.map_or(Told::Failure, Told::Answer);
+                let reply_mode = event.ack.map_or(ReplyMode::ErrorsOnly, ReplyMode::Ack);
                 if let Some(stored) = &channel.stored
-                    && names_none(channel, &params)
+                    && has_no_values(channel, &params)
                 {
-                    self.join_stored(context, called, stored, told);
-                    return Ok(Outcome::Later);
+                    self.join_stored(context, channel_name, stored, reply_mode);
+                    return Ok(Outcome::Deferred);
                 }
-                let chosen = wanted(channel, &params, &user)?;
-                self.ask_to_subscribe(context, called, channel, &params, chosen, told)
+                let selection = select_subscriptions(channel, &params, &user)?;
+                self.authorize_and_subscribe(
+                    context,
+                    channel_name,
+                    channel,
+                    &params,
+                    selection,
+                    reply_mode,
+                )
             }
             "unsubscribe" => {
-                let Chosen { wanted, rejected } = wanted(channel, &params, &user)?;
-                let answer = self.unsubscribe(context, &user, &wanted, &rejected);
-                Ok(Outcome::Done(answer))
+                let Selection { accepted, rejected } =
+                    select_subscriptions(channel, &params, &user)?;
+                let reply = self.unsubscribe(context, &user, &accepted, &rejected);
+                Ok(Outcome::Reply(reply))
             }
             _ => Err(unknown()),
         }
@@ -74,30 +85,33 @@ impl Channels {
     pub(super) fn subscribe(
         &self,
         context: &mut SocketContext<'_>,
-        called: &str,
+        channel_name: &str,
         channel: &Channel,
-        chosen: Chosen,
+        selection: Selection,
         ack: Option<u64>,
-    ) -> Result<Outcome, Failure> {
+    ) -> Result<Outcome, EventError> {
         let user = &*user_of(context);
         // Whoever asks for no answer cannot be given a snapshot.
         let first = ack.and_then(|ack| {
-            let first = self.first(context, called, channel, &chosen.wanted)?;
+            let first =
+                self.snapshot_source(context, channel_name, channel, &selection.accepted)?;
             Some((ack, first))
         });
-        let claim = first.is_some().then(|| self.claims.fetch_add(1, Relaxed));
+        let claim = first
+            .is_some()
+            .then(|| self.next_claim_id.fetch_add(1, Relaxed));
         let (mut joined, mut claimed) = (Vec::new(), Vec::new());
-        let mut rejected = chosen.rejected;
-        for Wanted { value, rooms, .. } in chosen.wanted {
+        let mut rejected = selection.rejected;
+        for Subscription { value, rooms, .. } in selection.accepted {
             match self.reserve(context, user, &rooms, claim) {
                 Ok(new) => {
                     new.into_iter()
-                        .for_each(|room| context.ask(Effect::Join(room)));
+                        .for_each(|room| context.push_effect(Effect::Join(room)));
                     joined.push(value);
                     claimed.extend(rooms);
                 }
-                Err(message) => rejected.push(Rejected {
-                    value: raw(&value),
+                Err(message) => rejected.push(RejectedValue {
+                    value: to_raw_json(&value),
                     code: "subscription_limit",
                     message,
                 }),
@@ -106,19 +120,19 @@ impl Channels {
         if let Some(first) = rejected.first()
             && joined.is_empty()
         {
-            return Err(Failure::new(first.code, first.message.clone()));
+            return Err(EventError::new(first.code, first.message.clone()));
         }
-        let answer = Subscribed {
+        let reply = SubscribeReply {
             ok: true,
             joined,
             rejected,
         };
         let Some(((ack, first), claim)) = first.zip(claim) else {
-            return Ok(Outcome::Done(raw(&answer)));
+            return Ok(Outcome::Reply(to_raw_json(&reply)));
         };
-        let taken = first.of(context, &answer.joined, &claimed);
-        let request = Request {
-            ledger: self.ledger.clone(),
+        let snapshot_result = first.fetch(context, &reply.joined, &claimed);
+        let request = SnapshotSubscription {
+            counted: self.counted.clone(),
             limits: self.limits.clone(),
             socket: context.socket.id.clone(),
             user: user.to_owned(),
@@ -126,14 +140,14 @@ impl Channels {
             claim,
         };
         let work = async move {
-            let taken = taken.await;
-            request.settle(ack, answer, taken)
+            let snapshot_result = snapshot_result.await;
+            request.complete(ack, reply, snapshot_result)
         };
-        context.ask(Effect::Settled {
+        context.push_effect(Effect::Snapshot {
             rooms: claimed,
             work: Box::pin(work),
         });
-        Ok(Outcome::Later)
+        Ok(Outcome::Deferred)
     }
 
     /// Counts rooms that the socket is not in yet against its user's limit, all or none; returns
@@ -149,8 +163,8 @@ impl Channels {
         let mut new: Vec<Arc<str>> = Vec::new();
         for room in rooms {
             let is_new = match claim {
-                Some(claim) => self.ledger.claim(socket, room, claim),
-                None => self.ledger.add(socket, room),
+                Some(claim) => self.counted.claim(socket, room, claim),
+                None => self.counted.add(socket, room),
             };
             if !is_new {
                 // Counted already; but an operator may have taken the socket out of it.
@@ -160,11 +174,11 @@ impl Channels {
                 continue;
             }
             if let Err(limit) = self.limits.subscribe(user, room, now_ms()) {
-                self.ledger.remove(socket, room);
+                self.counted.remove(socket, room);
                 match claim {
                     Some(claim) => rooms
                         .iter()
-                        .filter(|room| self.ledger.refuse(socket, room, claim))
+                        .filter(|room| self.counted.cancel_claim(socket, room, claim))
                         .for_each(|room| self.limits.unsubscribe(user, room)),
                     None => new.iter().for_each(|room| self.release(socket, user, room)),
                 }
@@ -177,7 +191,7 @@ impl Channels {
 
     /// Takes back what [`Channels::reserve`] counted.
     fn release(&self, socket: &str, user: &str, room: &str) {
-        if self.ledger.remove(socket, room) {
+        if self.counted.remove(socket, room) {
             self.limits.unsubscribe(user, room);
         }
     }
@@ -186,17 +200,24 @@ impl Channels {
         &self,
         context: &mut SocketContext<'_>,
         user: &str,
-        wanted: &[Wanted],
-        rejected: &[Rejected],
+        subscriptions: &[Subscription],
+        rejected: &[RejectedValue],
     ) -> Box<RawValue> {
-        let rooms = wanted.iter().flat_map(|wanted| &wanted.rooms);
-        self.pending.leave(context.socket.id, rooms);
-        for room in wanted.iter().flat_map(|wanted| &wanted.rooms) {
+        let rooms = subscriptions
+            .iter()
+            .flat_map(|subscriptions| &subscriptions.rooms);
+        self.pending.record_leave(context.socket.id, rooms);
+        for room in subscriptions
+            .iter()
+            .flat_map(|subscriptions| &subscriptions.rooms)
+        {
             self.release(context.socket.id, user, room);
-            context.ask(Effect::Leave(room.clone()));
+            context.push_effect(Effect::Leave(room.clone()));
         }
-        let left = wanted.iter().map(|wanted| wanted.value.as_str());
-        raw(&Unsubscribed {
+        let left = subscriptions
+            .iter()
+            .map(|subscriptions| subscriptions.value.as_str());
+        to_raw_json(&UnsubscribeReply {
             ok: true,
             left: left.collect(),
             rejected,
@@ -205,9 +226,9 @@ impl Channels {
 }
 
 /// A reload may have taken a channel away meanwhile.
-pub(super) fn gone(channel: &str) -> Failure {
+pub(super) fn channel_removed(channel: &str) -> EventError {
     let message = format!("there is no channel {channel:?} any more");
-    Failure::new("unknown_event", message)
+    EventError::new("unknown_event", message)
 }
 
 /// The user whom a socket belongs to.
@@ -217,8 +238,8 @@ pub(super) fn user_of(context: &SocketContext<'_>) -> Arc<str> {
 }
 
 /// A request that was answered once its snapshot had been read.
-struct Request {
-    ledger: Ledger,
+struct SnapshotSubscription {
+    counted: CountedSubscriptions,
     limits: Limits,
     socket: Arc<str>,
     user: String,
@@ -226,31 +247,36 @@ struct Request {
     claim: u64,
 }
 
-impl Request {
+impl SnapshotSubscription {
     /// The answer with the snapshot; or why there is none, and everything as it was before.
-    fn settle(self, ack: u64, answer: Subscribed, taken: Result<Taken, Failure>) -> Vec<Effect> {
-        let (ledger, socket, claim) = (&self.ledger, &self.socket, self.claim);
+    fn complete(
+        self,
+        ack: u64,
+        reply: SubscribeReply,
+        snapshot_result: Result<SnapshotField, EventError>,
+    ) -> Vec<Effect> {
+        let (counted, socket, claim) = (&self.counted, &self.socket, self.claim);
         let mut effects = Vec::new();
-        let answer = match taken {
+        let reply = match snapshot_result {
             Ok((name, snapshot)) => {
                 for room in &self.rooms {
-                    ledger.grant(socket, room, claim);
+                    counted.confirm_claim(socket, room, claim);
                 }
-                with_member(&answer, name, &snapshot)
+                with_field(&reply, name, &snapshot)
             }
             Err(failure) => {
                 for room in self.rooms {
-                    if ledger.refuse(socket, &room, claim) {
+                    if counted.cancel_claim(socket, &room, claim) {
                         self.limits.unsubscribe(&self.user, &room);
                         effects.push(Effect::Leave(room));
                     }
                 }
-                refused(&failure)
+                error_reply(&failure)
             }
         };
         effects.push(Effect::Ack {
             id: ack,
-            args: vec![answer],
+            args: vec![reply],
             attachments: Vec::new(),
         });
         effects

@@ -109,7 +109,7 @@ mod tests {
     use super::{Scope, Scopes};
 
     #[test]
-    fn a_set_holds_what_was_put_in() {
+    fn scope_sets_round_trip() {
         for bits in 0..16_u8 {
             let chosen: Vec<Scope> = Scope::ALL
                 .into_iter()

@@ -1,5 +1,5 @@
-use super::{Caller, KeyRefusal, Keys, Scope, Scopes};
-use crate::{app::accounts::AccountError, locks::lock, passwords::Passwords};
+use super::{ApiKeys, Caller, KeyError, Scope, Scopes};
+use crate::{app::accounts::AccountError, locks::lock, passwords::PasswordPool};
 use clap::ValueEnum;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -7,13 +7,13 @@ use tidings_storage::{Store, StoreConfig};
 
 const T0: u64 = 1_800_000_000_000;
 
-async fn bench(configured: Option<&str>) -> (Keys, Store, TempDir) {
-    let folder = tempfile::tempdir().unwrap();
-    let (store, _) = Store::open(StoreConfig::new(folder.path().join("store"))).unwrap();
+async fn setup(configured: Option<&str>) -> (ApiKeys, Store, TempDir) {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, _) = Store::open(StoreConfig::new(dir.path().join("store"))).unwrap();
     (
-        Keys::new(store.clone(), Passwords::default(), configured, None),
+        ApiKeys::new(store.clone(), PasswordPool::default(), configured, None),
         store,
-        folder,
+        dir,
     )
 }
 
@@ -22,13 +22,13 @@ fn with_other_secret(token: &str) -> String {
     format!("{rest}{}", if last == "x" { "y" } else { "x" })
 }
 
-async fn is_unauthorized(keys: &Keys, token: &str) -> bool {
-    matches!(keys.verify(token, T0).await, Err(KeyRefusal::Unauthorized))
+async fn is_unauthorized(keys: &ApiKeys, token: &str) -> bool {
+    matches!(keys.verify(token, T0).await, Err(KeyError::Unauthorized))
 }
 
 #[tokio::test]
-async fn a_key_is_known_by_its_secret_alone() {
-    let (keys, store, _folder) = bench(None).await;
+async fn key_verifies_only_with_its_secret() {
+    let (keys, store, _dir) = setup(None).await;
     let scopes = Scopes::from_iter([Scope::Emit, Scope::Read]);
     let new = keys.create("backend", scopes, T0).await.unwrap();
     assert_eq!(new.token.len(), "tk_".len() + 10 + 1 + 32);
@@ -51,7 +51,7 @@ async fn a_key_is_known_by_its_secret_alone() {
         assert_eq!((lacking.code(), lacking.status()), ("forbidden", 403));
         assert!(is_unauthorized(&keys, &with_other_secret(&new.token)).await);
     }
-    let foreign = format!("tk_{}_{secret}", "0".repeat(10));
+    let unknown_id = format!("tk_{}_{secret}", "0".repeat(10));
     for token in [
         "",
         "tk_",
@@ -59,15 +59,15 @@ async fn a_key_is_known_by_its_secret_alone() {
         "Bearer x",
         &new.token[3..],
         &new.token[..20],
-        &foreign,
+        &unknown_id,
     ] {
         assert!(is_unauthorized(&keys, token).await, "{token}");
     }
 }
 
 #[tokio::test]
-async fn a_revoked_key_is_let_in_no_more() {
-    let (keys, _store, _folder) = bench(None).await;
+async fn revoked_key_is_rejected() {
+    let (keys, _store, _dir) = setup(None).await;
     let used = keys.create("used", Scopes::ALL, T0).await.unwrap();
     let unused = keys.create("unused", Scopes::ALL, T0).await.unwrap();
     keys.verify(&used.token, T0).await.unwrap();
@@ -84,8 +84,8 @@ async fn a_revoked_key_is_let_in_no_more() {
 }
 
 #[tokio::test]
-async fn a_key_revoked_while_it_is_checked_is_not_remembered() {
-    let (keys, _store, _folder) = bench(None).await;
+async fn key_revoked_during_verification_is_not_cached() {
+    let (keys, _store, _dir) = setup(None).await;
     let new = keys.create("used", Scopes::ALL, T0).await.unwrap();
     let revoke = async {
         // Long enough for the check to have read the key, far too short for it to have hashed it.
@@ -93,13 +93,13 @@ async fn a_key_revoked_while_it_is_checked_is_not_remembered() {
         keys.revoke(&new.view.id).await.unwrap();
     };
     let _ = tokio::join!(keys.verify(&new.token, T0), revoke);
-    assert!(lock(&keys.0.known).verified.is_empty());
+    assert!(lock(&keys.0.cache).verified.is_empty());
     assert!(is_unauthorized(&keys, &new.token).await);
 }
 
 #[tokio::test]
-async fn wrong_secrets_cost_only_so_much() {
-    let (keys, _store, _folder) = bench(None).await;
+async fn hashing_wrong_secrets_is_rate_limited() {
+    let (keys, _store, _dir) = setup(None).await;
     let new = keys.create("backend", Scopes::ALL, T0).await.unwrap();
     let wrong = with_other_secret(&new.token);
     for _ in 0..10 {
@@ -112,39 +112,39 @@ async fn wrong_secrets_cost_only_so_much() {
     for _ in 0..1_000 {
         assert!(is_unauthorized(&keys, &wrong).await);
     }
-    assert!(lock(&keys.0.known).checks.is_empty());
+    assert!(lock(&keys.0.cache).attempts.is_empty());
 }
 
 #[tokio::test]
-async fn a_first_rush_is_hashed_once() {
-    let (keys, _store, _folder) = bench(None).await;
+async fn concurrent_first_uses_hash_once() {
+    let (keys, _store, _dir) = setup(None).await;
     let new = keys.create("backend", Scopes::ALL, T0).await.unwrap();
-    let rush: Vec<_> = (0..50)
+    let tasks: Vec<_> = (0..50)
         .map(|_| {
             let (keys, token) = (keys.clone(), new.token.clone());
             tokio::spawn(async move { keys.verify(&token, T0).await.is_ok() })
         })
         .collect();
-    for one in rush {
+    for one in tasks {
         assert!(one.await.unwrap());
     }
 }
 
 #[tokio::test]
-async fn the_configured_key_may_do_everything() {
-    let (keys, _store, _folder) = bench(Some("let me in")).await;
+async fn configured_key_has_all_scopes() {
+    let (keys, _store, _dir) = setup(Some("let me in")).await;
     let caller = keys.verify("let me in", T0).await.unwrap();
     assert_eq!((&*caller.key, caller.scopes), ("configured", Scopes::ALL));
     for token in ["let me i", "let me in ", ""] {
         assert!(is_unauthorized(&keys, token).await);
     }
-    let (keys, _store, _folder) = bench(None).await;
+    let (keys, _store, _dir) = setup(None).await;
     assert!(is_unauthorized(&keys, "let me in").await);
 }
 
 #[tokio::test]
-async fn a_key_needs_a_name_and_a_scope() {
-    let (keys, _store, _folder) = bench(None).await;
+async fn key_requires_name_and_scope() {
+    let (keys, _store, _dir) = setup(None).await;
     for (name, scopes) in [
         ("", Scopes::ALL),
         ("a\nb", Scopes::ALL),
@@ -156,16 +156,16 @@ async fn a_key_needs_a_name_and_a_scope() {
 }
 
 #[tokio::test]
-async fn a_store_that_fails_is_not_a_wrong_key() {
-    let (keys, store, _folder) = bench(None).await;
+async fn store_failure_is_reported_as_unavailable() {
+    let (keys, store, _dir) = setup(None).await;
     let new = keys.create("backend", Scopes::ALL, T0).await.unwrap();
     store.close().await.unwrap();
-    let refusal = keys.verify(&new.token, T0).await.unwrap_err();
-    assert_eq!((refusal.code(), refusal.status()), ("unavailable", 503));
+    let error = keys.verify(&new.token, T0).await.unwrap_err();
+    assert_eq!((error.code(), error.status()), ("unavailable", 503));
 }
 
 /// The command line offers what the enum has.
 #[test]
-fn each_scope_that_there_is_is_known() {
+fn all_constant_lists_every_scope() {
     assert_eq!(Scope::value_variants(), Scope::ALL);
 }

@@ -12,69 +12,70 @@ use tokio::sync::Notify;
 use crate::locks::lock;
 
 /// Sessions that may wait; when there are more, the sessions of all connected clients are looked at.
-const MOST: usize = 10_000;
+const MAX_QUEUED_SESSIONS: usize = 10_000;
 
 /// How long a read that failed waits at first, and at most.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
+const RETRY_BACKOFF_RANGE: (Duration, Duration) =
+    (Duration::from_millis(250), Duration::from_secs(5));
 
 /// The sessions, by their documents.
 #[derive(Default)]
-pub(super) struct Again {
+pub(super) struct RefreshQueue {
     state: Mutex<State>,
-    added: Notify,
+    entry_added: Notify,
 }
 
 #[derive(Default)]
 struct State {
-    sessions: HashMap<String, Waiting>,
+    sessions: HashMap<String, Entry>,
     /// Those to be read now, in the order in which they came.
     queue: VecDeque<String>,
     /// How often there were too many, if they are still to be looked at for that.
-    all: Option<u64>,
-    times: u64,
+    full_scan: Option<u64>,
+    overflow_count: u64,
 }
 
-struct Waiting {
+struct Entry {
     /// When it is tried; never while it is being read or is in the queue.
-    at: Option<Instant>,
-    pause: Duration,
-    reading: bool,
+    retry_at: Option<Instant>,
+    backoff: Duration,
+    in_flight: bool,
     /// It changed since the read began.
-    changed: bool,
+    changed_in_flight: bool,
 }
 
-impl Again {
+impl RefreshQueue {
     /// A session changed.
     pub(super) fn add(&self, document: &str) {
         let mut state = lock(&self.state);
-        if let Some(waiting) = state.sessions.get_mut(document) {
-            waiting.changed = waiting.reading;
-        } else if state.sessions.len() >= MOST {
+        if let Some(entry) = state.sessions.get_mut(document) {
+            entry.changed_in_flight = entry.in_flight;
+        } else if state.sessions.len() >= MAX_QUEUED_SESSIONS {
             state.overflow();
         } else {
-            state.put(document.to_owned());
+            state.enqueue(document.to_owned());
         }
         drop(state);
-        self.added.notify_one();
+        self.entry_added.notify_one();
     }
 
     /// Whether a session waits.
-    pub(super) fn waits(&self, document: &str) -> bool {
+    pub(super) fn is_pending(&self, document: &str) -> bool {
         let state = lock(&self.state);
-        state.all.is_some() || state.sessions.contains_key(document)
+        state.full_scan.is_some() || state.sessions.contains_key(document)
     }
 
     /// The next session to read, if one is due.
-    pub(super) fn next(&self, now: Instant) -> Option<String> {
+    pub(super) fn pop_due(&self, now: Instant) -> Option<String> {
         let mut state = lock(&self.state);
         if state.queue.is_empty() {
-            state.requeue(now);
+            state.requeue_due(now);
         }
         // Those that were given up for all are not there any more.
         while let Some(document) = state.queue.pop_front() {
-            if let Some(waiting) = state.sessions.get_mut(&document) {
-                waiting.reading = true;
-                waiting.changed = false;
+            if let Some(entry) = state.sessions.get_mut(&document) {
+                entry.in_flight = true;
+                entry.changed_in_flight = false;
                 return Some(document);
             }
         }
@@ -82,17 +83,17 @@ impl Again {
     }
 
     /// A session was read, or could not be and is to be tried later.
-    pub(super) fn done(&self, document: &str, is_read: bool, now: Instant) {
+    pub(super) fn complete(&self, document: &str, succeeded: bool, now: Instant) {
         let mut state = lock(&self.state);
-        let Some(waiting) = state.sessions.get_mut(document) else {
+        let Some(entry) = state.sessions.get_mut(document) else {
             return;
         };
-        waiting.reading = false;
-        if !is_read {
-            waiting.at = Some(now + waiting.pause);
-            waiting.pause = PAUSES.1.min(waiting.pause * 2);
-        } else if waiting.changed {
-            waiting.changed = false;
+        entry.in_flight = false;
+        if !succeeded {
+            entry.retry_at = Some(now + entry.backoff);
+            entry.backoff = RETRY_BACKOFF_RANGE.1.min(entry.backoff * 2);
+        } else if entry.changed_in_flight {
+            entry.changed_in_flight = false;
             state.queue.push_back(document.to_owned());
         } else {
             state.sessions.remove(document);
@@ -101,47 +102,47 @@ impl Again {
 
     /// Whether all sessions of connected clients are to be looked at: then what to tell
     /// [`Again::looked`].
-    pub(super) fn all(&self) -> Option<u64> {
-        lock(&self.state).all
+    pub(super) fn full_scan_request(&self) -> Option<u64> {
+        lock(&self.state).full_scan
     }
 
     /// All were looked at, as was asked for that time.
-    pub(super) fn looked(&self, time: u64) {
+    pub(super) fn complete_full_scan(&self, request_id: u64) {
         let mut state = lock(&self.state);
-        if state.all == Some(time) {
-            state.all = None;
+        if state.full_scan == Some(request_id) {
+            state.full_scan = None;
         }
     }
 
     /// Waits until a session changed.
-    pub(super) async fn added(&self) {
-        self.added.notified().await;
+    pub(super) async fn entry_added(&self) {
+        self.entry_added.notified().await;
     }
 }
 
 impl State {
-    fn put(&mut self, document: String) {
-        let waiting = Waiting {
-            at: None,
-            pause: PAUSES.0,
-            reading: false,
-            changed: false,
+    fn enqueue(&mut self, document: String) {
+        let entry = Entry {
+            retry_at: None,
+            backoff: RETRY_BACKOFF_RANGE.0,
+            in_flight: false,
+            changed_in_flight: false,
         };
-        self.sessions.insert(document.clone(), waiting);
+        self.sessions.insert(document.clone(), entry);
         self.queue.push_back(document);
     }
 
     fn overflow(&mut self) {
         self.sessions.clear();
         self.queue.clear();
-        self.times += 1;
-        self.all = Some(self.times);
+        self.overflow_count += 1;
+        self.full_scan = Some(self.overflow_count);
     }
 
-    fn requeue(&mut self, now: Instant) {
-        for (document, waiting) in &mut self.sessions {
-            if waiting.at.is_some_and(|at| at <= now) {
-                waiting.at = None;
+    fn requeue_due(&mut self, now: Instant) {
+        for (document, entry) in &mut self.sessions {
+            if entry.retry_at.is_some_and(|at| at <= now) {
+                entry.retry_at = None;
                 self.queue.push_back(document.clone());
             }
         }
@@ -153,41 +154,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_could_not_be_read_is_tried_later_and_waits_until_then() {
-        let (again, now) = (Again::default(), Instant::now());
-        again.add("a");
-        assert!(again.waits("a") && !again.waits("b"));
-        assert_eq!(again.next(now).as_deref(), Some("a"));
-        assert_eq!(again.next(now), None);
-        again.done("a", false, now);
-        assert_eq!(again.next(now), None);
-        assert!(again.waits("a"));
-        let later = now + PAUSES.0;
-        assert_eq!(again.next(later).as_deref(), Some("a"));
+    fn failed_read_stays_pending_and_retries_with_backoff() {
+        let (queue, now) = (RefreshQueue::default(), Instant::now());
+        queue.add("a");
+        assert!(queue.is_pending("a") && !queue.is_pending("b"));
+        assert_eq!(queue.pop_due(now).as_deref(), Some("a"));
+        assert_eq!(queue.pop_due(now), None);
+        queue.complete("a", false, now);
+        assert_eq!(queue.pop_due(now), None);
+        assert!(queue.is_pending("a"));
+        let later = now + RETRY_BACKOFF_RANGE.0;
+        assert_eq!(queue.pop_due(later).as_deref(), Some("a"));
         // It changes while it is read.
-        again.add("a");
-        again.done("a", true, later);
-        assert_eq!(again.next(later).as_deref(), Some("a"));
-        again.done("a", true, later);
-        assert_eq!(again.next(later + PAUSES.1), None);
-        assert!(!again.waits("a"));
+        queue.add("a");
+        queue.complete("a", true, later);
+        assert_eq!(queue.pop_due(later).as_deref(), Some("a"));
+        queue.complete("a", true, later);
+        assert_eq!(queue.pop_due(later + RETRY_BACKOFF_RANGE.1), None);
+        assert!(!queue.is_pending("a"));
     }
 
     #[test]
-    fn of_too_many_none_is_forgotten() {
-        let again = Again::default();
-        for n in 0..=MOST {
-            assert_eq!(again.all(), None);
-            again.add(&n.to_string());
+    fn overflow_requests_full_scan() {
+        let queue = RefreshQueue::default();
+        for n in 0..=MAX_QUEUED_SESSIONS {
+            assert_eq!(queue.full_scan_request(), None);
+            queue.add(&n.to_string());
         }
-        assert!(again.waits("anybody"));
-        let first = again.all().unwrap();
-        for n in 0..=MOST {
-            again.add(&n.to_string());
+        assert!(queue.is_pending("anybody"));
+        let first = queue.full_scan_request().unwrap();
+        for n in 0..=MAX_QUEUED_SESSIONS {
+            queue.add(&n.to_string());
         }
-        again.looked(first);
-        let second = again.all().unwrap();
-        again.looked(second);
-        assert!(!again.waits("anybody"));
+        queue.complete_full_scan(first);
+        let second = queue.full_scan_request().unwrap();
+        queue.complete_full_scan(second);
+        assert!(!queue.is_pending("anybody"));
     }
 }

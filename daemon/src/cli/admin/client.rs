@@ -15,13 +15,13 @@ use serde_json::Value;
 use tokio::net::UnixStream;
 
 use super::AdminError;
-use crate::{app::admin_rpc::AdminCall, cli::backup::put};
+use crate::{app::admin_rpc::AdminCall, cli::backup::write_chunk};
 
 /// Far above what a page of sessions or all users of a large node take.
-const LARGEST_ANSWER: usize = 256 << 20;
+const MAX_RESPONSE_BYTES: usize = 256 << 20;
 
 /// Hashing a password on a busy machine takes seconds, not minutes.
-const PATIENCE: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Method, path and body.
 type HttpParts = (&'static str, String, Option<Value>);
@@ -39,18 +39,18 @@ pub(crate) enum ClientError {
     #[error("no daemon listens on {}", .0.display())]
     NotRunning(PathBuf),
     /// The socket cannot be reached.
-    #[error("cannot connect to {}: {error}{}", socket.display(), advice(error))]
+    #[error("cannot connect to {}: {error}{}", socket.display(), permission_hint(error))]
     Unreachable { socket: PathBuf, error: io::Error },
     /// The connection ended before an answer came; the call may have been performed.
     #[error("the daemon on {} did not answer: {reason}", socket.display())]
-    Lost {
+    NoResponse {
         socket: PathBuf,
         /// What went wrong on the way.
         reason: String,
     },
     /// The daemon says no.
     #[error("{message}")]
-    Refused {
+    Rejected {
         /// What kind of refusal it is.
         code: String,
         /// The reason, for people.
@@ -74,7 +74,7 @@ impl Client {
             })?;
         let (requests, connection) = http1::handshake(TokioIo::new(stream))
             .await
-            .map_err(|error| lost(socket, &error))?;
+            .map_err(|error| no_response(socket, &error))?;
         // It ends with the requests; what ends it early, each request is told.
         tokio::spawn(connection);
         Ok(Self {
@@ -89,7 +89,7 @@ impl Client {
     }
 
     /// Asks the daemon at a path.
-    pub(super) async fn ask(
+    pub(super) async fn request_path(
         &mut self,
         method: &'static str,
         path: &str,
@@ -104,42 +104,54 @@ impl Client {
             .header(HOST, "tidings")
             .body(Full::default())
             .expect("the path is legal");
-        let late = || lost(&self.socket, &format!("no answer within {PATIENCE:?}"));
-        let response = tokio::time::timeout(PATIENCE, self.requests.send_request(request)).await;
+        let timed_out = || {
+            no_response(
+                &self.socket,
+                &format!("no answer within {REQUEST_TIMEOUT:?}"),
+            )
+        };
+        let response =
+            tokio::time::timeout(REQUEST_TIMEOUT, self.requests.send_request(request)).await;
         let response = response
-            .map_err(|_| late())?
-            .map_err(|error| lost(&self.socket, &error))?;
+            .map_err(|_| timed_out())?
+            .map_err(|error| no_response(&self.socket, &error))?;
         let status = response.status();
         let mut body = response.into_body();
         if !status.is_success() {
-            let body = Limited::new(body, LARGEST_ANSWER).collect().await;
-            let body = body.map_err(|error| lost(&self.socket, &error))?.to_bytes();
-            let answer = serde_json::from_slice(&body).unwrap_or(Value::Null);
-            return Err(refusal(status, &answer).into());
+            let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
+            let body = body
+                .map_err(|error| no_response(&self.socket, &error))?
+                .to_bytes();
+            let json = serde_json::from_slice(&body).unwrap_or(Value::Null);
+            return Err(rejection(status, &json).into());
         }
         loop {
-            let frame = tokio::time::timeout(PATIENCE, body.frame()).await;
-            match frame.map_err(|_| late())? {
+            let frame = tokio::time::timeout(REQUEST_TIMEOUT, body.frame()).await;
+            match frame.map_err(|_| timed_out())? {
                 Some(Ok(frame)) => {
                     if let Some(bytes) = frame.data_ref() {
-                        put(out, bytes)?;
+                        write_chunk(out, bytes)?;
                     }
                 }
-                Some(Err(error)) => return Err(lost(&self.socket, &error).into()),
+                Some(Err(error)) => return Err(no_response(&self.socket, &error).into()),
                 None => return Ok(()),
             }
         }
     }
 
     async fn request(&mut self, parts: HttpParts) -> Result<Value, ClientError> {
-        let exchange = tokio::time::timeout(PATIENCE, self.exchange(parts)).await;
-        let (status, body) = exchange
-            .map_err(|_| lost(&self.socket, &format!("no answer within {PATIENCE:?}")))??;
-        let answer = serde_json::from_slice(&body).unwrap_or(Value::Null);
+        let exchange = tokio::time::timeout(REQUEST_TIMEOUT, self.exchange(parts)).await;
+        let (status, body) = exchange.map_err(|_| {
+            no_response(
+                &self.socket,
+                &format!("no answer within {REQUEST_TIMEOUT:?}"),
+            )
+        })??;
+        let json = serde_json::from_slice(&body).unwrap_or(Value::Null);
         if status.is_success() {
-            Ok(answer)
+            Ok(json)
         } else {
-            Err(refusal(status, &answer))
+            Err(rejection(status, &json))
         }
     }
 
@@ -158,32 +170,32 @@ impl Client {
             .body(Full::new(body))
             .expect("escaped paths are legal");
         let response = self.requests.send_request(request).await;
-        let response = response.map_err(|error| lost(&self.socket, &error))?;
+        let response = response.map_err(|error| no_response(&self.socket, &error))?;
         let status = response.status();
-        let body = Limited::new(response.into_body(), LARGEST_ANSWER)
+        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
             .collect()
             .await;
-        let body = body.map_err(|error| lost(&self.socket, &error))?;
+        let body = body.map_err(|error| no_response(&self.socket, &error))?;
         Ok((status, body.to_bytes()))
     }
 }
 
-fn refusal(status: StatusCode, answer: &Value) -> ClientError {
-    let said = |name: &str| answer["error"][name].as_str().map(str::to_owned);
-    ClientError::Refused {
-        code: said("code").unwrap_or_else(|| status.as_str().to_owned()),
-        message: said("message").unwrap_or_else(|| format!("the daemon answered {status}")),
+fn rejection(status: StatusCode, json: &Value) -> ClientError {
+    let field = |name: &str| json["error"][name].as_str().map(str::to_owned);
+    ClientError::Rejected {
+        code: field("code").unwrap_or_else(|| status.as_str().to_owned()),
+        message: field("message").unwrap_or_else(|| format!("the daemon answered {status}")),
     }
 }
 
-fn lost(socket: &Path, reason: &dyn std::fmt::Display) -> ClientError {
-    ClientError::Lost {
+fn no_response(socket: &Path, reason: &dyn std::fmt::Display) -> ClientError {
+    ClientError::NoResponse {
         socket: socket.to_owned(),
         reason: reason.to_string(),
     }
 }
 
-fn advice(error: &io::Error) -> &'static str {
+fn permission_hint(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::PermissionDenied => "; run this as the daemon's user",
         _ => "",

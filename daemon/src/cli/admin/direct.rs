@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use serde_json::Value;
-use tidings_storage::{About, OpenError, Store, StoreConfig};
+use tidings_storage::{BackupInfo, OpenError, Store, StoreConfig};
 
 use super::AdminError;
 use crate::{
@@ -14,16 +14,16 @@ use crate::{
         admin_rpc::{AdminCall, perform},
     },
     backup,
-    cli::backup::put,
+    cli::backup::write_chunk,
     clock::now_ms,
     config::Config,
 };
 
 /// The number of the user who may do anything.
-const ROOT: u32 = 0;
+const ROOT_UID: u32 = 0;
 
 /// The accounts of a node that does not run.
-pub(super) struct Direct {
+pub(super) struct DirectStore {
     store: Store,
     accounts: Accounts,
 }
@@ -35,12 +35,10 @@ pub(crate) enum DirectError {
     #[error(
         "no daemon runs and there is no folder {0}; name the node's with --config or --data-dir"
     )]
-    NoFolder(String),
+    NoDataDir(String),
     /// Files that root makes here could not be read by the daemon.
-    #[error(
-        "{folder} belongs to user {owner}; run this as that user: sudo -u '#{owner}' tidings …"
-    )]
-    NotOurs { folder: String, owner: u32 },
+    #[error("{dir} belongs to user {owner}; run this as that user: sudo -u '#{owner}' tidings …")]
+    WrongOwner { dir: String, owner: u32 },
     /// The store does not open.
     #[error(transparent)]
     Open(#[from] OpenError),
@@ -52,23 +50,23 @@ pub(crate) enum DirectError {
 impl DirectError {
     pub(super) fn is_unavailable(&self) -> bool {
         match self {
-            Self::NoFolder(_) | Self::NotOurs { .. } | Self::Open(_) => true,
+            Self::NoDataDir(_) | Self::WrongOwner { .. } | Self::Open(_) => true,
             Self::Account(error) => error.status() == 503,
         }
     }
 }
 
-impl Direct {
+impl DirectStore {
     /// Opens the store. Its folder is made, but not the data folder: a wrong path must not
     /// quietly become an empty node.
     pub(super) async fn open(config: &Config) -> Result<Self, DirectError> {
-        check_folder(&config.node.data_dir)?;
+        check_data_dir(&config.node.data_dir)?;
         // Nothing else waits on this runtime while the store opens.
         let (store, _report) = Store::open(StoreConfig::new(config.node.store_dir()))?;
         let options = AccountOptions {
             session_ttl: config.auth.session_ttl,
             // The other nodes are told when the daemon starts. Its settings may not be the ones given here.
-            is_shared: true,
+            is_clustered: true,
             ..AccountOptions::default()
         };
         let accounts = Accounts::open(store.clone(), options).await?;
@@ -82,17 +80,18 @@ impl Direct {
 
     /// Writes a backup into a file.
     pub(super) async fn backup(&self, config: &Config, out: &mut File) -> Result<(), AdminError> {
-        let others = backup::others(&config.node.data_dir).map_err(AdminError::Write)?;
-        let about = About {
+        let extra_files =
+            backup::read_extra_files(&config.node.data_dir).map_err(AdminError::Write)?;
+        let header = BackupInfo {
             node: config.node.name.clone(),
-            program: env!("CARGO_PKG_VERSION").to_owned(),
-            taken_ms: now_ms(),
-            running: false,
+            program_version: env!("CARGO_PKG_VERSION").to_owned(),
+            started_at_ms: now_ms(),
+            was_running: false,
         };
-        let mut backup = self.store.backup(about, others);
+        let mut backup = self.store.backup(header, extra_files);
         let failed = |error| DirectError::from(AccountError::from(error));
         while let Some(bytes) = backup.next().await.map_err(failed)? {
-            put(out, &bytes)?;
+            write_chunk(out, &bytes)?;
         }
         Ok(())
     }
@@ -104,17 +103,17 @@ impl Direct {
 }
 
 /// Whether files may be made there: the folder is, and this user's files are the daemon's.
-pub(in crate::cli) fn check_folder(folder: &Path) -> Result<(), DirectError> {
-    check_folder_by(folder, rustix::process::geteuid().as_raw())
+pub(in crate::cli) fn check_data_dir(dir: &Path) -> Result<(), DirectError> {
+    check_data_dir_as(dir, rustix::process::geteuid().as_raw())
 }
 
-fn check_folder_by(folder: &Path, me: u32) -> Result<(), DirectError> {
-    let shown = || folder.display().to_string();
-    let found = folder.metadata().ok().filter(Metadata::is_dir);
+fn check_data_dir_as(dir: &Path, uid: u32) -> Result<(), DirectError> {
+    let displayed = || dir.display().to_string();
+    let found = dir.metadata().ok().filter(Metadata::is_dir);
     match found.map(|found| found.uid()) {
-        None => Err(DirectError::NoFolder(shown())),
-        Some(owner) if me == ROOT && owner != ROOT => Err(DirectError::NotOurs {
-            folder: shown(),
+        None => Err(DirectError::NoDataDir(displayed())),
+        Some(owner) if uid == ROOT_UID && owner != ROOT_UID => Err(DirectError::WrongOwner {
+            dir: displayed(),
             owner,
         }),
         Some(_) => Ok(()),
@@ -126,24 +125,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn root_makes_no_files_among_others() {
-        let folder = tempfile::tempdir().unwrap();
-        let owner = folder.path().metadata().unwrap().uid();
-        assert!(check_folder_by(folder.path(), owner).is_ok());
+    fn root_is_refused_in_another_users_data_dir() {
+        let dir = tempfile::tempdir().unwrap();
+        let owner = dir.path().metadata().unwrap().uid();
+        assert!(check_data_dir_as(dir.path(), owner).is_ok());
         assert!(matches!(
-            check_folder_by(&folder.path().join("none"), owner),
-            Err(DirectError::NoFolder(_))
+            check_data_dir_as(&dir.path().join("none"), owner),
+            Err(DirectError::NoDataDir(_))
         ));
-        let lent = std::os::unix::fs::chown(folder.path(), Some(12_345), None).is_ok();
-        let expected_owner = if lent { 12_345 } else { owner };
-        if expected_owner != ROOT {
-            let refused = check_folder_by(folder.path(), ROOT).unwrap_err();
+        let chowned = std::os::unix::fs::chown(dir.path(), Some(12_345), None).is_ok();
+        let expected_owner = if chowned { 12_345 } else { owner };
+        if expected_owner != ROOT_UID {
+            let refused = check_data_dir_as(dir.path(), ROOT_UID).unwrap_err();
             assert!(
                 refused
                     .to_string()
                     .contains(&format!("belongs to user {expected_owner}"))
             );
         }
-        assert!(check_folder_by(folder.path(), 54_321).is_ok());
+        assert!(check_data_dir_as(dir.path(), 54_321).is_ok());
     }
 }

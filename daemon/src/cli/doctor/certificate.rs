@@ -2,34 +2,34 @@
 
 use std::{os::unix::fs::MetadataExt, path::Path};
 
-use super::{Finding, Patient};
+use super::{CheckContext, Finding};
 use crate::{
-    acme::{Kept, kept},
+    acme::{StoredStatus, stored_status},
     app::accounts::rfc3339,
-    config::Tls,
-    tls::{self, Lifetime, TlsError},
+    config::TlsPaths,
+    tls::{self, TlsError, Validity},
 };
 
-const ABOUT: &str = "certificate";
+const TOPIC: &str = "certificate";
 
-pub(super) fn examine(patient: &Patient) -> Vec<Finding> {
-    let config = &patient.config;
+pub(super) fn check(context: &CheckContext) -> Vec<Finding> {
+    let config = &context.config;
     if let Some(files) = &config.tls {
-        return of_files(files, patient.now);
+        return check_files(files, context.now);
     }
     if !config.acme.domains.is_empty() {
-        let kept = kept(&config.acme, &config.node.data_dir);
-        return vec![judge_kept(&kept, patient.node.is_there(), patient.now)];
+        let stored = stored_status(&config.acme, &config.node.data_dir);
+        return vec![assess_acme(&stored, context.node.is_running(), context.now)];
     }
-    vec![Finding::ok(ABOUT, "none is configured: plain HTTP")]
+    vec![Finding::ok(TOPIC, "none is configured: plain HTTP")]
 }
 
-fn of_files(files: &Tls, now: i64) -> Vec<Finding> {
+fn check_files(files: &TlsPaths, now: i64) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.push(match tls::acceptor(Some(files)) {
-        Ok(shown) => {
-            let lifetime = shown.and_then(|shown| shown.lifetime);
-            judge(
+        Ok(served) => {
+            let lifetime = served.and_then(|served| served.validity);
+            assess_lifetime(
                 lifetime,
                 now,
                 "renew it; the node shows new files by itself",
@@ -39,157 +39,177 @@ fn of_files(files: &Tls, now: i64) -> Vec<Finding> {
             let advice = match error {
                 TlsError::Version(_) => "make it with extensions, such as subjectAltName",
                 TlsError::KeyType(_) => "make a new key, and a certificate for it",
-TlsError::File { .. } | TlsError::Mismatch | TlsError::Pair(_) => {
+TlsError::File { .. } | TlsError::Mismatch | TlsError::InvalidPair(_) => {
                     "see that both files are PEM, belong together and can be read by the node's user"
                 }
             };
-            Finding::problem(ABOUT, error.to_string()).advise(advice)
+            Finding::problem(TOPIC, error.to_string()).with_advice(advice)
         }
     });
-    if let Some(mode) = open_to_all(&files.key) {
+    if let Some(mode) = world_accessible_mode(&files.key) {
         let key = files.key.display();
-        let what = format!("everybody may read tls.key = {key} (mode {mode:o})");
-        findings.push(Finding::warning(ABOUT, what).advise(format!("chmod o-rwx {key}")));
+        let message = format!("everybody may read tls.key = {key} (mode {mode:o})");
+        findings.push(Finding::warning(TOPIC, message).with_advice(format!("chmod o-rwx {key}")));
     }
     findings
 }
 
-fn open_to_all(path: &Path) -> Option<u32> {
+fn world_accessible_mode(path: &Path) -> Option<u32> {
     let mode = path.metadata().ok()?.mode() & 0o777;
     (mode & 0o007 != 0).then_some(mode)
 }
 
-fn judge(lifetime: Option<Lifetime>, now: i64, advice: &str) -> Finding {
-    let shown = |seconds: i64| {
+fn assess_lifetime(lifetime: Option<Validity>, now: i64, advice: &str) -> Finding {
+    let format_time = |seconds: i64| {
         let seconds = u64::try_from(seconds).unwrap_or_default();
         rfc3339(seconds.saturating_mul(1000))
     };
-    let Some(lifetime @ Lifetime { from, until }) = lifetime else {
-        return Finding::warning(ABOUT, "when it ends cannot be read")
-            .advise("see what openssl x509 -noout -dates says of it");
+    let Some(
+        lifetime @ Validity {
+            not_before,
+            not_after,
+        },
+    ) = lifetime
+    else {
+        return Finding::warning(TOPIC, "when it ends cannot be read")
+            .with_advice("see what openssl x509 -noout -dates says of it");
     };
-    if now < from {
-        return Finding::problem(ABOUT, format!("it is valid only from {}", shown(from)))
-            .advise("see whether the clock is right; clients refuse it until then");
+    if now < not_before {
+        return Finding::problem(
+            TOPIC,
+            format!("it is valid only from {}", format_time(not_before)),
+        )
+        .with_advice("see whether the clock is right; clients refuse it until then");
     }
-    match until - now {
+    match not_after - now {
         left if left < 0 => {
-            Finding::problem(ABOUT, format!("it ended at {}", shown(until))).advise(advice)
+            Finding::problem(TOPIC, format!("it ended at {}", format_time(not_after)))
+                .with_advice(advice)
         }
-        _ if lifetime.is_ending(now) => {
-            Finding::warning(ABOUT, format!("it ends at {}", shown(until))).advise(advice)
+        _ if lifetime.expires_soon(now) => {
+            Finding::warning(TOPIC, format!("it ends at {}", format_time(not_after)))
+                .with_advice(advice)
         }
-        _ => Finding::ok(ABOUT, format!("valid until {}", shown(until))),
+        _ => Finding::ok(TOPIC, format!("valid until {}", format_time(not_after))),
     }
 }
 
-fn judge_kept(kept: &Kept, runs: bool, now: i64) -> Finding {
+fn assess_acme(stored: &StoredStatus, is_running: bool, now: i64) -> Finding {
     let advice = "the CA must reach this node at port 443 of each of acme.domains; the log says why it \
                   cannot. Then: tidings reload";
-    if let Some(why) = &kept.unusable {
-        let what = format!("the one that the CA has given cannot be used: {why}");
-        return Finding::warning(ABOUT, what).advise("the node asks for another one");
+    if let Some(error) = &stored.certificate_error {
+        let message = format!("the one that the CA has given cannot be used: {error}");
+        return Finding::warning(TOPIC, message).with_advice("the node asks for another one");
     }
-    let failures = kept.failures;
-    if let Some(awaited) = kept.awaited {
-        let waits = format!("the node waits for {awaited}");
-        let Some(lifetime) = kept.lifetime else {
-            let found = Finding::warning(ABOUT, format!("none yet: {waits}"));
-            return found.advise(match awaited.is_proved {
+    let failures = stored.failures;
+    if let Some(pending) = stored.pending_order {
+        let waiting = format!("the node waits for {pending}");
+        let Some(lifetime) = stored.lifetime else {
+            let found = Finding::warning(TOPIC, format!("none yet: {waiting}"));
+            return found.with_advice(match pending.is_validated {
                 true => "it is fetched once it is there; if that takes long, ask the CA",
                 false => advice,
             });
         };
-        let mut found = judge(Some(lifetime), now, advice);
-        found.what = format!("{}; the next is ordered: {waits}", found.what);
+        let mut found = assess_lifetime(Some(lifetime), now, advice);
+        found.message = format!("{}; the next is ordered: {waiting}", found.message);
         return found;
     }
-    match kept.lifetime {
+    match stored.lifetime {
         None if failures > 0 => {
-            let what = format!("none yet: the CA was asked {failures} times in vain");
-            Finding::problem(ABOUT, what).advise(advice)
+            let message = format!("none yet: the CA was asked {failures} times in vain");
+            Finding::problem(TOPIC, message).with_advice(advice)
         }
-        None if runs => Finding::warning(ABOUT, "none yet").advise(advice),
-        None => Finding::ok(ABOUT, "none yet: the node asks the CA when it starts"),
+        None if is_running => Finding::warning(TOPIC, "none yet").with_advice(advice),
+        None => Finding::ok(TOPIC, "none yet: the node asks the CA when it starts"),
         Some(lifetime) if failures > 0 => {
-            let mut found = judge(Some(lifetime), now, advice);
-            found.what = format!("{}; renewed {failures} times in vain", found.what);
-            if found.mark == super::Mark::Ok {
-                found = Finding::warning(ABOUT, found.what).advise(advice);
+            let mut found = assess_lifetime(Some(lifetime), now, advice);
+            found.message = format!("{}; renewed {failures} times in vain", found.message);
+            if found.severity == super::Severity::Ok {
+                found = Finding::warning(TOPIC, found.message).with_advice(advice);
             }
             found
         }
-        Some(lifetime) => judge(Some(lifetime), now, advice),
+        Some(lifetime) => assess_lifetime(Some(lifetime), now, advice),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::Mark;
+    use super::super::Severity;
     use super::*;
-    use crate::acme::Awaited;
+    use crate::acme::PendingOrder;
 
     const DAY: i64 = 86_400;
 
-    fn until(until: i64) -> Option<Lifetime> {
-        Some(Lifetime { from: DAY, until })
+    fn until(not_after: i64) -> Option<Validity> {
+        Some(Validity {
+            not_before: DAY,
+            not_after,
+        })
     }
 
     #[test]
-    fn a_certificate_is_judged_by_what_is_left_of_it() {
-        let mark = |now| judge(until(100 * DAY), now, "").mark;
-        assert_eq!(mark(10 * DAY), Mark::Ok);
-        assert_eq!(mark(94 * DAY), Mark::Warning);
-        assert_eq!(mark(100 * DAY), Mark::Warning);
-        assert_eq!(mark(100 * DAY + 1), Mark::Problem);
-        assert_eq!(mark(DAY - 1), Mark::Problem);
-        assert_eq!(judge(None, 10 * DAY, "").mark, Mark::Warning);
+    fn severity_depends_on_remaining_lifetime() {
+        let mark = |now| assess_lifetime(until(100 * DAY), now, "").severity;
+        assert_eq!(mark(10 * DAY), Severity::Ok);
+        assert_eq!(mark(94 * DAY), Severity::Warning);
+        assert_eq!(mark(100 * DAY), Severity::Warning);
+        assert_eq!(mark(100 * DAY + 1), Severity::Problem);
+        assert_eq!(mark(DAY - 1), Severity::Problem);
+        assert_eq!(
+            assess_lifetime(None, 10 * DAY, "").severity,
+            Severity::Warning
+        );
     }
 
     #[test]
-    fn one_of_a_ca_is_judged_by_the_attempts_too() {
-        let mark = |lifetime, failures, runs| {
-            let kept = Kept {
+    fn acme_severity_depends_on_failed_attempts() {
+        let mark = |lifetime, failures, is_running| {
+            let stored = StoredStatus {
                 lifetime,
                 failures,
-                awaited: None,
-                unusable: None,
+                pending_order: None,
+                certificate_error: None,
             };
-            judge_kept(&kept, runs, 10 * DAY).mark
+            assess_acme(&stored, is_running, 10 * DAY).severity
         };
-        assert_eq!(mark(None, 0, false), Mark::Ok);
-        assert_eq!(mark(None, 0, true), Mark::Warning);
-        assert_eq!(mark(None, 1, true), Mark::Problem);
-        assert_eq!(mark(until(100 * DAY), 0, true), Mark::Ok);
-        assert_eq!(mark(until(100 * DAY), 2, true), Mark::Warning);
-        assert_eq!(mark(until(9 * DAY), 2, true), Mark::Problem);
+        assert_eq!(mark(None, 0, false), Severity::Ok);
+        assert_eq!(mark(None, 0, true), Severity::Warning);
+        assert_eq!(mark(None, 1, true), Severity::Problem);
+        assert_eq!(mark(until(100 * DAY), 0, true), Severity::Ok);
+        assert_eq!(mark(until(100 * DAY), 2, true), Severity::Warning);
+        assert_eq!(mark(until(9 * DAY), 2, true), Severity::Problem);
     }
 
     #[test]
-    fn an_order_that_is_under_way_is_told_in_plain_words() {
-        let judge = |lifetime, is_proved| {
-            let since = 9 * DAY;
-            let kept = Kept {
+    fn pending_order_is_reported() {
+        let assess = |lifetime, is_validated| {
+            let ordered_at = 9 * DAY;
+            let stored = StoredStatus {
                 lifetime,
                 failures: 0,
-                awaited: Some(Awaited { since, is_proved }),
-                unusable: None,
+                pending_order: Some(PendingOrder {
+                    ordered_at,
+                    is_validated,
+                }),
+                certificate_error: None,
             };
-            judge_kept(&kept, true, 10 * DAY)
+            assess_acme(&stored, true, 10 * DAY)
         };
-        let none = judge(None, true);
-        assert_eq!(none.mark, Mark::Warning);
+        let none = assess(None, true);
+        assert_eq!(none.severity, Severity::Warning);
         assert_eq!(
-            none.what,
+            none.message,
             "none yet: the node waits for the CA to issue the certificate ordered at \
              1970-01-10T00:00:00.000Z"
         );
-        let next = judge(until(100 * DAY), false);
-        assert_eq!(next.mark, Mark::Ok);
+        let next = assess(until(100 * DAY), false);
+        assert_eq!(next.severity, Severity::Ok);
         assert!(
-            next.what.contains("to see that the domains lead here"),
+            next.message.contains("to see that the domains lead here"),
             "{}",
-            next.what
+            next.message
         );
     }
 }

@@ -8,96 +8,100 @@ use std::{
 };
 
 use rustix::fs::{Access, access, statfs, statvfs};
-use tidings_storage::{Look, look};
+use tidings_storage::{StoreInspection, inspect_store};
 
-use super::{Finding, Patient, Seen, unseen};
+use super::{CheckContext, Finding, NodeProbe, skipped};
 
-const FOLDER: &str = "data folder";
-const DISK: &str = "disk";
-const STORE: &str = "store";
+const DATA_DIR_TOPIC: &str = "data folder";
+const DISK_TOPIC: &str = "disk";
+const STORE_TOPIC: &str = "store";
 
 /// What to do where storage does not work.
-const RESTART: &str = "the node ends by itself and is started anew, unless its disk does not work: \
+const RESTART_ADVICE: &str = "the node ends by itself and is started anew, unless its disk does not work: \
                        see dmesg and mount; docs/trouble.md, When storage does not work";
 
 /// Below it the store refuses to write; see `StoreConfig`.
-const LEAST: u64 = 64 << 20;
+const MIN_FREE_BYTES: u64 = 64 << 20;
 
 /// Below it somebody should look.
-const LITTLE: u64 = 1 << 30;
+const LOW_FREE_BYTES: u64 = 1 << 30;
 
-pub(super) fn examine(patient: &Patient) -> Vec<Finding> {
-    let path = &patient.config.node.data_dir;
-    let about = match fs::metadata(path) {
-        Ok(about) => about,
+pub(super) fn check(context: &CheckContext) -> Vec<Finding> {
+    let path = &context.config.node.data_dir;
+    let metadata = match fs::metadata(path) {
+        Ok(metadata) => metadata,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let what = format!("{} is not there; the first start makes it", path.display());
-            let above = path.ancestors().skip(1).find(|above| above.exists());
-            let mut findings = vec![Finding::ok(FOLDER, what)];
-            findings.extend(above.and_then(disk));
+            let message = format!("{} is not there; the first start makes it", path.display());
+            let ancestor = path.ancestors().skip(1).find(|ancestor| ancestor.exists());
+            let mut findings = vec![Finding::ok(DATA_DIR_TOPIC, message)];
+            findings.extend(ancestor.and_then(check_disk));
             return findings;
         }
         Err(error) => return vec![unusable(path, &error.to_string())],
     };
-    let mut findings = vec![judge_folder(path, &about)];
-    findings.extend(disk(path));
-    let seen = look(&patient.config.node.store_dir());
-    findings.push(store(patient, seen.as_ref()));
-    findings.extend(seen.iter().flat_map(leftovers));
+    let mut findings = vec![assess_permissions(path, &metadata)];
+    findings.extend(check_disk(path));
+    let inspection = inspect_store(&context.config.node.store_dir());
+    findings.push(check_store(context, inspection.as_ref()));
+    findings.extend(inspection.iter().flat_map(check_leftovers));
     findings
 }
 
-fn unusable(path: &Path, why: &str) -> Finding {
-    Finding::problem(FOLDER, format!("{}: {why}", path.display()))
-        .advise("node.data_dir must be a folder of the node's user")
+fn unusable(path: &Path, reason: &str) -> Finding {
+    Finding::problem(DATA_DIR_TOPIC, format!("{}: {reason}", path.display()))
+        .with_advice("node.data_dir must be a folder of the node's user")
 }
 
-fn judge_folder(path: &Path, about: &Metadata) -> Finding {
-    if !about.is_dir() {
+fn assess_permissions(path: &Path, metadata: &Metadata) -> Finding {
+    if !metadata.is_dir() {
         return unusable(path, "it is no folder");
     }
     if access(path, Access::READ_OK | Access::WRITE_OK | Access::EXEC_OK).is_err() {
-        let why = format!(
+        let reason = format!(
             "this user may not write there; it is of user {}",
-            about.uid()
+            metadata.uid()
         );
-        return unusable(path, &why);
+        return unusable(path, &reason);
     }
-    let mode = about.mode() & 0o777;
-    let shown = path.display();
+    let mode = metadata.mode() & 0o777;
+    let label = path.display();
     if mode & 0o022 != 0 {
         return Finding::warning(
-            FOLDER,
-            format!("others may write to {shown} (mode {mode:o})"),
+            DATA_DIR_TOPIC,
+            format!("others may write to {label} (mode {mode:o})"),
         )
-        .advise(format!("chmod go-w {shown}"));
+        .with_advice(format!("chmod go-w {label}"));
     }
     let store = fs::metadata(path.join("store"));
     let open = store.map_or(0, |store| store.mode() & 0o077);
     if open != 0 && mode & 0o077 != 0 {
         let store = path.join("store");
-        let what = format!(
+        let message = format!(
             "others may look into {}, which holds secrets",
             store.display()
         );
-        return Finding::warning(FOLDER, what).advise(format!("chmod 700 {}", store.display()));
+        return Finding::warning(DATA_DIR_TOPIC, message)
+            .with_advice(format!("chmod 700 {}", store.display()));
     }
-    if about.uid() != rustix::process::geteuid().as_raw() && !rustix::process::geteuid().is_root() {
-        let what = format!("{shown} is of user {}, not of this one", about.uid());
-        return Finding::warning(FOLDER, what).advise("run the node, and this, as its owner");
+    if metadata.uid() != rustix::process::geteuid().as_raw()
+        && !rustix::process::geteuid().is_root()
+    {
+        let message = format!("{label} is of user {}, not of this one", metadata.uid());
+        return Finding::warning(DATA_DIR_TOPIC, message)
+            .with_advice("run the node, and this, as its owner");
     }
-    Finding::ok(FOLDER, format!("{shown}, mode {mode:o}"))
+    Finding::ok(DATA_DIR_TOPIC, format!("{label}, mode {mode:o}"))
 }
 
-fn disk(path: &Path) -> Option<Finding> {
+fn check_disk(path: &Path) -> Option<Finding> {
     let space = statvfs(path).ok()?;
     let free = space.f_bavail.saturating_mul(space.f_frsize);
-    let kind = statfs(path).map_or(0, |about| about.f_type as u64 & 0xffff_ffff);
-    Some(judge_disk(free, kind))
+    let kind = statfs(path).map_or(0, |metadata| metadata.f_type as u64 & 0xffff_ffff);
+    Some(assess_disk(free, kind))
 }
 
 /// Kinds of file systems on which a store is in danger, by the numbers of `statfs(2)`, and why.
-const KINDS: [(&[(u64, &str)], &str); 4] = [
+const RISKY_FILESYSTEMS: [(&[(u64, &str)], &str); 4] = [
     (
         &[(0x6969, "NFS"), (0xff53_4d42, "CIFS"), (0xfe53_4d42, "SMB")],
         "its locks and its writes are not to be relied on",
@@ -113,116 +117,128 @@ const KINDS: [(&[(u64, &str)], &str); 4] = [
     (&[(0x794c_7630, "overlay")], "it is gone with the container"),
 ];
 
-fn judge_disk(free: u64, kind: u64) -> Finding {
-    let shown = format!("{} MiB free", free >> 20);
-    if free < LEAST {
-        return Finding::problem(DISK, format!("{shown}: nothing can be stored"))
-            .advise("make room; docs/trouble.md, A full disk");
+fn assess_disk(free: u64, kind: u64) -> Finding {
+    let label = format!("{} MiB free", free >> 20);
+    if free < MIN_FREE_BYTES {
+        return Finding::problem(DISK_TOPIC, format!("{label}: nothing can be stored"))
+            .with_advice("make room; docs/trouble.md, A full disk");
     }
-    let mut kinds = KINDS
+    let mut kinds = RISKY_FILESYSTEMS
         .iter()
-        .flat_map(|(kinds, why)| kinds.iter().map(move |it| (it, why)));
-    if let Some(((_, name), why)) = kinds.find(|((number, _), _)| *number == kind) {
-        return Finding::warning(DISK, format!("node.data_dir is on {name}: {why}"))
-            .advise("use a folder on a local disk, or a volume of one");
+        .flat_map(|(kinds, reason)| kinds.iter().map(move |it| (it, reason)));
+    if let Some(((_, name), reason)) = kinds.find(|((number, _), _)| *number == kind) {
+        return Finding::warning(DISK_TOPIC, format!("node.data_dir is on {name}: {reason}"))
+            .with_advice("use a folder on a local disk, or a volume of one");
     }
-    if free < LITTLE {
-        return Finding::warning(DISK, shown).advise("make room before it is full");
+    if free < LOW_FREE_BYTES {
+        return Finding::warning(DISK_TOPIC, label).with_advice("make room before it is full");
     }
-    Finding::ok(DISK, shown)
+    Finding::ok(DISK_TOPIC, label)
 }
 
 /// What the running node says; else what can be seen without opening it.
-fn store(patient: &Patient, seen: Result<&Look, &io::Error>) -> Finding {
-    if matches!(patient.node, Seen::Unknown) {
-        return unseen(STORE);
+fn check_store(
+    context: &CheckContext,
+    inspection: Result<&StoreInspection, &io::Error>,
+) -> Finding {
+    if matches!(context.node, NodeProbe::Unknown) {
+        return skipped(STORE_TOPIC);
     }
-    if let Some(said) = patient.node.says() {
-        let storage = &said["storage"];
+    if let Some(report) = context.node.report() {
+        let storage = &report["storage"];
         let message = storage["message"].as_str().unwrap_or_default();
         return match storage["status"].as_str() {
-            Some("ok") => Finding::ok(STORE, "the node says that it is well"),
-            Some("degraded") => Finding::warning(STORE, message)
-                .advise("docs/trouble.md, A full disk and A damaged store"),
-            Some("stuck") => Finding::problem(STORE, message).advise(RESTART),
-            _ => Finding::problem(STORE, format!("failed: {message}")).advise(RESTART),
+            Some("ok") => Finding::ok(STORE_TOPIC, "the node says that it is well"),
+            Some("degraded") => Finding::warning(STORE_TOPIC, message)
+                .with_advice("docs/trouble.md, A full disk and A damaged store"),
+            Some("stuck") => Finding::problem(STORE_TOPIC, message).with_advice(RESTART_ADVICE),
+            _ => Finding::problem(STORE_TOPIC, format!("failed: {message}"))
+                .with_advice(RESTART_ADVICE),
         };
     }
-    match seen {
-        Ok(_) if patient.node.is_there() => Finding::ok(STORE, "a node has it open"),
-        Ok(seen) => judge_store(seen),
-        Err(error) => {
-            Finding::problem(STORE, error.to_string()).advise("run this as the node's user")
-        }
+    match inspection {
+        Ok(_) if context.node.is_running() => Finding::ok(STORE_TOPIC, "a node has it open"),
+        Ok(inspection) => assess_store(inspection),
+        Err(error) => Finding::problem(STORE_TOPIC, error.to_string())
+            .with_advice("run this as the node's user"),
     }
 }
 
-fn judge_store(seen: &Look) -> Finding {
-    if seen.damaged {
-        return Finding::problem(STORE, "damage was found and is not repaired").advise(
+fn assess_store(inspection: &StoreInspection) -> Finding {
+    if inspection.is_corrupt {
+        return Finding::problem(STORE_TOPIC, "damage was found and is not repaired").with_advice(
             "the next start goes on with it; else tidings restore. docs/trouble.md, A damaged \
              store",
         );
     }
-    if !seen.there {
-        return Finding::ok(STORE, "there is none; the first start makes it");
+    if !inspection.exists {
+        return Finding::ok(STORE_TOPIC, "there is none; the first start makes it");
     }
-    if !seen.clean {
-        return Finding::warning(STORE, "the last run did not close it")
-            .advise("the next start checks it; see why the last one ended");
+    if !inspection.closed_cleanly {
+        return Finding::warning(STORE_TOPIC, "the last run did not close it")
+            .with_advice("the next start checks it; see why the last one ended");
     }
-    Finding::ok(STORE, "the last run closed it; each start checks it")
+    Finding::ok(STORE_TOPIC, "the last run closed it; each start checks it")
 }
 
 /// What lies beside the store, whether a node runs or not.
-fn leftovers(seen: &Look) -> Vec<Finding> {
+fn check_leftovers(inspection: &StoreInspection) -> Vec<Finding> {
     let mut findings = Vec::new();
-    if seen.kept > 0 {
-        let what = format!("{} copies of a damaged store lie beside it", seen.kept);
+    if inspection.corrupt_copies > 0 {
+        let message = format!(
+            "{} copies of a damaged store lie beside it",
+            inspection.corrupt_copies
+        );
         let advice = "see the log of that time and the disk's health; remove them if all is well";
-        findings.push(Finding::warning(STORE, what).advise(advice));
+        findings.push(Finding::warning(STORE_TOPIC, message).with_advice(advice));
     }
-    if let Some(path) = &seen.restoring {
-        let what = format!("{} is what a restore has written so far", path.display());
+    if let Some(path) = &inspection.restore_dir {
+        let message = format!("{} is what a restore has written so far", path.display());
         let advice = "if none runs now it was killed: remove it, and restore again";
-        findings.push(Finding::warning(STORE, what).advise(advice));
+        findings.push(Finding::warning(STORE_TOPIC, message).with_advice(advice));
     }
     findings
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::Mark;
+    use super::super::Severity;
     use super::*;
 
     #[test]
-    fn a_disk_is_judged_by_its_room_and_its_kind() {
+    fn disk_severity_depends_on_free_space_and_filesystem() {
         const EXT4: u64 = 0xef53;
-        assert_eq!(judge_disk(2 << 30, EXT4).mark, Mark::Ok);
-        assert_eq!(judge_disk(2 << 29, EXT4).mark, Mark::Ok);
-        assert_eq!(judge_disk(1 << 29, EXT4).mark, Mark::Warning);
-        assert_eq!(judge_disk(1 << 25, EXT4).mark, Mark::Problem);
-        let nfs = judge_disk(2 << 30, 0x6969);
-        assert!(nfs.mark == Mark::Warning && nfs.what.contains("on NFS"));
+        assert_eq!(assess_disk(2 << 30, EXT4).severity, Severity::Ok);
+        assert_eq!(assess_disk(2 << 29, EXT4).severity, Severity::Ok);
+        assert_eq!(assess_disk(1 << 29, EXT4).severity, Severity::Warning);
+        assert_eq!(assess_disk(1 << 25, EXT4).severity, Severity::Problem);
+        let nfs = assess_disk(2 << 30, 0x6969);
+        assert!(nfs.severity == Severity::Warning && nfs.message.contains("on NFS"));
     }
 
     #[test]
-    fn a_store_is_judged_by_what_the_last_run_has_left() {
-        let sound = Look {
-            there: true,
-            damaged: false,
-            clean: true,
-            kept: 0,
-            restoring: None,
+    fn store_severity_depends_on_last_shutdown() {
+        let healthy = StoreInspection {
+            exists: true,
+            is_corrupt: false,
+            closed_cleanly: true,
+            corrupt_copies: 0,
+            restore_dir: None,
         };
-        let mark = |change: fn(&mut Look)| {
-            let mut seen = sound.clone();
-            change(&mut seen);
-            judge_store(&seen).mark
+        let mark = |change: fn(&mut StoreInspection)| {
+            let mut inspection = healthy.clone();
+            change(&mut inspection);
+            assess_store(&inspection).severity
         };
-        assert_eq!(mark(|_| {}), Mark::Ok);
-        assert_eq!(mark(|seen| seen.there = false), Mark::Ok);
-        assert_eq!(mark(|seen| seen.clean = false), Mark::Warning);
-        assert_eq!(mark(|seen| seen.damaged = true), Mark::Problem);
+        assert_eq!(mark(|_| {}), Severity::Ok);
+        assert_eq!(mark(|inspection| inspection.exists = false), Severity::Ok);
+        assert_eq!(
+            mark(|inspection| inspection.closed_cleanly = false),
+            Severity::Warning
+        );
+        assert_eq!(
+            mark(|inspection| inspection.is_corrupt = true),
+            Severity::Problem
+        );
     }
 }

@@ -7,7 +7,7 @@ use serde::Serialize;
 /// How bad it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Mark {
+pub(super) enum Severity {
     /// As it should be.
     Ok,
     /// It works, and may fail or be slow one day.
@@ -20,66 +20,69 @@ pub(super) enum Mark {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Finding {
     /// What it is about.
-    pub(super) about: &'static str,
-    pub(super) mark: Mark,
+    #[serde(rename = "about")]
+    pub(super) topic: &'static str,
+    #[serde(rename = "mark")]
+    pub(super) severity: Severity,
     /// What was seen.
-    pub(super) what: String,
+    #[serde(rename = "what")]
+    pub(super) message: String,
     /// What to do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) advice: Option<String>,
 }
 
 impl Finding {
-    fn new(about: &'static str, mark: Mark, what: impl Into<String>) -> Self {
+    fn new(topic: &'static str, severity: Severity, message: impl Into<String>) -> Self {
         Self {
-            about,
-            mark,
-            what: what.into(),
+            topic,
+            severity,
+            message: message.into(),
             advice: None,
         }
     }
 
-    pub(super) fn ok(about: &'static str, what: impl Into<String>) -> Self {
-        Self::new(about, Mark::Ok, what)
+    pub(super) fn ok(topic: &'static str, message: impl Into<String>) -> Self {
+        Self::new(topic, Severity::Ok, message)
     }
 
-    pub(super) fn warning(about: &'static str, what: impl Into<String>) -> Self {
-        Self::new(about, Mark::Warning, what)
+    pub(super) fn warning(topic: &'static str, message: impl Into<String>) -> Self {
+        Self::new(topic, Severity::Warning, message)
     }
 
-    pub(super) fn problem(about: &'static str, what: impl Into<String>) -> Self {
-        Self::new(about, Mark::Problem, what)
+    pub(super) fn problem(topic: &'static str, message: impl Into<String>) -> Self {
+        Self::new(topic, Severity::Problem, message)
     }
 
     /// Says what to do.
-    pub(super) fn advise(mut self, advice: impl Into<String>) -> Self {
+    pub(super) fn with_advice(mut self, advice: impl Into<String>) -> Self {
         self.advice = Some(advice.into());
         self
     }
 }
 
 /// One line for each.
-pub(super) fn report(findings: &[Finding]) -> String {
-    let wide = findings.iter().map(|it| it.about.len()).max();
-    let wide = wide.unwrap_or_default();
+pub(super) fn format_report(findings: &[Finding]) -> String {
+    let width = findings.iter().map(|it| it.topic.len()).max();
+    let width = width.unwrap_or_default();
     let mut text = String::new();
     for Finding {
-        about,
-        mark,
-        what,
+        topic,
+        severity,
+        message,
         advice,
     } in findings
     {
-        let mark = match mark {
-            Mark::Ok => "ok",
-            Mark::Warning => "warning",
-            Mark::Problem => "problem",
+        let severity = match severity {
+            Severity::Ok => "ok",
+            Severity::Warning => "warning",
+            Severity::Problem => "problem",
         };
         // What others say may have more lines than one.
-        let what = what.split_whitespace().collect::<Vec<_>>().join(" ");
+        let message = message.split_whitespace().collect::<Vec<_>>().join(" ");
         let advice = advice.as_ref().map(|it| format!(" → {it}"));
         let advice = advice.unwrap_or_default();
-        writeln!(text, "{mark:7}  {about:wide$}  {what}{advice}")
+        writeln!(text, "{severity:7}  {topic:width$}  {message}{advice}")
             .expect("text can always be written to");
     }
     text
@@ -90,13 +93,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_is_one_line_with_its_mark_and_what_to_do() {
+    fn report_has_one_line_per_finding() {
         let findings = [
             Finding::ok("node", "none runs"),
-            Finding::warning("clock", "it is\n late").advise("chronyc tracking"),
+            Finding::warning("clock", "it is\n late").with_advice("chronyc tracking"),
         ];
         assert_eq!(
-            report(&findings),
+            format_report(&findings),
             "ok       node   none runs\n\
              warning  clock  it is late → chronyc tracking\n"
         );

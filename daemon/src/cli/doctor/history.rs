@@ -1,41 +1,45 @@
 //! Whether the history of recoverable rooms has the memory that it needs.
 
-use super::{Finding, Patient};
+use super::{CheckContext, Finding};
 
-const ABOUT: &str = "history";
+const TOPIC: &str = "history";
 
 /// What the running node says; of another there is nothing to see.
-pub(super) fn examine(patient: &Patient) -> Vec<Finding> {
-    let Some(said) = patient.node.says() else {
+pub(super) fn check(context: &CheckContext) -> Vec<Finding> {
+    let Some(report) = context.node.report() else {
         return Vec::new();
     };
-    let of = |key: &str| said["recovery"][key].as_u64();
-    let (Some(bytes), Some(limit)) = (of("bytes"), of("limit")) else {
+    let field = |key: &str| report["recovery"][key].as_u64();
+    let (Some(bytes), Some(limit)) = (field("bytes"), field("limit")) else {
         // A node of an earlier version, not restarted yet.
         return Vec::new();
     };
-    vec![judge(bytes, limit)]
+    vec![assess_memory(bytes, limit)]
 }
 
 /// As the alert `TidingsHistoryFull` does.
-fn judge(bytes: u64, limit: u64) -> Finding {
-    let shown = format!("it takes {} of {} KiB", bytes >> 10, limit >> 10);
+fn assess_memory(bytes: u64, limit: u64) -> Finding {
+    let usage = format!("it takes {} of {} KiB", bytes >> 10, limit >> 10);
     if bytes as f64 <= 0.9 * limit as f64 {
-        return Finding::ok(ABOUT, shown);
+        return Finding::ok(TOPIC, usage);
     }
-    let what = format!("{shown}: events go before their time, or soon will");
-    Finding::warning(ABOUT, what).advise("raise recovery.memory; docs/operations.md, Metrics")
+    let message = format!("{usage}: events go before their time, or soon will");
+    Finding::warning(TOPIC, message)
+        .with_advice("raise recovery.memory; docs/operations.md, Metrics")
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::Mark;
+    use super::super::Severity;
     use super::*;
 
     #[test]
-    fn it_is_judged_before_events_go() {
-        assert_eq!(judge(0, 64 << 20).mark, Mark::Ok);
-        assert_eq!(judge(57 << 20, 64 << 20).mark, Mark::Ok);
-        assert_eq!(judge(58 << 20, 64 << 20).mark, Mark::Warning);
+    fn warns_above_90_percent_of_memory_limit() {
+        assert_eq!(assess_memory(0, 64 << 20).severity, Severity::Ok);
+        assert_eq!(assess_memory(57 << 20, 64 << 20).severity, Severity::Ok);
+        assert_eq!(
+            assess_memory(58 << 20, 64 << 20).severity,
+            Severity::Warning
+        );
     }
 }

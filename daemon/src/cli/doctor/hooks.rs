@@ -5,50 +5,52 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use super::{Finding, Patient};
+use super::{CheckContext, Finding};
 use crate::dial;
 
-const ABOUT: &str = "hooks";
+const TOPIC: &str = "hooks";
 
 /// How long a server may take to accept.
-const PATIENCE: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What the running node says of each, and whether there is a server at all.
-pub(super) async fn examine(patient: &Patient) -> Vec<Finding> {
-    let said = patient
+pub(super) async fn check(context: &CheckContext) -> Vec<Finding> {
+    let reported = context
         .node
-        .says()
-        .and_then(|said| said["hooks"].as_array());
-    let mut findings: Vec<Finding> = said.into_iter().flatten().map(judge).collect();
-    for hook in &patient.config.hooks {
-        if let Err(why) = reach(hook.url.expose()).await {
-            let what = format!("{}: nobody can be reached there: {why}", hook.url);
-            findings.push(Finding::warning(ABOUT, what).advise("start the application"));
+        .report()
+        .and_then(|reported| reported["hooks"].as_array());
+    let mut findings: Vec<Finding> = reported.into_iter().flatten().map(assess_hook).collect();
+    for hook in &context.config.hooks {
+        if let Err(reason) = try_connect(hook.url.expose()).await {
+            let message = format!("{}: nobody can be reached there: {reason}", hook.url);
+            findings.push(Finding::warning(TOPIC, message).with_advice("start the application"));
         }
     }
     findings
 }
 
-async fn reach(url: &str) -> Result<(), String> {
+async fn try_connect(url: &str) -> Result<(), String> {
     let uri: hyper::Uri = url.parse().map_err(|_| "it is no URL".to_owned())?;
     let host = uri.host().unwrap_or_default();
     let port = match uri.scheme_str() {
         Some("https") => uri.port_u16().unwrap_or(443),
         _ => uri.port_u16().unwrap_or(80),
     };
-    match timeout(PATIENCE, dial::connect(host, port)).await {
+    match timeout(CONNECT_TIMEOUT, dial::connect(host, port)).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("no answer within {PATIENCE:?}")),
+        Err(_) => Err(format!("no answer within {CONNECT_TIMEOUT:?}")),
     }
 }
 
 /// As the alert `TidingsHookDown` does.
-fn judge(hook: &Value) -> Finding {
+fn assess_hook(hook: &Value) -> Finding {
     let url = hook["url"].as_str().unwrap_or_default();
     match hook["trouble"].as_str() {
-        None => Finding::ok(ABOUT, format!("{url}: nothing is known to be wrong")),
-        Some(why) => Finding::warning(ABOUT, format!("{url}: {why}")).advise("see docs/hooks.md"),
+        None => Finding::ok(TOPIC, format!("{url}: nothing is known to be wrong")),
+        Some(reason) => {
+            Finding::warning(TOPIC, format!("{url}: {reason}")).with_advice("see docs/hooks.md")
+        }
     }
 }
 
@@ -56,14 +58,15 @@ fn judge(hook: &Value) -> Finding {
 mod tests {
     use serde_json::json;
 
-    use super::super::Mark;
+    use super::super::Severity;
     use super::*;
 
     #[test]
-    fn a_hook_that_does_not_answer_is_told() {
-        let judge =
-            |trouble: Value| judge(&json!({ "url": "http://a/b", "trouble": trouble })).mark;
-        assert_eq!(judge(Value::Null), Mark::Ok);
-        assert_eq!(judge(json!("no answer in time")), Mark::Warning);
+    fn failing_hook_is_a_warning() {
+        let assess = |last_error: Value| {
+            assess_hook(&json!({ "url": "http://a/b", "trouble": last_error })).severity
+        };
+        assert_eq!(assess(Value::Null), Severity::Ok);
+        assert_eq!(assess(json!("no answer in time")), Severity::Warning);
     }
 }

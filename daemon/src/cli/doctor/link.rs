@@ -1,45 +1,46 @@
 //! Whether namespaces that need a Socket.IO server have one.
 
-use super::{Finding, Patient};
+use super::{CheckContext, Finding};
 
-const ABOUT: &str = "link";
+const TOPIC: &str = "link";
 
 /// What the running node says; of another there is nothing to see.
-pub(super) fn examine(patient: &Patient) -> Vec<Finding> {
-    let backends = patient.node.says().map(|said| &said["backends"]);
-    let backends = backends.filter(|backends| backends.is_object());
-    let Some(backends) = backends else {
+pub(super) fn check(context: &CheckContext) -> Vec<Finding> {
+    let servers = context.node.report().map(|report| &report["backends"]);
+    let servers = servers.filter(|servers| servers.is_object());
+    let Some(servers) = servers else {
         return Vec::new();
     };
-    let linked = backends["linked"].as_array().map_or(0, Vec::len);
-    let waiting = backends["clientsWaiting"].as_u64().unwrap_or_default();
-    vec![judge(linked, waiting)]
+    let linked = servers["linked"].as_array().map_or(0, Vec::len);
+    let waiting = servers["clientsWaiting"].as_u64().unwrap_or_default();
+    vec![assess_links(linked, waiting)]
 }
 
 /// As the alert `TidingsNoBackend` does.
-fn judge(linked: usize, waiting: u64) -> Finding {
+fn assess_links(linked: usize, waiting: u64) -> Finding {
     if linked > 0 {
         return Finding::ok(
-            ABOUT,
+            TOPIC,
             format!("Socket.IO servers that are linked: {linked}"),
         );
     }
-    let what = match waiting {
+    let message = match waiting {
         0 => "no Socket.IO server is linked: clients of linked namespaces would wait".to_owned(),
         _ => format!("no Socket.IO server is linked, and {waiting} clients wait for one"),
     };
-    Finding::warning(ABOUT, what).advise("start one with @tidings/socket.io; see docs/moving.md")
+    Finding::warning(TOPIC, message)
+        .with_advice("start one with @tidings/socket.io; see docs/moving.md")
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::Mark;
+    use super::super::Severity;
     use super::*;
 
     #[test]
-    fn a_missing_server_is_told() {
-        assert_eq!(judge(1, 0).mark, Mark::Ok);
-        assert_eq!(judge(0, 0).mark, Mark::Warning);
-        assert_eq!(judge(0, 3).mark, Mark::Warning);
+    fn missing_linked_server_is_a_warning() {
+        assert_eq!(assess_links(1, 0).severity, Severity::Ok);
+        assert_eq!(assess_links(0, 0).severity, Severity::Warning);
+        assert_eq!(assess_links(0, 3).severity, Severity::Warning);
     }
 }

@@ -3,90 +3,94 @@
 
 use std::collections::BTreeSet;
 
-use tidings_storage::mongo::{LEASES, Mongo, MongoError, Rights};
+use tidings_storage::mongo::{LEASES_COLLECTION, Mongo, MongoError, Privileges};
 
-use super::{Finding, Patient};
+use super::{CheckContext, Finding};
 use crate::{
     config::{Condition, Config},
     gateway,
 };
 
-const ABOUT: &str = "mongodb";
+const TOPIC: &str = "mongodb";
 
 /// What clocks may differ by, milliseconds, beside the time that an answer takes.
-const SLACK_MS: i64 = 2000;
+const MAX_CLOCK_SKEW_MS: i64 = 2000;
 
 /// A right that is needed on a collection, and for what.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Need {
+struct RequiredPrivilege {
     collection: String,
     action: &'static str,
-    what_for: &'static str,
+    purpose: &'static str,
     /// Whether there is another way without it.
-    is_vital: bool,
+    is_essential: bool,
 }
 
-pub(super) async fn examine(patient: &Patient) -> Vec<Finding> {
-    let config = &patient.config;
+pub(super) async fn check(context: &CheckContext) -> Vec<Finding> {
+    let config = &context.config;
     let mongo = match gateway::open_mongo(config) {
         Ok(Some(mongo)) => mongo,
-        Ok(None) => return vec![Finding::ok(ABOUT, "none is configured")],
+        Ok(None) => return vec![Finding::ok(TOPIC, "none is configured")],
         Err(error) => {
-            return vec![Finding::problem(ABOUT, error.to_string()).advise("see mongodb.uri")];
+            return vec![Finding::problem(TOPIC, error.to_string()).with_advice("see mongodb.uri")];
         }
     };
-    let findings = look(patient, &mongo).await;
+    let findings = check_server(context, &mongo).await;
     mongo.close().await;
     findings
 }
 
-async fn look(patient: &Patient, mongo: &Mongo) -> Vec<Finding> {
-    let config = &patient.config;
-    let about = match mongo.about().await {
-        Ok(about) => about,
-        Err(error) => return vec![unreachable(&error)],
+async fn check_server(context: &CheckContext, mongo: &Mongo) -> Vec<Finding> {
+    let config = &context.config;
+    let server = match mongo.server_info().await {
+        Ok(server) => server,
+        Err(error) => return vec![connection_problem(&error)],
     };
     let name = mongo.database_name().to_owned();
-    let kind = match about.has_streams {
+    let kind = match server.has_change_streams {
         true => "with change streams",
         false => "without change streams: ends of sessions are looked for",
     };
-    let mut findings = vec![Finding::ok(ABOUT, format!("it answers, {kind}"))];
-    if !about.has_streams && !config.mongodb.streams.is_empty() {
-        let what = "[[mongodb.streams]] needs a replica set, and this server is none";
+    let mut findings = vec![Finding::ok(TOPIC, format!("it answers, {kind}"))];
+    if !server.has_change_streams && !config.mongodb.streams.is_empty() {
+        let message = "[[mongodb.streams]] needs a replica set, and this server is none";
         findings.push(
-            Finding::problem(ABOUT, what).advise("start it with --replSet and rs.initiate() it"),
+            Finding::problem(TOPIC, message)
+                .with_advice("start it with --replSet and rs.initiate() it"),
         );
     }
-    findings.extend(judge_clock(patient.now * 1000, about.now_ms));
-    match mongo.rights().await {
-        Ok(rights) => {
-            let needs = needs(config, about.has_streams);
-            findings.extend(of_rights(mongo, &rights, &name, &needs).await);
+    findings.extend(assess_clock(context.now * 1000, server.now_ms));
+    match mongo.privileges().await {
+        Ok(privileges) => {
+            let required = required_privileges(config, server.has_change_streams);
+            findings.extend(check_privileges(mongo, &privileges, &name, &required).await);
         }
-        Err(error) => findings.push(unreachable(&error)),
+        Err(error) => findings.push(connection_problem(&error)),
     }
-    for (collection, field, key) in fields(config) {
+    for (collection, field, key) in configured_fields(config) {
         // Where it may not be read, that has been said.
         let has = async |field: &str| mongo.has_field(collection, field, &[]).await;
         if matches!(has(field).await, Ok(false)) && matches!(has("_id").await, Ok(true)) {
-            let what = format!("no document of {name}.{collection} has the field {field}");
+            let message = format!("no document of {name}.{collection} has the field {field}");
             findings.push(
-                Finding::warning(ABOUT, what).advise(format!("see {key}: nothing is found by it")),
+                Finding::warning(TOPIC, message)
+                    .with_advice(format!("see {key}: nothing is found by it")),
             );
         }
     }
     for (collection, condition, key) in conditions(config) {
         let has = async |types| mongo.has_field(collection, &condition.field, types).await;
-        if matches!(has(condition.types()).await, Ok(false)) && matches!(has(&[]).await, Ok(true)) {
-            let (field, types) = (&condition.field, condition.types().join(" or "));
-            let what = format!(
+        if matches!(has(condition.bson_types()).await, Ok(false))
+            && matches!(has(&[]).await, Ok(true))
+        {
+            let (field, types) = (&condition.field, condition.bson_types().join(" or "));
+            let message = format!(
                 "the filter {condition} matches no document of {name}.{collection}: {field} is not of the type {types}"
             );
             let advice = format!(
                 "see {key}: write FIELD=VALUE for a text, an ObjectId or a number, and FIELD:bool=VALUE for a truth value"
             );
-            findings.push(Finding::warning(ABOUT, what).advise(advice));
+            findings.push(Finding::warning(TOPIC, message).with_advice(advice));
         }
     }
     findings
@@ -130,7 +134,7 @@ fn conditions(config: &Config) -> Vec<(&str, &Condition, String)> {
 }
 
 /// The fields that settings name: in which collection, and where that is said.
-fn fields(config: &Config) -> BTreeSet<(&str, &str, String)> {
+fn configured_fields(config: &Config) -> BTreeSet<(&str, &str, String)> {
     let filtered = conditions(config).into_iter();
     let mut fields: BTreeSet<_> = filtered
         .map(|(collection, it, key)| (collection, &*it.field, key))
@@ -151,43 +155,45 @@ fn fields(config: &Config) -> BTreeSet<(&str, &str, String)> {
     fields
 }
 
-fn unreachable(error: &MongoError) -> Finding {
+fn connection_problem(error: &MongoError) -> Finding {
     let advice = match error {
-        MongoError::Refused(_) => "see the user and the password in mongodb.uri, and authSource",
+        MongoError::AccessDenied(_) => {
+            "see the user and the password in mongodb.uri, and authSource"
+        }
         _ => {
             "see that it runs, that mongodb.uri names it, and firewalls; mongodb.timeout bounds the wait"
         }
     };
-    Finding::problem(ABOUT, error.to_string()).advise(advice)
+    Finding::problem(TOPIC, error.to_string()).with_advice(advice)
 }
 
 /// `now` was taken some seconds ago at most.
-fn judge_clock(now_ms: i64, theirs_ms: i64) -> Option<Finding> {
+fn assess_clock(now_ms: i64, server_ms: i64) -> Option<Finding> {
     /// How long looking at the rest may have taken.
-    const LOOKING_MS: i64 = 30_000;
-    let ahead = theirs_ms - now_ms;
-    let apart = match ahead {
-        _ if theirs_ms == 0 => return None,
-        ahead if ahead < -SLACK_MS => -ahead,
-        ahead if ahead > LOOKING_MS + SLACK_MS => ahead,
+    const MAX_CHECK_DURATION_MS: i64 = 30_000;
+    let ahead = server_ms - now_ms;
+    let skew = match ahead {
+        _ if server_ms == 0 => return None,
+        ahead if ahead < -MAX_CLOCK_SKEW_MS => -ahead,
+        ahead if ahead > MAX_CHECK_DURATION_MS + MAX_CLOCK_SKEW_MS => ahead,
         _ => return None,
     };
-    let what = format!("its clock and this one are {} s apart", apart / 1000);
+    let message = format!("its clock and this one are {} s apart", skew / 1000);
     let advice =
         "sessions end by these clocks: keep both right, with timedatectl set-ntp true or chrony";
-    Some(Finding::warning("clock", what).advise(advice))
+    Some(Finding::warning("clock", message).with_advice(advice))
 }
 
-fn needs(config: &Config, has_streams: bool) -> BTreeSet<Need> {
+fn required_privileges(config: &Config, has_streams: bool) -> BTreeSet<RequiredPrivilege> {
     let mongodb = &config.mongodb;
-    let mut needs = BTreeSet::new();
-    let mut need = |collection: &str, actions: &[&'static str], what_for, is_vital| {
+    let mut required_privileges = BTreeSet::new();
+    let mut need = |collection: &str, actions: &[&'static str], purpose, is_essential| {
         for action in actions {
-            needs.insert(Need {
+            required_privileges.insert(RequiredPrivilege {
                 collection: collection.to_owned(),
                 action,
-                what_for,
-                is_vital,
+                purpose,
+                is_essential,
             });
         }
     };
@@ -217,58 +223,71 @@ fn needs(config: &Config, has_streams: bool) -> BTreeSet<Need> {
             "streams",
             true,
         );
-        need(LEASES, &["find", "insert", "update"], "streams", true);
+        need(
+            LEASES_COLLECTION,
+            &["find", "insert", "update"],
+            "streams",
+            true,
+        );
     }
-    needs
+    required_privileges
 }
 
-async fn of_rights(
+async fn check_privileges(
     mongo: &Mongo,
-    rights: &Rights,
+    privileges: &Privileges,
     database: &str,
-    needs: &BTreeSet<Need>,
+    required: &BTreeSet<RequiredPrivilege>,
 ) -> Vec<Finding> {
     let mut findings = Vec::new();
-    if rights.is_known() {
-        let missing = |need: &&Need| !rights.allow(database, &need.collection, need.action);
-        findings.extend(needs.iter().filter(missing).map(|it| lacking(it, database)));
+    if privileges.is_known() {
+        let missing =
+            |need: &&RequiredPrivilege| !privileges.allows(database, &need.collection, need.action);
+        findings.extend(
+            required
+                .iter()
+                .filter(missing)
+                .map(|it| missing_privilege(it, database)),
+        );
     } else {
         // Nobody has logged in: the server may ask for that or not.
-        for need in needs.iter().filter(|need| need.action == "find") {
-            match mongo.may_read(&need.collection).await {
-                Err(MongoError::Refused(_)) => findings.push(lacking(need, database)),
-                Err(error) => return vec![unreachable(&error)],
+        for need in required.iter().filter(|need| need.action == "find") {
+            match mongo.check_readable(&need.collection).await {
+                Err(MongoError::AccessDenied(_)) => {
+                    findings.push(missing_privilege(need, database))
+                }
+                Err(error) => return vec![connection_problem(&error)],
                 Ok(()) => {}
             }
         }
     }
     if findings.is_empty() {
-        let count = needs.len();
+        let count = required.len();
         findings.push(Finding::ok(
-            ABOUT,
+            TOPIC,
             format!("all {count} rights that are needed are there"),
         ));
     }
     findings
 }
 
-fn lacking(need: &Need, database: &str) -> Finding {
-    let Need {
+fn missing_privilege(need: &RequiredPrivilege, database: &str) -> Finding {
+    let RequiredPrivilege {
         collection,
         action,
-        what_for,
-        is_vital,
+        purpose,
+        is_essential,
     } = need;
-    let what = format!("no right to {action} on {database}.{collection}, needed for {what_for}");
+    let message = format!("no right to {action} on {database}.{collection}, needed for {purpose}");
     let advice = match *action {
         "insert" | "update" => "grant the role readWrite, or a role with this right alone",
         _ => "grant the role read on the database; docs/mongodb.md, Rights",
     };
-    let finding = match is_vital {
-        true => Finding::problem(ABOUT, what),
-        false => Finding::warning(ABOUT, what),
+    let finding = match is_essential {
+        true => Finding::problem(TOPIC, message),
+        false => Finding::warning(TOPIC, message),
     };
-    finding.advise(advice)
+    finding.with_advice(advice)
 }
 
 #[cfg(test)]
@@ -276,18 +295,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clocks_that_differ_are_noticed_though_looking_takes_time() {
-        assert_eq!(judge_clock(100_000, 100_000), None);
-        assert_eq!(judge_clock(100_000, 110_000), None);
-        for (theirs, apart) in [(90_000, "10 s apart"), (200_000, "100 s apart")] {
-            let found = judge_clock(100_000, theirs).unwrap();
-            assert!(found.what.contains(apart), "{}", found.what);
+    fn clock_skew_allows_for_check_duration() {
+        assert_eq!(assess_clock(100_000, 100_000), None);
+        assert_eq!(assess_clock(100_000, 110_000), None);
+        for (theirs, skew) in [(90_000, "10 s apart"), (200_000, "100 s apart")] {
+            let found = assess_clock(100_000, theirs).unwrap();
+            assert!(found.message.contains(skew), "{}", found.message);
         }
-        assert_eq!(judge_clock(100_000, 0), None);
+        assert_eq!(assess_clock(100_000, 0), None);
     }
 
     #[test]
-    fn what_is_configured_says_which_rights_are_needed() {
+    fn required_privileges_follow_configuration() {
         let config = |text: &str| {
             let file = tempfile::NamedTempFile::new().unwrap();
             std::fs::write(file.path(), text).unwrap();
@@ -295,8 +314,8 @@ mod tests {
         };
         let plain = config("[mongodb]\nuri = 'mongodb://db/app'\nsnapshots = false");
         let of = |config: &Config, streams| -> Vec<String> {
-            let needs = needs(config, streams);
-            needs
+            let required = required_privileges(config, streams);
+            required
                 .iter()
                 .map(|it| format!("{} {}", it.collection, it.action))
                 .collect()

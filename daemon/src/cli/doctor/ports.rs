@@ -6,56 +6,58 @@ use std::{
     process::Command,
 };
 
-use super::{Finding, Patient, Seen, unseen};
-use crate::gateway::Listening;
+use super::{CheckContext, Finding, NodeProbe, skipped};
+use crate::gateway::ListenAddresses;
 
-const ABOUT: &str = "ports";
+const TOPIC: &str = "ports";
 
-pub(super) fn examine(patient: &Patient) -> Vec<Finding> {
-    let config = &patient.config;
-    let mut wanted = vec![
+pub(super) fn check(context: &CheckContext) -> Vec<Finding> {
+    let config = &context.config;
+    let mut configured = vec![
         ("listen.public", "public", config.listen.public),
         ("listen.private", "private", config.listen.private),
     ];
     if let Some(redis) = config.listen.redis {
-        wanted.push(("listen.redis", "redis", redis));
+        configured.push(("listen.redis", "redis", redis));
     }
     if let Some(quic) = config.listen.quic {
-        wanted.push(("listen.quic", "quic", quic));
+        configured.push(("listen.quic", "quic", quic));
     }
     if config.cluster.key.is_some() {
-        wanted.push(("cluster.listen", "cluster", config.cluster.listen));
+        configured.push(("cluster.listen", "cluster", config.cluster.listen));
     }
-    if matches!(patient.node, Seen::Unknown) {
-        return vec![unseen(ABOUT)];
+    if matches!(context.node, NodeProbe::Unknown) {
+        return vec![skipped(TOPIC)];
     }
-    if patient.node.is_there() {
-        let listening = match Listening::read(&config.node.data_dir) {
+    if context.node.is_running() {
+        let listening = match ListenAddresses::read(&config.node.data_dir) {
             Ok(Some(listening)) => listening,
             Ok(None) => {
-                let what = "the node does not say yet where it listens";
-                return vec![Finding::warning(ABOUT, what).advise("it begins: look again")];
+                let message = "the node does not say yet where it listens";
+                return vec![Finding::warning(TOPIC, message).with_advice("it begins: look again")];
             }
             Err(error) => {
-                let what = format!("where the node listens cannot be read: {error}");
-                return vec![Finding::warning(ABOUT, what).advise("restart the node")];
+                let message = format!("where the node listens cannot be read: {error}");
+                return vec![Finding::warning(TOPIC, message).with_advice("restart the node")];
             }
         };
         // What it says of the cluster is where others reach it.
-        let cluster = wanted.iter_mut().find(|(_, name, _)| *name == "cluster");
-        if let Some(wanted) = cluster {
+        let cluster = configured
+            .iter_mut()
+            .find(|(_, name, _)| *name == "cluster");
+        if let Some(configured) = cluster {
             let key = match config.cluster.advertise {
                 Some(_) => "cluster.advertise",
                 None => "cluster.listen",
             };
             // An address that the settings leave open is right, whichever was found.
             let at = config.cluster.address().or(listening.cluster);
-            *wanted = (key, "cluster", at.unwrap_or(wanted.2));
+            *configured = (key, "cluster", at.unwrap_or(configured.2));
         }
         let ours = |(key, name, address): &(&'static str, &str, SocketAddr)| {
-            judge_own(key, *address, in_use(&listening, name))
+            assess_listener(key, *address, actual_address(&listening, name))
         };
-        return wanted.iter().map(ours).collect();
+        return configured.iter().map(ours).collect();
     }
     let free = |(key, name, address): (&'static str, &str, SocketAddr)| {
         // As the node does: TCP may be bound while connections of an earlier run linger.
@@ -70,25 +72,29 @@ pub(super) fn examine(patient: &Patient) -> Vec<Finding> {
             "cluster" | "quic" => UdpSocket::bind(address).map(drop),
             _ => TcpListener::bind(address).map(drop),
         };
-        judge(key, address, bound)
+        assess_bind(key, address, bound)
     };
-    wanted.into_iter().map(free).chain(given_up()).collect()
+    configured
+        .into_iter()
+        .map(free)
+        .chain(check_socket_unit())
+        .collect()
 }
 
 /// Whether systemd listens no more for a node that would not start.
-fn given_up() -> Option<Finding> {
-    let asked = ["show", "--property=Result", "--value", "tidings.socket"];
-    let said = Command::new("systemctl").args(asked).output().ok()?;
-    let is_given_up = said.stdout.starts_with(b"trigger-limit-hit");
-    is_given_up.then(|| {
-        let what = "systemd has given tidings.socket up, as the node did not start";
+fn check_socket_unit() -> Option<Finding> {
+    let args = ["show", "--property=Result", "--value", "tidings.socket"];
+    let output = Command::new("systemctl").args(args).output().ok()?;
+    let hit_trigger_limit = output.stdout.starts_with(b"trigger-limit-hit");
+    hit_trigger_limit.then(|| {
+        let message = "systemd has given tidings.socket up, as the node did not start";
         let advice = "once it does: systemctl restart tidings.socket tidings";
-        Finding::problem(ABOUT, what).advise(advice)
+        Finding::problem(TOPIC, message).with_advice(advice)
     })
 }
 
 /// Where the node listens under a name, and whether systemd has chosen it.
-fn in_use(listening: &Listening, name: &str) -> Option<(SocketAddr, bool)> {
+fn actual_address(listening: &ListenAddresses, name: &str) -> Option<(SocketAddr, bool)> {
     let at = match name {
         "public" => Some(listening.public),
         "private" => Some(listening.private),
@@ -96,33 +102,39 @@ fn in_use(listening: &Listening, name: &str) -> Option<(SocketAddr, bool)> {
         "quic" => listening.quic,
         _ => listening.cluster,
     };
-    let handed = listening.handed.iter().any(|handed| handed == name);
-    at.map(|at| (at, handed))
+    let is_activated = listening
+        .socket_activated
+        .iter()
+        .any(|is_activated| is_activated == name);
+    at.map(|at| (at, is_activated))
 }
 
-fn judge_own(key: &str, wanted: SocketAddr, used: Option<(SocketAddr, bool)>) -> Finding {
-    const ADVICE: &str = "restart the node if its settings were changed since it began; else run this \
+fn assess_listener(key: &str, configured: SocketAddr, used: Option<(SocketAddr, bool)>) -> Finding {
+    const MISMATCH_ADVICE: &str = "restart the node if its settings were changed since it began; else run this \
                           with all that the service is given: docs/operations.md, Running";
     match used {
         Some((at, true)) => Finding::ok(
-            ABOUT,
+            TOPIC,
             format!("{key}: systemd listens on {at} for the node"),
         ),
         // Port 0 is any.
-        Some((at, _)) if at == wanted || (wanted.port() == 0 && at.ip() == wanted.ip()) => {
-            Finding::ok(ABOUT, format!("{key}: the node listens on {at}"))
+        Some((at, _))
+            if at == configured || (configured.port() == 0 && at.ip() == configured.ip()) =>
+        {
+            Finding::ok(TOPIC, format!("{key}: the node listens on {at}"))
         }
         Some((at, _)) => {
-            let what = format!("{key} = {wanted}, and the node listens on {at}");
-            Finding::warning(ABOUT, what).advise(ADVICE)
+            let message = format!("{key} = {configured}, and the node listens on {at}");
+            Finding::warning(TOPIC, message).with_advice(MISMATCH_ADVICE)
         }
-        None => Finding::warning(ABOUT, format!("{key} = {wanted} is not in use")).advise(ADVICE),
+        None => Finding::warning(TOPIC, format!("{key} = {configured} is not in use"))
+            .with_advice(MISMATCH_ADVICE),
     }
 }
 
-fn judge(key: &str, address: SocketAddr, bound: io::Result<()>) -> Finding {
+fn assess_bind(key: &str, address: SocketAddr, bound: io::Result<()>) -> Finding {
     let Err(error) = bound else {
-        return Finding::ok(ABOUT, format!("{key} = {address} is free"));
+        return Finding::ok(TOPIC, format!("{key} = {address} is free"));
     };
     let advice = match error.kind() {
         io::ErrorKind::AddrInUse => format!(
@@ -138,28 +150,28 @@ fn judge(key: &str, address: SocketAddr, bound: io::Result<()>) -> Finding {
         }
         _ => format!("choose another {key}"),
     };
-    Finding::problem(ABOUT, format!("{key} = {address}: {error}")).advise(advice)
+    Finding::problem(TOPIC, format!("{key} = {address}: {error}")).with_advice(advice)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::Mark;
+    use super::super::Severity;
     use super::*;
 
     #[test]
-    fn a_port_that_differs_from_the_settings_is_told() {
+    fn listener_that_differs_from_settings_is_a_warning() {
         let address = |text: &str| text.parse::<SocketAddr>().unwrap();
-        let mark = |wanted: &str, at: &str, handed| {
-            judge_own("k", address(wanted), Some((address(at), handed))).mark
+        let mark = |configured: &str, at: &str, is_activated| {
+            assess_listener("k", address(configured), Some((address(at), is_activated))).severity
         };
-        assert_eq!(mark("127.0.0.1:1", "127.0.0.1:1", false), Mark::Ok);
-        assert_eq!(mark("127.0.0.1:0", "127.0.0.1:1", false), Mark::Ok);
-        assert_eq!(mark("127.0.0.1:2", "127.0.0.1:1", false), Mark::Warning);
-        assert_eq!(mark("127.0.0.1:0", "0.0.0.0:1", false), Mark::Warning);
-        assert_eq!(mark("127.0.0.1:2", "0.0.0.0:443", true), Mark::Ok);
+        assert_eq!(mark("127.0.0.1:1", "127.0.0.1:1", false), Severity::Ok);
+        assert_eq!(mark("127.0.0.1:0", "127.0.0.1:1", false), Severity::Ok);
+        assert_eq!(mark("127.0.0.1:2", "127.0.0.1:1", false), Severity::Warning);
+        assert_eq!(mark("127.0.0.1:0", "0.0.0.0:1", false), Severity::Warning);
+        assert_eq!(mark("127.0.0.1:2", "0.0.0.0:443", true), Severity::Ok);
         assert_eq!(
-            judge_own("k", address("127.0.0.1:2"), None).mark,
-            Mark::Warning
+            assess_listener("k", address("127.0.0.1:2"), None).severity,
+            Severity::Warning
         );
     }
 }

@@ -1,6 +1,6 @@
 //! One user's books: opening holdings, and the orders that change them through the day.
 
-use super::price::{INSTRUMENTS, Instrument, Tape, hash, is_share, mix, unit};
+use super::price::{INSTRUMENTS, Instrument, PriceSource, hash, is_share, mix, unit_interval};
 use super::{DAY_MS, day_start};
 
 /// Every user places one order in each of these periods.
@@ -10,15 +10,15 @@ const ORDER_PERIOD_MS: u64 = 7_000;
 const ORDER_SPREAD_MS: u64 = 5_000;
 
 /// Instruments a user deals in.
-const HOLDINGS: usize = 6;
+const INSTRUMENTS_PER_USER: usize = 6;
 
 /// Cash in the morning, and the worth of each holding then, in whole currency units.
 const OPENING_CASH: i64 = 60_000;
-const OPENING_HOLDING: i64 = 15_000;
+const OPENING_POSITION_VALUE: i64 = 15_000;
 
 /// One order in this many is refused by the venue, for one of [`REFUSALS`].
-const REFUSED_ONE_IN: u64 = 7;
-const REFUSALS: [&str; 3] = [
+const REJECT_ONE_IN: u64 = 7;
+const REJECTION_REASONS: [&str; 3] = [
     "The price moved beyond the limit",
     "The venue did not answer in time",
     "The instrument is halted",
@@ -63,7 +63,7 @@ pub(super) struct Trade {
 #[derive(Debug)]
 pub(super) struct Account {
     /// What makes this user's orders differ from others'.
-    name: u64,
+    user_seed: u64,
     /// Chosen once: what the user deals in.
     instruments: Vec<&'static Instrument>,
     /// The books of the day; empty before the first [`Account::advance`].
@@ -82,24 +82,24 @@ struct Books {
 
 impl Account {
     pub(super) fn new(seed: u64, user: &str) -> Self {
-        let name = hash(seed, user);
+        let user_seed = hash(seed, user);
         let mut instruments: Vec<_> = INSTRUMENTS.iter().filter(|i| is_share(i.symbol)).collect();
-        instruments.sort_by_key(|instrument| hash(name, instrument.symbol));
-        instruments.truncate(HOLDINGS);
+        instruments.sort_by_key(|instrument| hash(user_seed, instrument.symbol));
+        instruments.truncate(INSTRUMENTS_PER_USER);
         instruments.sort_by_key(|instrument| instrument.symbol);
         Self {
-            name,
+            user_seed,
             instruments,
             books: None,
         }
     }
 
     /// Places every order that is due, and returns them in order.
-    pub(super) fn advance(&mut self, tape: &Tape, now_ms: u64) -> Vec<Trade> {
+    pub(super) fn advance(&mut self, prices: &PriceSource, now_ms: u64) -> Vec<Trade> {
         let opened_ms = day_start(now_ms);
         let books = match self.books.take() {
             Some(books) if books.opened_ms == opened_ms => books,
-            _ => self.opening(tape, opened_ms),
+            _ => self.opening_books(prices, opened_ms),
         };
         let after = books.until_ms;
         let books = self.books.insert(Books {
@@ -108,23 +108,23 @@ impl Account {
         });
 
         let due = (after / ORDER_PERIOD_MS)..=(now_ms / ORDER_PERIOD_MS);
-        due.map(|number| (number, order_time(self.name, number)))
+        due.map(|number| (number, order_time(self.user_seed, number)))
             .filter(|&(_, at_ms)| at_ms > after && at_ms <= now_ms)
             .map(|(number, at_ms)| {
-                let roll = mix(self.name ^ mix(number));
-                books.order(tape, &self.instruments, number, at_ms, roll)
+                let random = mix(self.user_seed ^ mix(number));
+                books.place_order(prices, &self.instruments, number, at_ms, random)
             })
             .collect()
     }
 
     /// Forgets the books; the next [`Account::advance`] opens those of its day.
-    pub(super) fn close(&mut self) {
+    pub(super) fn reset(&mut self) {
         self.books = None;
     }
 
     /// A part of `period` that differs between users.
     pub(super) fn stagger(&self, period: u64) -> u64 {
-        self.name % period
+        self.user_seed % period
     }
 
     pub(super) fn cash(&self) -> i64 {
@@ -142,47 +142,48 @@ impl Account {
     }
 
     /// Cash and holdings at the prices of a time.
-    pub(super) fn total(&self, tape: &Tape, at_ms: u64) -> i64 {
+    pub(super) fn total(&self, prices: &PriceSource, at_ms: u64) -> i64 {
         let held = self
             .positions()
-            .map(|(instrument, held)| tape.price(instrument, at_ms) * held);
+            .map(|(instrument, held)| prices.price(instrument, at_ms) * held);
         self.cash() + held.sum::<i64>()
     }
 
     /// What the account was worth when the books of the day were opened.
-    pub(super) fn opening_total(&self, tape: &Tape, opened_ms: u64) -> i64 {
-        let books = self.opening(tape, opened_ms);
-        books.worth(tape, &self.instruments, opened_ms)
+    pub(super) fn opening_total(&self, prices: &PriceSource, opened_ms: u64) -> i64 {
+        let books = self.opening_books(prices, opened_ms);
+        books.total_value(prices, &self.instruments, opened_ms)
     }
 
-    fn opening(&self, tape: &Tape, opened_ms: u64) -> Books {
-        let worth = OPENING_HOLDING * super::price::UNIT;
-        let held = |i: &&Instrument| (worth / tape.price(i, opened_ms)).max(1);
+    fn opening_books(&self, prices: &PriceSource, opened_ms: u64) -> Books {
+        let worth = OPENING_POSITION_VALUE * super::price::PRICE_SCALE;
+        let held = |i: &&Instrument| (worth / prices.price(i, opened_ms)).max(1);
         Books {
             opened_ms,
             until_ms: opened_ms,
-            cash: OPENING_CASH * super::price::UNIT,
+            cash: OPENING_CASH * super::price::PRICE_SCALE,
             quantities: self.instruments.iter().map(held).collect(),
         }
     }
 }
 
 impl Books {
-    fn order(
+    fn place_order(
         &mut self,
-        tape: &Tape,
+        prices: &PriceSource,
         instruments: &[&'static Instrument],
         number: u64,
         at_ms: u64,
-        roll: u64,
+        random: u64,
     ) -> Trade {
-        let chosen = (mix(roll ^ 1) % instruments.len() as u64) as usize;
+        let chosen = (mix(random ^ 1) % instruments.len() as u64) as usize;
         let instrument = instruments[chosen];
-        let price = tape.price(instrument, at_ms);
-        let side = self.side(tape, instruments, at_ms, roll);
-        let quantity = quantity(price, mix(roll ^ 3));
+        let price = prices.price(instrument, at_ms);
+        let side = self.choose_side(prices, instruments, at_ms, random);
+        let quantity = quantity(price, mix(random ^ 3));
 
-        let outcome = match self.refusal(side, chosen, price * quantity, quantity, roll) {
+        let outcome = match self.rejection_reason(side, chosen, price * quantity, quantity, random)
+        {
             Some(reason) => Outcome::Failed { reason },
             None => self.fill(side, chosen, quantity, price),
         };
@@ -197,36 +198,42 @@ impl Books {
     }
 
     /// The more of the account is cash, the likelier a purchase: holdings drift back to one half.
-    fn side(&self, tape: &Tape, instruments: &[&Instrument], at_ms: u64, roll: u64) -> Side {
-        let cash_share = self.cash as f64 / self.worth(tape, instruments, at_ms) as f64;
-        if unit(mix(roll ^ 2)) < cash_share {
+    fn choose_side(
+        &self,
+        prices: &PriceSource,
+        instruments: &[&Instrument],
+        at_ms: u64,
+        random: u64,
+    ) -> Side {
+        let cash_share = self.cash as f64 / self.total_value(prices, instruments, at_ms) as f64;
+        if unit_interval(mix(random ^ 2)) < cash_share {
             Side::Buy
         } else {
             Side::Sell
         }
     }
 
-    fn worth(&self, tape: &Tape, instruments: &[&Instrument], at_ms: u64) -> i64 {
+    fn total_value(&self, prices: &PriceSource, instruments: &[&Instrument], at_ms: u64) -> i64 {
         let held = instruments.iter().zip(&self.quantities);
         self.cash
             + held
-                .map(|(i, held)| tape.price(i, at_ms) * held)
+                .map(|(i, held)| prices.price(i, at_ms) * held)
                 .sum::<i64>()
     }
 
-    fn refusal(
+    fn rejection_reason(
         &self,
         side: Side,
         chosen: usize,
         cost: i64,
         quantity: i64,
-        roll: u64,
+        random: u64,
     ) -> Option<&'static str> {
         match side {
             Side::Buy if cost > self.cash => Some("Not enough cash"),
             Side::Sell if quantity > self.quantities[chosen] => Some("Not enough held to sell"),
-            _ if mix(roll ^ 4).is_multiple_of(REFUSED_ONE_IN) => {
-                Some(REFUSALS[(mix(roll ^ 5) % REFUSALS.len() as u64) as usize])
+            _ if mix(random ^ 4).is_multiple_of(REJECT_ONE_IN) => {
+                Some(REJECTION_REASONS[(mix(random ^ 5) % REJECTION_REASONS.len() as u64) as usize])
             }
             _ => None,
         }
@@ -243,13 +250,13 @@ impl Books {
     }
 }
 
-fn order_time(name: u64, number: u64) -> u64 {
-    number * ORDER_PERIOD_MS + mix(name ^ mix(!number)) % ORDER_SPREAD_MS
+fn order_time(user_seed: u64, number: u64) -> u64 {
+    number * ORDER_PERIOD_MS + mix(user_seed ^ mix(!number)) % ORDER_SPREAD_MS
 }
 
 /// Shares worth between 500 and 4,000 currency units; at least one.
-fn quantity(price: i64, roll: u64) -> i64 {
-    let worth = (500 + (roll % 3_500) as i64) * super::price::UNIT;
+fn quantity(price: i64, random: u64) -> i64 {
+    let worth = (500 + (random % 3_500) as i64) * super::price::PRICE_SCALE;
     (worth / price).max(1)
 }
 

@@ -4,7 +4,7 @@
 //! and fast ones narrow. That looks like a random walk, is never negative, and needs no history.
 
 /// Parts of one currency unit in an amount: four decimals, as currency pairs are quoted.
-pub(super) const UNIT: i64 = 10_000;
+pub(super) const PRICE_SCALE: i64 = 10_000;
 
 /// Something that is quoted.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub(in crate::demo) fn is_share(symbol: &str) -> bool {
 }
 
 /// (period in milliseconds, share of the swing): the layers of noise, slowest first.
-const LAYERS: [(u64, f64); 6] = [
+const NOISE_LAYERS: [(u64, f64); 6] = [
     (5 * 24 * 3_600_000, 0.060),
     (8 * 3_600_000, 0.020),
     (3_600_000, 0.008),
@@ -37,15 +37,15 @@ const LAYERS: [(u64, f64); 6] = [
 ];
 
 /// Share of the swing that is new at every step.
-const STEP_SHARE: f64 = 0.000_4;
+const STEP_NOISE_WEIGHT: f64 = 0.000_4;
 
 /// The source of every price.
 #[derive(Debug)]
-pub(super) struct Tape {
+pub(super) struct PriceSource {
     seed: u64,
 }
 
-impl Tape {
+impl PriceSource {
     pub(super) fn new(seed: u64) -> Self {
         Self { seed }
     }
@@ -53,30 +53,30 @@ impl Tape {
     /// The number of the price's last change: instruments change at their own pace, one to two
     /// times a second.
     pub(super) fn step(&self, instrument: &Instrument, at_ms: u64) -> u64 {
-        at_ms / self.pace(instrument)
+        at_ms / self.step_interval_ms(instrument)
     }
 
     /// The price at a time, in parts of [`UNIT`], rounded to the decimals of the instrument.
     pub(super) fn price(&self, instrument: &Instrument, at_ms: u64) -> i64 {
-        let name = self.name(instrument);
+        let name = self.instrument_seed(instrument);
         let step = self.step(instrument, at_ms);
-        let at_ms = step * self.pace(instrument);
-        let slow: f64 = LAYERS
+        let at_ms = step * self.step_interval_ms(instrument);
+        let slow: f64 = NOISE_LAYERS
             .iter()
-            .map(|&(period, share)| share * wave(name, period, at_ms))
+            .map(|&(period, share)| share * smooth_noise(name, period, at_ms))
             .sum();
-        let swing = slow + STEP_SHARE * signed(mix(name ^ mix(step)));
+        let swing = slow + STEP_NOISE_WEIGHT * signed_unit_interval(mix(name ^ mix(step)));
         let price = instrument.base * (instrument.volatility * swing).exp();
 
         let scale = f64::from(10_u32.pow(instrument.decimals));
-        let grain = UNIT / 10_i64.pow(instrument.decimals);
-        (((price * scale).round() as i64) * grain).max(grain)
+        let tick_size = PRICE_SCALE / 10_i64.pow(instrument.decimals);
+        (((price * scale).round() as i64) * tick_size).max(tick_size)
     }
 
     /// Units traded since midnight UTC; never falls within a day.
     pub(super) fn volume(&self, instrument: &Instrument, at_ms: u64) -> u64 {
-        let pace = self.pace(instrument);
-        let into_day = (at_ms % super::DAY_MS) / pace * pace;
+        let step_interval_ms = self.step_interval_ms(instrument);
+        let into_day = (at_ms % super::DAY_MS) / step_interval_ms * step_interval_ms;
         let share = into_day as f64 / super::DAY_MS as f64;
         // Busier at both ends of the day: the slope stays above zero for every share.
         let bent = share + 0.08 * (share * std::f64::consts::TAU * 2.0).sin() / 2.0;
@@ -84,19 +84,19 @@ impl Tape {
     }
 
     /// Milliseconds between two changes of the price.
-    fn pace(&self, instrument: &Instrument) -> u64 {
-        500 + self.name(instrument) % 500
+    fn step_interval_ms(&self, instrument: &Instrument) -> u64 {
+        500 + self.instrument_seed(instrument) % 500
     }
 
-    fn name(&self, instrument: &Instrument) -> u64 {
+    fn instrument_seed(&self, instrument: &Instrument) -> u64 {
         hash(self.seed, instrument.symbol)
     }
 }
 
 /// Smooth noise in -1..1 with a new free value every `period`.
-fn wave(name: u64, period: u64, at_ms: u64) -> f64 {
+fn smooth_noise(name: u64, period: u64, at_ms: u64) -> f64 {
     let knot = at_ms / period;
-    let value = |knot: u64| signed(mix(name ^ mix(period ^ mix(knot))));
+    let value = |knot: u64| signed_unit_interval(mix(name ^ mix(period ^ mix(knot))));
     let share = (at_ms % period) as f64 / period as f64;
     let eased = share * share * (3.0 - 2.0 * share);
     value(knot) * (1.0 - eased) + value(knot + 1) * eased
@@ -110,19 +110,24 @@ pub(super) fn hash(seed: u64, name: &str) -> u64 {
 
 /// A number in which every bit of another moves every bit.
 pub(super) fn mix(mut value: u64) -> u64 {
-    tidings_cluster::hash::next(&mut value)
+    tidings_cluster::hash::splitmix64(&mut value)
 }
 
 /// The hash as a number in 0..1.
-pub(super) fn unit(hash: u64) -> f64 {
+pub(super) fn unit_interval(hash: u64) -> f64 {
     (hash >> 11) as f64 / (1_u64 << 53) as f64
 }
 
-fn signed(hash: u64) -> f64 {
-    unit(hash) * 2.0 - 1.0
+fn signed_unit_interval(hash: u64) -> f64 {
+    unit_interval(hash) * 2.0 - 1.0
 }
 
-const fn priced(symbol: &'static str, base: f64, volatility: f64, daily_volume: f64) -> Instrument {
+const fn instrument(
+    symbol: &'static str,
+    base: f64,
+    volatility: f64,
+    daily_volume: f64,
+) -> Instrument {
     Instrument {
         symbol,
         base,
@@ -132,37 +137,37 @@ const fn priced(symbol: &'static str, base: f64, volatility: f64, daily_volume: 
     }
 }
 
-const fn currency(symbol: &'static str, base: f64, daily_volume: f64) -> Instrument {
+const fn currency_pair(symbol: &'static str, base: f64, daily_volume: f64) -> Instrument {
     Instrument {
         decimals: 4,
-        ..priced(symbol, base, 0.25, daily_volume)
+        ..instrument(symbol, base, 0.25, daily_volume)
     }
 }
 
 /// Everything that is quoted. Names are real so that they read well; prices are invented.
 pub(super) const INSTRUMENTS: [Instrument; 24] = [
-    priced("AAPL", 228.0, 1.0, 52e6),
-    priced("MSFT", 430.0, 0.9, 21e6),
-    priced("NVDA", 138.0, 1.8, 240e6),
-    priced("GOOGL", 176.0, 1.1, 26e6),
-    priced("AMZN", 202.0, 1.2, 41e6),
-    priced("META", 560.0, 1.3, 14e6),
-    priced("TSLA", 312.0, 2.2, 95e6),
-    priced("NFLX", 790.0, 1.4, 4e6),
-    priced("AMD", 142.0, 1.7, 38e6),
-    priced("INTC", 24.0, 1.6, 60e6),
-    priced("JPM", 236.0, 0.8, 9e6),
-    priced("V", 308.0, 0.7, 6e6),
-    priced("KO", 63.5, 0.5, 14e6),
-    priced("DIS", 101.0, 1.0, 11e6),
-    priced("BRK-B", 462.0, 0.6, 4e6),
-    priced("ASML.AS", 655.0, 1.3, 1e6),
-    priced("^GSPC", 5_900.0, 0.5, 3.9e9),
-    priced("^IXIC", 18_900.0, 0.5, 6.8e9),
-    priced("^DJI", 43_700.0, 0.5, 0.4e9),
-    priced("BTC-USD", 91_000.0, 2.4, 41e3),
-    priced("ETH-USD", 3_150.0, 2.6, 620e3),
-    currency("EURUSD=X", 1.0560, 1.2e9),
-    currency("GBPUSD=X", 1.2650, 0.6e9),
-    priced("GC=F", 2_610.0, 0.6, 190e3),
+    instrument("AAPL", 228.0, 1.0, 52e6),
+    instrument("MSFT", 430.0, 0.9, 21e6),
+    instrument("NVDA", 138.0, 1.8, 240e6),
+    instrument("GOOGL", 176.0, 1.1, 26e6),
+    instrument("AMZN", 202.0, 1.2, 41e6),
+    instrument("META", 560.0, 1.3, 14e6),
+    instrument("TSLA", 312.0, 2.2, 95e6),
+    instrument("NFLX", 790.0, 1.4, 4e6),
+    instrument("AMD", 142.0, 1.7, 38e6),
+    instrument("INTC", 24.0, 1.6, 60e6),
+    instrument("JPM", 236.0, 0.8, 9e6),
+    instrument("V", 308.0, 0.7, 6e6),
+    instrument("KO", 63.5, 0.5, 14e6),
+    instrument("DIS", 101.0, 1.0, 11e6),
+    instrument("BRK-B", 462.0, 0.6, 4e6),
+    instrument("ASML.AS", 655.0, 1.3, 1e6),
+    instrument("^GSPC", 5_900.0, 0.5, 3.9e9),
+    instrument("^IXIC", 18_900.0, 0.5, 6.8e9),
+    instrument("^DJI", 43_700.0, 0.5, 0.4e9),
+    instrument("BTC-USD", 91_000.0, 2.4, 41e3),
+    instrument("ETH-USD", 3_150.0, 2.6, 620e3),
+    currency_pair("EURUSD=X", 1.0560, 1.2e9),
+    currency_pair("GBPUSD=X", 1.2650, 0.6e9),
+    instrument("GC=F", 2_610.0, 0.6, 190e3),
 ];

@@ -5,7 +5,7 @@ use super::*;
 const SEED: u64 = 7;
 const USERS: [&str; 2] = ["alice", "bob"];
 /// 2026-11-23 12:00 UTC.
-const NOON: u64 = 1_795_435_200_000;
+const NOON_MS: u64 = 1_795_435_200_000;
 
 /// Ticks four times a second, after a first tick that only sets the books.
 fn run(market: &mut Market, from_ms: u64, seconds: u64) -> Vec<MarketEvent> {
@@ -20,8 +20,8 @@ fn number(body: &Value, key: &str) -> f64 {
         .unwrap_or_else(|| panic!("{key} is not a number in {body}"))
 }
 
-fn assert_near(one: f64, other: f64, most: f64, body: &Value) {
-    assert!((one - other).abs() < most, "{one}, {other}: {body}");
+fn assert_near(one: f64, other: f64, tolerance: f64, body: &Value) {
+    assert!((one - other).abs() < tolerance, "{one}, {other}: {body}");
 }
 
 fn assert_adds_up(body: &Value) {
@@ -39,7 +39,7 @@ fn assert_adds_up(body: &Value) {
 }
 
 #[test]
-fn symbols_are_legal_and_distinct() {
+fn symbols_are_valid_and_distinct() {
     let symbols: BTreeSet<_> = Market::symbols().collect();
     assert_eq!(symbols.len(), INSTRUMENTS.len());
     for symbol in symbols {
@@ -55,7 +55,7 @@ fn symbols_are_legal_and_distinct() {
 
 #[test]
 fn first_tick_quotes_every_symbol_and_shows_every_portfolio() {
-    let events = Market::new(SEED, &USERS).tick(NOON);
+    let events = Market::new(SEED, &USERS).tick(NOON_MS);
     let quotes = events
         .iter()
         .filter(|e| matches!(e, MarketEvent::Quote { .. }))
@@ -69,9 +69,9 @@ fn first_tick_quotes_every_symbol_and_shows_every_portfolio() {
 
 #[test]
 fn prices_stay_positive_and_near_their_base_for_years() {
-    let tape = Tape::new(SEED);
+    let source = PriceSource::new(SEED);
     for instrument in &INSTRUMENTS {
-        let prices = (0..3_000).map(|n| tape.price(instrument, NOON + n * 37_000_003));
+        let prices = (0..3_000).map(|n| source.price(instrument, NOON_MS + n * 37_000_003));
         let (low, high) = prices.fold((i64::MAX, 0), |(l, h), p| (l.min(p), h.max(p)));
         assert!(low > 0, "{}", instrument.symbol);
         assert!(
@@ -86,7 +86,7 @@ fn prices_stay_positive_and_near_their_base_for_years() {
 #[test]
 fn a_price_never_jumps_from_one_quote_to_the_next() {
     let mut last = BTreeMap::new();
-    for event in run(&mut Market::new(SEED, &[]), NOON, 600) {
+    for event in run(&mut Market::new(SEED, &[]), NOON_MS, 600) {
         let MarketEvent::Quote { symbol, body } = event else {
             panic!("no user, yet {event:?}")
         };
@@ -100,7 +100,7 @@ fn a_price_never_jumps_from_one_quote_to_the_next() {
 #[test]
 fn every_symbol_moves_within_seconds() {
     let mut seen: BTreeMap<_, BTreeSet<String>> = BTreeMap::new();
-    for event in run(&mut Market::new(SEED, &[]), NOON, 15) {
+    for event in run(&mut Market::new(SEED, &[]), NOON_MS, 15) {
         if let MarketEvent::Quote { symbol, body } = event {
             assert_eq!(body["symbol"], symbol);
             seen.entry(symbol)
@@ -115,22 +115,22 @@ fn every_symbol_moves_within_seconds() {
 
 #[test]
 fn change_is_measured_from_midnight() {
-    let tape = Tape::new(SEED);
-    let midnight = day_start(NOON);
+    let source = PriceSource::new(SEED);
+    let midnight = day_start(NOON_MS);
     for instrument in &INSTRUMENTS {
-        assert_eq!(number(&quote(&tape, instrument, midnight), "change"), 0.0);
-        let body = quote(&tape, instrument, NOON);
+        assert_eq!(number(&quote(&source, instrument, midnight), "change"), 0.0);
+        let body = quote(&source, instrument, NOON_MS);
         let opened = number(&body, "price") - number(&body, "change");
-        let expected = tape.price(instrument, midnight) as f64 / 1e4;
+        let expected = source.price(instrument, midnight) as f64 / 1e4;
         assert_near(opened, expected, 1e-6, &body);
     }
 }
 
 #[test]
 fn volume_never_falls_within_a_day() {
-    let tape = Tape::new(SEED);
+    let source = PriceSource::new(SEED);
     for instrument in &INSTRUMENTS {
-        let day = (0..=1_000).map(|n| tape.volume(instrument, day_start(NOON) + n * 86_399));
+        let day = (0..=1_000).map(|n| source.volume(instrument, day_start(NOON_MS) + n * 86_399));
         let volumes: Vec<_> = day.collect();
         assert!(volumes.is_sorted(), "{}", instrument.symbol);
         assert!(volumes.last() > volumes.first());
@@ -138,19 +138,19 @@ fn volume_never_falls_within_a_day() {
 }
 
 #[test]
-fn portfolios_add_up_whatever_is_traded() {
+fn portfolio_totals_are_consistent() {
     let mut market = Market::new(SEED, &USERS);
-    let mut shown = 0;
-    for event in run(&mut market, NOON, 900) {
+    let mut published = 0;
+    for event in run(&mut market, NOON_MS, 900) {
         if let MarketEvent::Portfolio { body, .. } = event {
             assert_adds_up(&body);
             assert!(number(&body, "cash") >= 0.0, "{body}");
-            shown += 1;
+            published += 1;
         }
     }
     assert!(
-        shown >= 2 * 900 * 1_000 / REVALUE_MS as usize,
-        "only {shown} portfolios"
+        published >= 2 * 900 * 1_000 / REVALUE_INTERVAL_MS as usize,
+        "only {published} portfolios"
     );
 }
 
@@ -160,7 +160,7 @@ fn an_executed_trade_moves_cash_and_holding_by_its_size() {
     let mut held: BTreeMap<String, f64> = BTreeMap::new();
     let mut cash = None;
     let mut pending: Vec<Value> = Vec::new();
-    for event in run(&mut market, NOON, 300) {
+    for event in run(&mut market, NOON_MS, 300) {
         match event {
             MarketEvent::TradeExecuted { body, .. } => pending.push(body),
             MarketEvent::Portfolio { body, .. } => {
@@ -201,7 +201,7 @@ fn each_user_trades_every_few_seconds_with_some_failures() {
     let mut executed: BTreeMap<String, usize> = BTreeMap::new();
     let mut failed: BTreeMap<String, usize> = BTreeMap::new();
     let mut ids = BTreeSet::new();
-    for event in run(&mut market, NOON, 700) {
+    for event in run(&mut market, NOON_MS, 700) {
         let (count, user, body) = match event {
             MarketEvent::TradeExecuted { user, body } => (&mut executed, user, body),
             MarketEvent::TradeFailed { user, body } => {
@@ -231,10 +231,10 @@ fn each_user_trades_every_few_seconds_with_some_failures() {
 }
 
 #[test]
-fn a_restarted_market_goes_on_where_the_old_one_stood() {
+fn restarted_market_matches_uninterrupted_one() {
     let mut steady = Market::new(SEED, &USERS);
-    run(&mut steady, NOON, 120);
-    let later = NOON + 121_000;
+    run(&mut steady, NOON_MS, 120);
+    let later = NOON_MS + 121_000;
     steady.tick(later);
     let mut restarted = Market::new(SEED, &USERS);
     restarted.tick(later);
@@ -248,18 +248,18 @@ fn a_restarted_market_goes_on_where_the_old_one_stood() {
 }
 
 #[test]
-fn other_seeds_are_other_markets() {
+fn different_seeds_give_different_markets() {
     assert_ne!(
-        Market::new(1, &USERS).tick(NOON),
-        Market::new(2, &USERS).tick(NOON)
+        Market::new(1, &USERS).tick(NOON_MS),
+        Market::new(2, &USERS).tick(NOON_MS)
     );
 }
 
 #[test]
 fn a_long_sleep_is_not_followed_by_a_burst_of_old_trades() {
     let mut market = Market::new(SEED, &["alice"]);
-    market.tick(NOON);
-    let events = market.tick(NOON + 3 * 3_600_000);
+    market.tick(NOON_MS);
+    let events = market.tick(NOON_MS + 3 * 3_600_000);
     let trades = events.iter().filter(|event| {
         matches!(
             event,
@@ -270,9 +270,9 @@ fn a_long_sleep_is_not_followed_by_a_burst_of_old_trades() {
 }
 
 #[test]
-fn books_open_anew_at_midnight() {
+fn books_reset_at_midnight() {
     let mut market = Market::new(SEED, &["alice"]);
-    let midnight = day_start(NOON) + DAY_MS;
+    let midnight = day_start(NOON_MS) + DAY_MS;
     market.tick(midnight - 1_000);
     let events = market.tick(midnight);
     let Some(MarketEvent::Portfolio { body, .. }) = events.last() else {
@@ -283,10 +283,13 @@ fn books_open_anew_at_midnight() {
 }
 
 #[test]
-fn a_clock_that_steps_back_is_waited_for_or_followed() {
+fn backward_clock_step_pauses_or_resets_market() {
     let mut market = Market::new(SEED, &USERS);
-    market.tick(NOON);
-    assert_eq!(market.tick(NOON - 1_000), []);
-    let followed = market.tick(NOON - 3_600_000);
-    assert_eq!(followed, Market::new(SEED, &USERS).tick(NOON - 3_600_000));
+    market.tick(NOON_MS);
+    assert_eq!(market.tick(NOON_MS - 1_000), []);
+    let followed = market.tick(NOON_MS - 3_600_000);
+    assert_eq!(
+        followed,
+        Market::new(SEED, &USERS).tick(NOON_MS - 3_600_000)
+    );
 }

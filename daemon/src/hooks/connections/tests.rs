@@ -2,8 +2,8 @@ use super::*;
 
 const URL: &str = "http://a/b";
 
-fn who(seq: u64) -> Who {
-    Who {
+fn identity(seq: u64) -> SocketIdentity {
+    SocketIdentity {
         user: Some("ann".into()),
         namespace: "/".into(),
         seq,
@@ -11,155 +11,193 @@ fn who(seq: u64) -> Who {
 }
 
 /// Of a client over which the application decides, and that it does not know.
-fn stay(connection: &str, seq: u64) -> Stay {
-    Stay {
-        who: who(seq),
+fn admitting(connection: &str, seq: u64) -> TrackedConnection {
+    TrackedConnection {
+        identity: identity(seq),
         connection: Some(connection.into()),
-        is_known: false,
-        phase: Phase::InFlight,
+        is_known_to_app: false,
+        phase: Phase::Admitting,
     }
 }
 
-fn late() -> Instant {
+fn far_future() -> Instant {
     Instant::now() + Duration::from_secs(60)
 }
 
-fn came(stays: &Stays, socket: &str, connection: &str, seq: u64) {
-    let stay = stay(connection, seq);
-    drop(stays.state().came(URL, &socket.into(), stay));
-    stays.let_in(socket, seq);
+fn connect(tracker: &ConnectionTracker, socket: &str, connection: &str, seq: u64) {
+    let tracked = admitting(connection, seq);
+    drop(tracker.state().on_connect(URL, &socket.into(), tracked));
+    tracker.on_admitted(socket, seq);
 }
 
-fn left(stays: &Stays, socket: &str, connection: &str, reason: Reason) {
+fn disconnect(tracker: &ConnectionTracker, socket: &str, connection: &str, reason: Reason) {
     let (socket, connection) = (socket.into(), connection.into());
-    stays.state().left(&socket, &connection, reason);
+    tracker
+        .state()
+        .mark_disconnected(&socket, &connection, reason);
 }
 
-fn due(stays: &Stays, at: Instant) -> Vec<End> {
-    stays.state().due(at, 9)
+fn due(tracker: &ConnectionTracker, at: Instant) -> Vec<Disconnect> {
+    tracker.state().due(at, 9)
 }
 
 #[test]
-fn an_end_is_told_until_it_was_heard_unless_the_client_is_back() {
-    let stays = Stays::default();
-    came(&stays, "s", "c1", 1);
-    assert_eq!((due(&stays, late()), stays.state().next(9)), (vec![], None));
-    left(&stays, "s", "c1", Reason::TransportClose);
-    assert_eq!(due(&stays, Instant::now()), [], "it may come back");
-    let end = due(&stays, late()).remove(0);
-    assert_eq!(end.who, who(1));
-    let again = due(&stays, late() + AGAIN * 2);
-    assert_eq!(again, std::slice::from_ref(&end), "it was not told yet");
-    assert_eq!(stays.state().begin(&end), Some(false));
-    assert_eq!(due(&stays, late() + AGAIN * 4), [], "it is being told");
-    stays.untold(&end);
-    assert_eq!(due(&stays, late() + AGAIN * 6).len(), 1);
+fn disconnect_is_retried_until_reported_or_client_returns() {
+    let tracker = ConnectionTracker::default();
+    connect(&tracker, "s", "c1", 1);
+    assert_eq!(
+        (due(&tracker, far_future()), tracker.state().next_due(9)),
+        (vec![], None)
+    );
+    disconnect(&tracker, "s", "c1", Reason::TransportClose);
+    assert_eq!(due(&tracker, Instant::now()), [], "it may come back");
+    let pending = due(&tracker, far_future()).remove(0);
+    assert_eq!(pending.identity, identity(1));
+    let again = due(&tracker, far_future() + REPORT_RETRY_DELAY * 2);
+    assert_eq!(again, std::slice::from_ref(&pending), "it was not told yet");
+    assert_eq!(tracker.state().begin_report(&pending), Some(false));
+    assert_eq!(
+        due(&tracker, far_future() + REPORT_RETRY_DELAY * 4),
+        [],
+        "it is being told"
+    );
+    tracker.on_report_failed(&pending);
+    assert_eq!(
+        due(&tracker, far_future() + REPORT_RETRY_DELAY * 6).len(),
+        1
+    );
 
-    came(&stays, "s", "c2", 2);
-    stays.told(URL, &end);
-    let asked = [("s", 1), ("s", 2), ("t", 0)].map(|(socket, seq)| (socket.to_owned(), seq));
-    assert_eq!(stays.later(&asked), ["s"], "a later stay counts");
-    assert_eq!(due(&stays, late()), [], "it is back");
-    left(&stays, "s", "c1", Reason::TransportClose);
-    assert_eq!(due(&stays, late()), [], "that was the one before");
-    left(&stays, "s", "c2", Reason::PingTimeout);
-    let end = due(&stays, late()).remove(0);
-    assert_eq!((end.who.seq, end.reason), (2, "ping timeout"));
-    stays.told(URL, &end);
-    assert_eq!(stays.state().next(9), None);
-    assert_eq!(stays.later(&asked), ["s"], "also if its end was told");
-    assert!(stays.state().people.is_empty());
-    let (writes, _) = stays.writes();
+    connect(&tracker, "s", "c2", 2);
+    tracker.confirm_report(URL, &pending);
+    let query = [("s", 1), ("s", 2), ("t", 0)].map(|(socket, seq)| (socket.to_owned(), seq));
+    assert_eq!(tracker.superseded(&query), ["s"], "a later stay counts");
+    assert_eq!(due(&tracker, far_future()), [], "it is back");
+    disconnect(&tracker, "s", "c1", Reason::TransportClose);
+    assert_eq!(due(&tracker, far_future()), [], "that was the one before");
+    disconnect(&tracker, "s", "c2", Reason::PingTimeout);
+    let pending = due(&tracker, far_future()).remove(0);
+    assert_eq!((pending.identity.seq, pending.reason), (2, "ping timeout"));
+    tracker.confirm_report(URL, &pending);
+    assert_eq!(tracker.state().next_due(9), None);
+    assert_eq!(
+        tracker.superseded(&query),
+        ["s"],
+        "also if its end was told"
+    );
+    assert!(tracker.state().users.is_empty());
+    let (writes, _) = tracker.take_writes();
     assert_eq!(writes.len(), 3);
     assert!(writes[2].1.is_none(), "what was told is forgotten");
 }
 
 #[test]
-fn what_a_run_has_left_is_found_by_the_next_also_under_another_url() {
-    let stays = Stays::default();
-    came(&stays, "s", "c", 1);
-    came(&stays, "t", "c", 2);
-    let rows = stays.writes().0.into_iter();
+fn restores_connections_after_restart_and_url_change() {
+    let tracker = ConnectionTracker::default();
+    connect(&tracker, "s", "c", 1);
+    connect(&tracker, "t", "c", 2);
+    let rows = tracker.take_writes().0.into_iter();
     let rows = rows.filter_map(|(key, row)| row.map(|(value, until)| (key, value, until)));
     let rows: Vec<Row> = rows.collect();
     for url in [URL, "http://other/"] {
-        let next = Stays::default();
-        let back = Stay {
-            is_known: true,
-            phase: Phase::In,
-            ..stay("c", 3)
+        let next = ConnectionTracker::default();
+        let back = TrackedConnection {
+            is_known_to_app: true,
+            phase: Phase::Connected,
+            ..admitting("c", 3)
         };
-        drop(next.state().came(url, &"t".into(), back));
-        let changes = next.load(url, rows.iter().filter_map(read));
+        drop(next.state().on_connect(url, &"t".into(), back));
+        let changes = next.restore(url, rows.iter().filter_map(decode_row));
         assert_eq!(due(&next, Instant::now()), [], "clients take their time");
-        let ends = due(&next, late());
-        assert_eq!(ends.len(), 1, "t is back");
-        assert_eq!((&*ends[0].socket, &ends[0].who), ("s", &who(1)));
+        let disconnects = due(&next, far_future());
+        assert_eq!(disconnects.len(), 1, "t is back");
+        assert_eq!(
+            (&*disconnects[0].socket, &disconnects[0].identity),
+            ("s", &identity(1))
+        );
         let written: Vec<_> = changes.into_iter().map(|(key, _)| key).collect();
         let expected = if url == URL {
             vec![]
         } else {
-            vec![key(url, "s")]
+            vec![row_key(url, "s")]
         };
         assert_eq!(written, expected);
     }
 }
 
 #[test]
-fn who_was_refused_has_no_end_unless_the_application_knows_the_client() {
-    let stays = Stays::default();
-    for (is_known, ends) in [(false, 0), (true, 1)] {
-        let stay = Stay {
-            is_known,
-            ..stay("c", 1)
+fn rejected_client_has_no_disconnect_unless_already_known() {
+    let tracker = ConnectionTracker::default();
+    for (is_known_to_app, disconnects) in [(false, 0), (true, 1)] {
+        let tracked = TrackedConnection {
+            is_known_to_app,
+            ..admitting("c", 1)
         };
-        drop(stays.state().came(URL, &"s".into(), stay));
-        stays.forget(URL, &"s".into(), 1);
-        left(&stays, "s", "c", Reason::ServerDisconnect);
-        assert_eq!(due(&stays, late()).len(), ends);
+        drop(tracker.state().on_connect(URL, &"s".into(), tracked));
+        tracker.forget(URL, &"s".into(), 1);
+        disconnect(&tracker, "s", "c", Reason::ServerDisconnect);
+        assert_eq!(due(&tracker, far_future()).len(), disconnects);
     }
 }
 
 #[test]
-fn an_end_says_whether_its_user_is_still_here() {
-    let stays = Stays::default();
+fn disconnect_reports_whether_user_has_other_connections() {
+    let tracker = ConnectionTracker::default();
     let gone = |socket| {
-        left(&stays, socket, "c", Reason::TransportClose);
-        let end = due(&stays, late()).remove(0);
-        let others = stays.state().begin(&end);
-        stays.told(URL, &end);
+        disconnect(&tracker, socket, "c", Reason::TransportClose);
+        let pending = due(&tracker, far_future()).remove(0);
+        let others = tracker.state().begin_report(&pending);
+        tracker.confirm_report(URL, &pending);
         others
     };
-    came(&stays, "a", "c", 1);
-    came(&stays, "b", "c", 2);
+    connect(&tracker, "a", "c", 1);
+    connect(&tracker, "b", "c", 2);
     assert_eq!(gone("a"), Some(true));
-    assert_eq!(stays.present(&[("/".into(), "ann".into())]).len(), 1);
+    assert_eq!(
+        tracker.connected_users(&[("/".into(), "ann".into())]).len(),
+        1
+    );
     assert_eq!(gone("b"), Some(false));
-    assert_eq!(stays.present(&[("/".into(), "ann".into())]).len(), 0);
+    assert_eq!(
+        tracker.connected_users(&[("/".into(), "ann".into())]).len(),
+        0
+    );
 
     // Nobody knows yet whether the next one comes in.
-    came(&stays, "c", "c", 3);
-    drop(stays.state().came(URL, &"d".into(), stay("c", 4)));
+    connect(&tracker, "c", "c", 3);
+    drop(
+        tracker
+            .state()
+            .on_connect(URL, &"d".into(), admitting("c", 4)),
+    );
     assert_eq!(gone("c"), None);
 }
 
 #[test]
-fn ends_are_told_before_the_next_connection_of_their_user() {
-    let stays = Stays::default();
+fn disconnects_are_reported_before_users_next_connect() {
+    let tracker = ConnectionTracker::default();
     for (seq, reason) in [(1, Reason::TransportClose), (2, Reason::ClientDisconnect)] {
         let socket = format!("s{seq}");
-        came(&stays, &socket, "c", seq);
-        left(&stays, &socket, "c", reason);
+        connect(&tracker, &socket, "c", seq);
+        disconnect(&tracker, &socket, "c", reason);
     }
-    let others = Who {
+    let others = SocketIdentity {
         user: Some("bob".into()),
-        ..who(3)
+        ..identity(3)
     };
-    assert_eq!(stays.state().overtaken(&others, true), []);
-    let ends = stays.state().overtaken(&who(3), false);
-    assert_eq!(ends.len(), 1, "the other one may be on another node");
-    assert_eq!((&*ends[0].0.socket, ends[0].1), ("s2", false));
-    assert!(stays.state().is_telling(&who(3)));
-    let ends = stays.state().overtaken(&who(3), true);
-    assert_eq!(ends.len(), 1, "one is being told");
+    assert_eq!(
+        tracker
+            .state()
+            .take_disconnects_before_connect(&others, true),
+        []
+    );
+    let disconnects = tracker
+        .state()
+        .take_disconnects_before_connect(&identity(3), false);
+    assert_eq!(disconnects.len(), 1, "the other one may be on another node");
+    assert_eq!((&*disconnects[0].0.socket, disconnects[0].1), ("s2", false));
+    assert!(tracker.state().is_reporting(&identity(3)));
+    let disconnects = tracker
+        .state()
+        .take_disconnects_before_connect(&identity(3), true);
+    assert_eq!(disconnects.len(), 1, "one is being told");
 }

@@ -1,22 +1,22 @@
 //! What an application answers costs little, whatever it is.
 
 use proptest::prelude::{Just, proptest};
-use tidings_bounds::{json, spoilt, within};
+use tidings_bounds::{assert_memory_bound, json, mutated};
 
-use super::answers;
+use super::parse_responses;
 
-const ANSWERS: &str = r#"{"results":[{"id":"a","ack":[1.50,{"b":2}],"do":[{"join":"r"},{"leave":["s","t"]},
+const SAMPLE_RESPONSE: &str = r#"{"results":[{"id":"a","ack":[1.50,{"b":2}],"do":[{"join":"r"},{"leave":["s","t"]},
     {"emit":{"room":"r","event":"e","data":1e400}},{"disconnect":true}]},{"id":"b","refuse":{"message":"no"}}]}"#;
 
 proptest! {
     #[test]
-    fn whatever_comes_takes_little_memory(
+    fn memory_is_bounded_for_any_input(
         results in json(&["id", "ack", "refuse", "code", "snapshot", "do", "join", "emit", "rooms"]),
-        body in spoilt(Just(ANSWERS.into())),
+        body in mutated(Just(SAMPLE_RESPONSE.into())),
     ) {
         let results = format!("{{\"results\":{results}}}").into_bytes();
         for body in [results, body] {
-            within(100, &body, || answers(&body).is_ok());
+            assert_memory_bound(100, &body, || parse_responses(&body).is_ok());
         }
     }
 }

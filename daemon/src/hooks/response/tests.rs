@@ -4,9 +4,9 @@ use super::*;
 use crate::test_table::cases;
 
 /// The answer to the event `a`, in a body that has `result` of it.
-fn read(result: &str) -> Read<HookAnswer> {
+fn parse_one(result: &str) -> ParseResult<HookResponse> {
     let body = format!("{{\"results\":[{{\"id\":\"a\",{result}}}]}}");
-    answers(body.as_bytes())?.remove("a").unwrap()
+    parse_responses(body.as_bytes())?.remove("a").unwrap()
 }
 
 fn args(args: &[Box<RawValue>]) -> Vec<&str> {
@@ -14,35 +14,35 @@ fn args(args: &[Box<RawValue>]) -> Vec<&str> {
 }
 
 #[test]
-fn answers_are_read_as_they_are_documented() {
+fn parses_documented_response() {
     let body = r#"{"results":[{"id":"a","ack":[1.50,{"b":2}],"do":[
         {"join":"r"},{"leave":["s","t"]},{"emit":{"room":"r","event":"e","data":1e400}},
         {"disconnect":true}]},
         {"id":"b","refuse":{"message":"no"},"snapshot":[1]}]}"#;
-    let mut answers = answers(body.as_bytes()).unwrap();
-    let first = answers.remove("a").unwrap().unwrap();
+    let mut responses = parse_responses(body.as_bytes()).unwrap();
+    let first = responses.remove("a").unwrap().unwrap();
     assert_eq!(args(&first.ack), ["1.50", r#"{"b":2}"#]);
     let [
-        Wish::Join(join),
-        Wish::Leave(leave),
-        Wish::Emit(emit),
-        Wish::Disconnect(true),
-    ] = &first.wishes[..]
+        HookAction::Join(join),
+        HookAction::Leave(leave),
+        HookAction::Emit(emit),
+        HookAction::Disconnect(true),
+    ] = &first.actions[..]
     else {
-        panic!("{:?}", first.wishes);
+        panic!("{:?}", first.actions);
     };
     assert_eq!(join, &["r"]);
     assert_eq!(leave, &["s", "t"]);
     assert_eq!(args(&emit.args), ["1e400"]);
-    let second = answers.remove("b").unwrap().unwrap();
-    let refused = second.refuse.unwrap();
-    assert_eq!((&*refused.code, &*refused.message), ("forbidden", "no"));
+    let second = responses.remove("b").unwrap().unwrap();
+    let rejection = second.rejection.unwrap();
+    assert_eq!((&*rejection.code, &*rejection.message), ("forbidden", "no"));
     assert_eq!(second.snapshot.unwrap().get(), "[1]");
 }
 
 #[test]
-fn who_has_nothing_to_say_may_say_so_in_any_language() {
-    for silent in [
+fn accepts_all_forms_of_empty_response() {
+    for empty in [
         "",
         " \n",
         "{}",
@@ -55,57 +55,64 @@ fn who_has_nothing_to_say_may_say_so_in_any_language() {
         r#"{"results":[null]}"#,
         r#"{"Results":null,"Error":null}"#,
     ] {
-        assert!(answers(silent.as_bytes()).unwrap().is_empty(), "{silent}");
+        assert!(
+            parse_responses(empty.as_bytes()).unwrap().is_empty(),
+            "{empty}"
+        );
     }
 }
 
 #[test]
-fn what_is_null_is_not_there() {
+fn null_fields_count_as_absent() {
     // Go, Java and .NET write every field of a type.
-    let answer = read(r#""ack":null,"refuse":null,"snapshot":null,"do":null,"more":null"#).unwrap();
-    assert!(answer.ack.is_empty() && answer.refuse.is_none());
-    assert!(answer.snapshot.is_none() && answer.wishes.is_empty());
-    let answer = read(
+    let response =
+        parse_one(r#""ack":null,"refuse":null,"snapshot":null,"do":null,"more":null"#).unwrap();
+    assert!(response.ack.is_empty() && response.rejection.is_none());
+    assert!(response.snapshot.is_none() && response.actions.is_empty());
+    let response = parse_one(
         r#""do":[null,{"join":null,"leave":null,"emit":null,"disconnect":null},
         {"join":null,"leave":null,"disconnect":null,"emit":{"room":"a","rooms":null,"user":"",
         "users":null,"broadcast":false,"except":null,"namespace":"","event":"e","data":1,"args":null,
         "volatile":false}}]"#,
     );
-    let wishes = answer.unwrap().wishes;
-    let [Wish::Emit(emit)] = &wishes[..] else {
-        panic!("{wishes:?}");
+    let actions = response.unwrap().actions;
+    let [HookAction::Emit(emit)] = &actions[..] else {
+        panic!("{actions:?}");
     };
     assert_eq!((&*emit.event, &emit.rooms[..]), ("e", &["a".into()][..]));
     assert_eq!((args(&emit.args), &emit.namespace), (vec!["1"], &None));
-    let refused = read(r#""refuse":{"code":null,"message":null}"#);
-    let refused = refused.unwrap().refuse.unwrap();
-    assert_eq!((&*refused.code, &*refused.message), ("forbidden", ""));
+    let rejection = parse_one(r#""refuse":{"code":null,"message":null}"#);
+    let rejection = rejection.unwrap().rejection.unwrap();
+    assert_eq!((&*rejection.code, &*rejection.message), ("forbidden", ""));
     // An argument may be.
-    assert_eq!(args(&read(r#""ack":[null]"#).unwrap().ack), ["null"]);
-    let emit = read(r#""do":[{"emit":{"broadcast":true,"event":"e","data":null}}]"#).unwrap();
-    assert!(matches!(&emit.wishes[..], [Wish::Emit(emit)] if args(&emit.args) == ["null"]));
+    assert_eq!(args(&parse_one(r#""ack":[null]"#).unwrap().ack), ["null"]);
+    let emit = parse_one(r#""do":[{"emit":{"broadcast":true,"event":"e","data":null}}]"#).unwrap();
+    assert!(matches!(&emit.actions[..], [HookAction::Emit(emit)] if args(&emit.args) == ["null"]));
 }
 
 #[test]
-fn languages_write_ids_lists_and_names_in_their_ways() {
-    let answer = read(
+fn accepts_numeric_ids_sparse_lists_and_capitalized_keys() {
+    let response = parse_one(
         r#""Ack":{"0":"a","2":{"b":1}},"do":{"1":{"join":7},"3":{"Emit":{"User":42,"Event":"e",
         "Rooms":{"1":8,"2":"r"},"Volatile":1}}}"#,
     );
-    let answer = answer.unwrap();
-    assert_eq!(args(&answer.ack), ["\"a\"", r#"{"b":1}"#]);
-    let [Wish::Join(join), Wish::Emit(emit)] = &answer.wishes[..] else {
-        panic!("{:?}", answer.wishes);
+    let response = response.unwrap();
+    assert_eq!(args(&response.ack), ["\"a\"", r#"{"b":1}"#]);
+    let [HookAction::Join(join), HookAction::Emit(emit)] = &response.actions[..] else {
+        panic!("{:?}", response.actions);
     };
     assert_eq!((join, emit.volatile), (&vec!["7".to_owned()], true));
     assert_eq!(emit.rooms, ["8", "r", "user:42"]);
-    let refused = read(r#""refuse":{"code":403}"#).unwrap().refuse.unwrap();
-    assert_eq!(refused.code, "403");
+    let rejection = parse_one(r#""refuse":{"code":403}"#)
+        .unwrap()
+        .rejection
+        .unwrap();
+    assert_eq!(rejection.code, "403");
 }
 
 #[test]
-fn what_could_mean_two_things_is_refused_and_its_place_is_named() {
-    for (wrong, why) in cases(
+fn rejects_ambiguous_input_with_its_path() {
+    for (input, expected) in cases(
         r#"
         <html> => expected value at line 1 column 1
         [{"id":"a"}] => it is a list; it must be an object
@@ -115,14 +122,14 @@ fn what_could_mean_two_things_is_refused_and_its_place_is_named() {
         {"results":[null,7]} => `results[1]` is a number; it must be an object
         "#,
     ) {
-        let error = answers(wrong.as_bytes()).unwrap_err().to_string();
-        assert_eq!(error, why);
+        let error = parse_responses(input.as_bytes()).unwrap_err().to_string();
+        assert_eq!(error, expected);
     }
     let several = r#""do":[{"join":"a"},{"join":["a"],"disconnect":false}]"#;
-    let apart = "do[1]` has several of `join`, `leave`, `emit`, `disconnect`; each must stand in an object \
+    let several_error = "do[1]` has several of `join`, `leave`, `emit`, `disconnect`; each must stand in an object \
                  of its own";
     let half = r#""do":[{"emit":{"rooms":["a",1.5],"event":"e"}}]"#;
-    let whole = "do[0].emit.rooms[1]` is a number; it must be a text or a whole number";
+    let half_error = "do[0].emit.rooms[1]` is a number; it must be a text or a whole number";
     let others = cases(
         r#"
         "ack":{} => ack` is an object; it must be a list
@@ -135,27 +142,27 @@ fn what_could_mean_two_things_is_refused_and_its_place_is_named() {
         "do":[{"emit":{"room":"a"}}] => do[0].emit.event` is missing
         "#,
     );
-    for (wrong, why) in others.chain([(several, apart), (half, whole)]) {
-        let error = read(wrong).unwrap_err().to_string();
-        assert_eq!(error, format!("`results[0].{why}"));
+    for (input, expected) in others.chain([(several, several_error), (half, half_error)]) {
+        let error = parse_one(input).unwrap_err().to_string();
+        assert_eq!(error, format!("`results[0].{expected}"));
     }
 }
 
 #[test]
-fn one_wrong_result_spoils_no_others() {
+fn invalid_result_does_not_affect_others() {
     let body = br#"{"results":[{"id":"a","ack":"no list"},{"id":"b","ack":[1]}]}"#;
-    let answers = answers(body).unwrap();
-    assert!(answers["a"].is_err() && answers["b"].is_ok());
+    let responses = parse_responses(body).unwrap();
+    assert!(responses["a"].is_err() && responses["b"].is_ok());
 }
 
 proptest! {
     #[test]
-    fn no_body_makes_it_panic(body in proptest::collection::vec(any::<u8>(), 0..200)) {
-        let _ = answers(&body);
+    fn arbitrary_body_never_panics(body in proptest::collection::vec(any::<u8>(), 0..200)) {
+        let _ = parse_responses(&body);
     }
 
     #[test]
-    fn no_value_makes_it_panic(value in r#"[\[\]{}":,0-9a-z]{0,40}"#) {
-        let _ = read(&format!(r#""do":[{{"emit":{value}}}]"#));
+    fn arbitrary_emit_value_never_panics(value in r#"[\[\]{}":,0-9a-z]{0,40}"#) {
+        let _ = parse_one(&format!(r#""do":[{{"emit":{value}}}]"#));
     }
 }

@@ -1,4 +1,4 @@
-use super::{Disputed, Trust};
+use super::{ConflictingHeaders, TrustedProxies};
 use crate::{config::ClientIpHeader, http::origin::tests::headers};
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
@@ -8,60 +8,60 @@ use std::net::{IpAddr, Ipv4Addr};
 
 const PROXY: &str = "10.0.0.1";
 
-fn trust(header: &str) -> Trust {
+fn trust(header: &str) -> TrustedProxies {
     let proxies: [IpNet; 2] = ["10.0.0.0/8", "fd00::/8"].map(|net| net.parse().unwrap());
-    Trust {
+    TrustedProxies {
         proxies: proxies.to_vec(),
         header: ClientIpHeader::parse(header).unwrap(),
     }
 }
 
-fn client_ip(peer: IpAddr, headers: &HeaderMap) -> Result<IpAddr, Disputed> {
+fn client_ip(peer: IpAddr, headers: &HeaderMap) -> Result<IpAddr, ConflictingHeaders> {
     trust("auto").client_ip(peer, headers)
 }
 
-fn seen(peer: &str, lines: &[(&'static str, &str)]) -> String {
-    seen_by("auto", peer, lines)
+fn resolve(peer: &str, lines: &[(&'static str, &str)]) -> String {
+    resolve_with_header("auto", peer, lines)
 }
 
 /// The client's address, where one header is the proxy's own; the proxy's where it is disputed.
-fn seen_by(header: &str, peer: &str, lines: &[(&'static str, &str)]) -> String {
+fn resolve_with_header(header: &str, peer: &str, lines: &[(&'static str, &str)]) -> String {
     let peer = peer.parse().unwrap();
     let ip = trust(header).client_ip(peer, &headers(lines));
     ip.unwrap_or(peer).to_string()
 }
 
 fn xff(value: &str) -> String {
-    seen(PROXY, &[("x-forwarded-for", value)])
+    resolve(PROXY, &[("x-forwarded-for", value)])
 }
 
 fn forwarded(value: &str) -> String {
-    seen(PROXY, &[("forwarded", value)])
+    resolve(PROXY, &[("forwarded", value)])
 }
 
 #[test]
-fn x_real_ip_counts_where_nothing_else_is_said() {
+fn x_real_ip_is_used_without_other_headers() {
     let real = ("x-real-ip", "192.0.2.7");
-    assert_eq!(seen(PROXY, &[real]), "192.0.2.7");
-    assert_eq!(seen("198.51.100.1", &[real]), "198.51.100.1");
-    assert_eq!(seen(PROXY, &[("x-real-ip", "unknown")]), PROXY);
+    assert_eq!(resolve(PROXY, &[real]), "192.0.2.7");
+    assert_eq!(resolve("198.51.100.1", &[real]), "198.51.100.1");
+    assert_eq!(resolve(PROXY, &[("x-real-ip", "unknown")]), PROXY);
 }
 
 /// nginx writes X-Real-IP alone, or beside what it appends to X-Forwarded-For. Where another proxy stands
 /// before it, X-Real-IP names that.
 #[test]
-fn x_real_ip_must_be_on_the_way_that_others_name() {
+fn x_real_ip_must_be_in_forwarding_chain() {
     let both = |real, forwarded| {
         let lines = [("x-real-ip", real), ("x-forwarded-for", forwarded)];
         client_ip(PROXY.parse().unwrap(), &headers(&lines)).map(|ip| ip.to_string())
     };
-    for (real, way) in [
+    for (real, chain) in [
         ("192.0.2.7", "192.0.2.7"),
         ("192.0.2.7", "6.6.6.6, 192.0.2.7"),
         ("10.9.9.9", "192.0.2.7, 10.9.9.9"),
         ("192.0.2.7", "192.0.2.7, 10.9.9.9"),
     ] {
-        assert_eq!(both(real, way), Ok("192.0.2.7".into()), "{real}, {way}");
+        assert_eq!(both(real, chain), Ok("192.0.2.7".into()), "{real}, {chain}");
     }
     for forged in [
         "6.6.6.6",
@@ -69,12 +69,16 @@ fn x_real_ip_must_be_on_the_way_that_others_name() {
         "6.6.6.6, 10.9.9.9",
         "unknown",
     ] {
-        assert_eq!(both("192.0.2.7", forged), Err(Disputed), "{forged}");
+        assert_eq!(
+            both("192.0.2.7", forged),
+            Err(ConflictingHeaders),
+            "{forged}"
+        );
     }
 }
 
 #[test]
-fn one_header_may_be_said_to_be_the_proxys() {
+fn configured_header_overrides_others() {
     let lines = [
         ("forwarded", "for=192.0.2.1;proto=https"),
         ("x-forwarded-for", "6.6.6.6, 192.0.2.2, 10.9.9.9"),
@@ -89,23 +93,31 @@ fn one_header_may_be_said_to_be_the_proxys() {
         ("CF-Connecting-IP", "2001:db8::4", false),
         ("fly-client-ip", PROXY, false),
     ] {
-        assert_eq!(seen_by(header, PROXY, &lines), client, "{header}");
-        assert_eq!(seen_by(header, "6.6.6.6", &lines), "6.6.6.6", "{header}");
+        assert_eq!(
+            resolve_with_header(header, PROXY, &lines),
+            client,
+            "{header}"
+        );
+        assert_eq!(
+            resolve_with_header(header, "6.6.6.6", &lines),
+            "6.6.6.6",
+            "{header}"
+        );
         let peer = PROXY.parse().unwrap();
-        let said = trust(header).client_tls(peer, &headers(&lines));
-        assert_eq!(said, Some(tls), "{header}");
+        let is_tls = trust(header).client_tls(peer, &headers(&lines));
+        assert_eq!(is_tls, Some(tls), "{header}");
     }
 }
 
 #[test]
-fn a_stranger_is_not_believed() {
+fn headers_from_untrusted_peer_are_ignored() {
     let lines = [
         ("x-forwarded-for", "192.0.2.7"),
         ("forwarded", "for=192.0.2.7"),
     ];
-    assert_eq!(seen("198.51.100.1", &lines), "198.51.100.1");
-    assert_eq!(seen("::ffff:198.51.100.1", &lines), "198.51.100.1");
-    assert_eq!(seen(PROXY, &[]), PROXY);
+    assert_eq!(resolve("198.51.100.1", &lines), "198.51.100.1");
+    assert_eq!(resolve("::ffff:198.51.100.1", &lines), "198.51.100.1");
+    assert_eq!(resolve(PROXY, &[]), PROXY);
 }
 
 #[test]
@@ -118,13 +130,13 @@ fn x_forwarded_for_is_read_from_the_right() {
         ("x-forwarded-for", "6.6.6.6"),
         ("x-forwarded-for", "192.0.2.7"),
     ];
-    assert_eq!(seen(PROXY, &lines), "192.0.2.7");
-    assert_eq!(seen("::ffff:10.0.0.1", &lines), "192.0.2.7");
-    assert_eq!(seen("fd00::1", &lines), "192.0.2.7");
+    assert_eq!(resolve(PROXY, &lines), "192.0.2.7");
+    assert_eq!(resolve("::ffff:10.0.0.1", &lines), "192.0.2.7");
+    assert_eq!(resolve("fd00::1", &lines), "192.0.2.7");
 }
 
 #[test]
-fn addresses_come_in_many_forms() {
+fn accepts_ports_brackets_and_quotes() {
     for text in [
         "192.0.2.7",
         "192.0.2.7:4711",
@@ -144,7 +156,7 @@ fn addresses_come_in_many_forms() {
 }
 
 #[test]
-fn what_is_not_an_address_ends_the_walk() {
+fn invalid_entry_ends_the_chain() {
     for text in [
         "",
         "unknown",
@@ -171,7 +183,7 @@ fn what_is_not_an_address_ends_the_walk() {
 }
 
 #[test]
-fn forwarded_is_read_as_rfc_7239_writes_it() {
+fn parses_forwarded_per_rfc_7239() {
     for value in [
         "for=192.0.2.7",
         "for=6.6.6.6, proto=http;FOR=192.0.2.7;by=203.0.113.43",
@@ -188,7 +200,7 @@ fn forwarded_is_read_as_rfc_7239_writes_it() {
 }
 
 #[test]
-fn an_open_quote_swallows_nothing() {
+fn unclosed_quote_cannot_spoof_address() {
     for forged in [
         "for=6.6.6.6;by=\"",
         "for=\"",
@@ -208,25 +220,20 @@ fn an_open_quote_swallows_nothing() {
             );
         }
         let lines = [("forwarded", forged), ("forwarded", "for=192.0.2.7")];
-        assert_eq!(seen(PROXY, &lines), "192.0.2.7", "{forged}");
+        assert_eq!(resolve(PROXY, &lines), "192.0.2.7", "{forged}");
     }
 }
 
 #[test]
-fn headers_that_disagree_are_not_believed() {
-    let both = |older, standard| {
-        seen(
-            PROXY,
-            &[("x-forwarded-for", older), ("forwarded", standard)],
-        )
-    };
+fn conflicting_headers_fall_back_to_peer() {
+    let both = |xff, standard| resolve(PROXY, &[("x-forwarded-for", xff), ("forwarded", standard)]);
     assert_eq!(both("192.0.2.7", "for=192.0.2.7"), "192.0.2.7");
     assert_eq!(both("192.0.2.7", "for=6.6.6.6"), PROXY);
     assert_eq!(both("192.0.2.7", "proto=https"), PROXY);
 }
 
 #[test]
-fn the_proxy_that_names_the_client_says_whether_it_was_tls() {
+fn tls_is_taken_from_the_client_facing_proxy() {
     let tls =
         |peer: &str, lines: &[_]| trust("auto").client_tls(peer.parse().unwrap(), &headers(lines));
     let two = r#"proto=http, for=x;proto="https""#;
@@ -247,7 +254,7 @@ fn the_proxy_that_names_the_client_says_whether_it_was_tls() {
 
 proptest! {
     #[test]
-    fn a_client_cannot_choose_its_address(forged in "[ -~]{0,60}", client in any::<u32>()) {
+    fn client_cannot_spoof_x_forwarded_for(forged in "[ -~]{0,60}", client in any::<u32>()) {
         let client = IpAddr::from(Ipv4Addr::from(client | 0x8000_0000));
         let appended = headers(&[("x-forwarded-for", &format!("{forged}, {client}"))]);
         prop_assert_eq!(client_ip(PROXY.parse().unwrap(), &appended), Ok(client));
@@ -255,15 +262,15 @@ proptest! {
         let own = client.to_string();
         let passed = headers(&[("x-forwarded-for", &own), ("forwarded", &forged)]);
         let ip = client_ip(PROXY.parse().unwrap(), &passed);
-        prop_assert!(ip == Ok(client) || ip == Err(Disputed) || ip.unwrap().to_string() == PROXY);
+        prop_assert!(ip == Ok(client) || ip == Err(ConflictingHeaders) || ip.unwrap().to_string() == PROXY);
         // Nor where the proxy knows X-Real-IP alone.
         let passed = headers(&[("x-real-ip", &own), ("x-forwarded-for", &forged)]);
         let ip = client_ip(PROXY.parse().unwrap(), &passed);
-        prop_assert!(ip == Ok(client) || ip == Err(Disputed));
+        prop_assert!(ip == Ok(client) || ip == Err(ConflictingHeaders));
     }
 
     #[test]
-    fn nor_its_address_in_forwarded(
+    fn client_cannot_spoof_forwarded(
         forged in "[for=;by\"\\\\, 6.]{0,40}",
         client in any::<u64>(),
     ) {

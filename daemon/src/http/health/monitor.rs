@@ -11,31 +11,32 @@ use super::GRACE_PERIOD;
 use crate::node::{Node, Phase};
 
 /// Time between two samples.
-const INTERVAL: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps `Node::cluster_health` up to date until it is dropped.
 pub(crate) async fn run(node: Arc<Node>, cluster: Option<Cluster>) {
     let (history, health) = (node.recovery.history(), &node.cluster_health);
-    let (mut not_keeping, mut unlinked) = (Debounce::default(), Debounce::default());
-    let mut before = history.counts();
-    let mut ticks = aligned_timer::every(INTERVAL);
+    let (mut not_committing, mut unlinked) = (Debounce::default(), Debounce::default());
+    let mut before = history.stats();
+    let mut ticks = aligned_timer::aligned_interval(SAMPLE_INTERVAL);
     let mut is_logged = false;
     loop {
-        let (roster, counts) = (history.roster().await, history.counts());
+        let (roster, counts) = (history.roster().await, history.stats());
         let alive = 1 + cluster.as_ref().map_or(0, |it| it.peers().len()) as u64;
         let counted = roster.nodes.iter().filter(|it| it.alive).count() as u64;
-        let only_failures = counts.kept == before.kept
-            && counts.not_kept + counts.refused > before.not_kept + before.refused;
+        let only_failures = counts.emits_with_quorum == before.emits_with_quorum
+            && counts.emits_without_quorum + counts.requests_rejected
+                > before.emits_without_quorum + before.requests_rejected;
         before = counts;
 
         let (now, is_ready) = (Instant::now(), node.phase() == Phase::Ready);
         let has_no_quorum = alive < roster.quorum;
-        let is_not_keeping = is_ready && (counted < roster.quorum || only_failures);
-        let keeps_no_events = not_keeping.update(is_not_keeping, now) || has_no_quorum;
+        let is_failing = is_ready && (counted < roster.quorum || only_failures);
+        let is_not_committing = not_committing.update(is_failing, now) || has_no_quorum;
         let is_unlinked = cluster.as_ref().is_some_and(Cluster::has_unlinked_peer);
         let has_unlinked_peer = unlinked.update(is_unlinked, now);
         health.has_no_quorum.store(has_no_quorum, Relaxed);
-        health.keeps_no_events.store(keeps_no_events, Relaxed);
+        health.is_not_committing.store(is_not_committing, Relaxed);
         health.has_unlinked_peer.store(has_unlinked_peer, Relaxed);
 
         if is_ready && is_logged != has_no_quorum {
@@ -48,7 +49,7 @@ pub(crate) async fn run(node: Arc<Node>, cluster: Option<Cluster>) {
         }
         // While the node joins, peers appear just before it is ready and is first asked.
         match node.phase() {
-            Phase::Starting => tokio::time::sleep(INTERVAL / 10).await,
+            Phase::Starting => tokio::time::sleep(SAMPLE_INTERVAL / 10).await,
             _ => drop(ticks.tick().await),
         }
     }
@@ -61,8 +62,8 @@ struct Debounce {
 }
 
 impl Debounce {
-    fn update(&mut self, holds: bool, now: Instant) -> bool {
-        self.began_at = holds.then(|| self.began_at.unwrap_or(now));
+    fn update(&mut self, is_active: bool, now: Instant) -> bool {
+        self.began_at = is_active.then(|| self.began_at.unwrap_or(now));
         self.began_at.is_some_and(|at| now >= at + GRACE_PERIOD)
     }
 }
@@ -75,8 +76,8 @@ mod tests {
     fn only_an_uninterrupted_fault_counts() {
         let (mut fault, start) = (Debounce::default(), Instant::now());
         let samples = [(0, true), (4, true), (5, false), (6, true), (10, true)];
-        for (second, holds) in samples {
-            assert!(!fault.update(holds, start + Duration::from_secs(second)));
+        for (second, is_active) in samples {
+            assert!(!fault.update(is_active, start + Duration::from_secs(second)));
         }
         assert!(fault.update(true, start + Duration::from_secs(11)));
         assert!(!fault.update(false, start + Duration::from_secs(12)));

@@ -18,11 +18,11 @@ fn policy(rules: &[&str]) -> OriginPolicy {
 }
 
 /// Whether `policy` lets `origin` talk to a host that is not its own.
-fn lists(policy: &OriginPolicy, origin: &str) -> bool {
+fn is_listed(policy: &OriginPolicy, origin: &str) -> bool {
     let request = headers(&[("host", "tidings.test"), ("origin", origin)]);
     match policy.check(&request, true) {
         OriginVerdict::Listed(echo) => echo == origin,
-        OriginVerdict::Refused => false,
+        OriginVerdict::Rejected => false,
         OriginVerdict::Same => panic!("{origin} is not the same"),
     }
 }
@@ -33,7 +33,7 @@ fn is_same(host: &str, origin: &str, tls: bool) -> bool {
 }
 
 #[test]
-fn no_origin_and_the_same_host_are_let_in() {
+fn allows_missing_origin_and_same_origin() {
     assert_eq!(
         policy(&[]).check(&headers(&[("host", "a.test")]), false),
         OriginVerdict::Same
@@ -51,7 +51,7 @@ fn no_origin_and_the_same_host_are_let_in() {
 }
 
 #[test]
-fn another_scheme_host_or_port_is_another_origin() {
+fn different_scheme_host_or_port_is_cross_origin() {
     for (host, origin, tls) in [
         ("a.test", "https://a.test", false),
         ("a.test", "http://a.test", true),
@@ -75,13 +75,13 @@ fn another_scheme_host_or_port_is_another_origin() {
         ("origin", "http://a"),
         ("origin", "http://a"),
     ]);
-    assert_eq!(policy(&["*"]).check(&twice, false), OriginVerdict::Refused);
+    assert_eq!(policy(&["*"]).check(&twice, false), OriginVerdict::Rejected);
     let hostless = headers(&[("origin", "http://a")]);
-    assert_eq!(policy(&[]).check(&hostless, false), OriginVerdict::Refused);
+    assert_eq!(policy(&[]).check(&hostless, false), OriginVerdict::Rejected);
 }
 
 #[test]
-fn listed_origins_are_let_in_exactly() {
+fn listed_origins_must_match_exactly() {
     let policy = policy(&[
         "https://app.test",
         "http://localhost:3000",
@@ -92,9 +92,9 @@ fn listed_origins_are_let_in_exactly() {
         "https://APP.test:443",
         "http://localhost:3000",
     ] {
-        assert!(lists(&policy, origin), "{origin}");
+        assert!(is_listed(&policy, origin), "{origin}");
     }
-    assert!(lists(&policy, "capacitor://localhost"));
+    assert!(is_listed(&policy, "capacitor://localhost"));
     for origin in [
         "http://app.test",
         "https://app.test:8443",
@@ -105,19 +105,19 @@ fn listed_origins_are_let_in_exactly() {
         "http://localhost",
         "https://app.test#x",
     ] {
-        assert!(!lists(&policy, origin), "{origin}");
+        assert!(!is_listed(&policy, origin), "{origin}");
     }
 }
 
 #[test]
-fn a_wildcard_lists_what_is_below() {
+fn wildcard_matches_subdomains_only() {
     let policy = policy(&["https://*.example.com", "http://*.local.test:3000"]);
     for origin in [
         "https://a.example.com",
         "https://a.b.EXAMPLE.com",
         "http://x.local.test:3000",
     ] {
-        assert!(lists(&policy, origin), "{origin}");
+        assert!(is_listed(&policy, origin), "{origin}");
     }
     for origin in [
         "https://example.com",
@@ -129,20 +129,20 @@ fn a_wildcard_lists_what_is_below() {
         "https://evil.test/.example.com",
         "http://x.local.test",
     ] {
-        assert!(!lists(&policy, origin), "{origin}");
+        assert!(!is_listed(&policy, origin), "{origin}");
     }
 }
 
 #[test]
-fn null_is_refused_unless_listed() {
-    assert!(!lists(&policy(&["https://app.test"]), "null"));
-    assert!(lists(&policy(&["null"]), "null"));
-    assert!(!lists(&policy(&["null"]), "https://app.test"));
-    assert!(lists(&policy(&["*"]), "null") && lists(&policy(&["*"]), "https://any.test"));
+fn null_origin_is_rejected_unless_listed() {
+    assert!(!is_listed(&policy(&["https://app.test"]), "null"));
+    assert!(is_listed(&policy(&["null"]), "null"));
+    assert!(!is_listed(&policy(&["null"]), "https://app.test"));
+    assert!(is_listed(&policy(&["*"]), "null") && is_listed(&policy(&["*"]), "https://any.test"));
 }
 
 #[test]
-fn rules_are_checked() {
+fn rejects_invalid_rules() {
     for rule in [
         "",
         "app.test",
@@ -168,7 +168,7 @@ fn rules_are_checked() {
 }
 
 #[test]
-fn a_rule_has_one_form() {
+fn rules_are_normalized() {
     for (text, form) in [
         ("*", "*"),
         ("null", "null"),
@@ -181,32 +181,36 @@ fn a_rule_has_one_form() {
 }
 
 #[test]
-fn only_a_listed_page_is_shown_the_answer() {
-    let mut answer = HeaderMap::new();
-    OriginVerdict::Listed(HeaderValue::from_static("https://app.test")).cors(&mut answer);
-    let shown = headers(&[
+fn only_listed_origins_get_cors_headers() {
+    let mut response = HeaderMap::new();
+    OriginVerdict::Listed(HeaderValue::from_static("https://app.test"))
+        .add_cors_headers(&mut response);
+    let expected = headers(&[
         ("vary", "Origin"),
         ("access-control-allow-origin", "https://app.test"),
         ("access-control-allow-credentials", "true"),
     ]);
-    assert_eq!(answer, shown);
-    for verdict in [OriginVerdict::Same, OriginVerdict::Refused] {
-        let mut answer = HeaderMap::new();
-        verdict.preflight(&headers(&[]), &mut answer);
-        assert_eq!(answer, headers(&[("vary", "Origin")]));
+    assert_eq!(response, expected);
+    for verdict in [OriginVerdict::Same, OriginVerdict::Rejected] {
+        let mut response = HeaderMap::new();
+        verdict.add_preflight_headers(&headers(&[]), &mut response);
+        assert_eq!(response, headers(&[("vary", "Origin")]));
     }
-    assert!(OriginVerdict::Same.is_allowed() && !OriginVerdict::Refused.is_allowed());
+    assert!(OriginVerdict::Same.is_allowed() && !OriginVerdict::Rejected.is_allowed());
 }
 
 #[test]
-fn a_preflight_is_told_what_it_asked() {
+fn preflight_echoes_requested_headers() {
     let verdict = OriginVerdict::Listed(HeaderValue::from_static("https://app.test"));
     let allowed = |request: &[(&'static str, &str)]| {
-        let mut answer = HeaderMap::new();
-        verdict.preflight(&headers(request), &mut answer);
-        assert_eq!(answer["access-control-allow-methods"], "GET, POST, OPTIONS");
-        assert_eq!(answer["access-control-max-age"], "600");
-        answer["access-control-allow-headers"].clone()
+        let mut response = HeaderMap::new();
+        verdict.add_preflight_headers(&headers(request), &mut response);
+        assert_eq!(
+            response["access-control-allow-methods"],
+            "GET, POST, OPTIONS"
+        );
+        assert_eq!(response["access-control-max-age"], "600");
+        response["access-control-allow-headers"].clone()
     };
     assert_eq!(
         allowed(&[("access-control-request-headers", "x-a, x-b")]),
@@ -217,11 +221,11 @@ fn a_preflight_is_told_what_it_asked() {
 
 proptest! {
     #[test]
-    fn nothing_passes_a_list_by_accident(
+    fn lookalike_origins_do_not_match(
         origin in "(https?://)?[a-z.:@/\\\\]{0,8}app\\.test[a-z.:/@#0-9]{0,8}",
     ) {
         let listed = ["https://app.test", "https://app.test:443"].contains(&origin.as_str());
-        prop_assert!(lists(&policy(&["https://app.test"]), &origin) == listed);
+        prop_assert!(is_listed(&policy(&["https://app.test"]), &origin) == listed);
     }
 
     #[test]

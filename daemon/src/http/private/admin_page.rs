@@ -13,14 +13,14 @@ use hyper::{
 };
 
 use super::response::Response;
-use crate::http::assets::{CSS, File, HTML, SCRIPT, SVG, files, find};
+use crate::http::assets::{CSS, EmbeddedFile, HTML, SCRIPT, SVG, files, find};
 
 /// What the page may load and do: its own files and its own node, nothing else.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+const PAGE_CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
     connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'; trusted-types 'none'";
 
-const FILES: &[File] = files! {
+const FILES: &[EmbeddedFile] = files! {
     "/admin/" => HTML, "index.html";
     "/admin/style.css" => CSS, "style.css";
     "/admin/icon.svg" => SVG, "icon.svg";
@@ -40,7 +40,7 @@ const FILES: &[File] = files! {
 };
 
 /// The answer to a request for one of the files.
-pub(super) fn answer(head: &Parts) -> Option<Response> {
+pub(super) fn serve_asset(head: &Parts) -> Option<Response> {
     if head.method != Method::GET && head.method != Method::HEAD {
         return None;
     }
@@ -52,18 +52,18 @@ pub(super) fn answer(head: &Parts) -> Option<Response> {
         response.headers_mut().insert(LOCATION, to);
         return Some(response);
     }
-    let (_, kind, body) = find(FILES, path)?;
-    Some(with_headers(kind, body))
+    let (_, content_type, body) = find(FILES, path)?;
+    Some(with_headers(content_type, body))
 }
 
-fn with_headers(kind: &'static str, body: &'static str) -> Response {
+fn with_headers(content_type: &'static str, body: &'static str) -> Response {
     let body = Full::new(Bytes::from_static(body.as_bytes()));
     let mut response = Response::new(Either::Left(body));
     let headers = response.headers_mut();
     for (name, value) in [
-        (CONTENT_TYPE, kind),
+        (CONTENT_TYPE, content_type),
         (CACHE_CONTROL, "no-cache"),
-        (CONTENT_SECURITY_POLICY, POLICY),
+        (CONTENT_SECURITY_POLICY, PAGE_CSP),
         (X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (REFERRER_POLICY, "no-referrer"),
     ] {
@@ -78,11 +78,11 @@ fn with_headers(kind: &'static str, body: &'static str) -> Response {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::assets::tests::check;
+    use crate::http::assets::tests::assert_self_contained;
 
     #[test]
-    fn the_page_is_whole_and_keeps_to_its_policy() {
-        check(FILES, "/admin/");
+    fn page_is_self_contained_and_obeys_csp() {
+        assert_self_contained(FILES, "/admin/");
         for (path, _, text) in FILES {
             for forbidden in ["localStorage", "sessionStorage"] {
                 assert!(!text.contains(forbidden), "{forbidden} in {path}");
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_else_is_served() {
+    fn serves_only_embedded_files() {
         for (method, path, found) in [
             ("GET", "/admin/", true),
             ("HEAD", "/admin/app.js", true),
@@ -103,7 +103,7 @@ mod tests {
         ] {
             let request = hyper::Request::builder().method(method).uri(path);
             let (head, ()) = request.body(()).unwrap().into_parts();
-            assert_eq!(answer(&head).is_some(), found, "{method} {path}");
+            assert_eq!(serve_asset(&head).is_some(), found, "{method} {path}");
         }
     }
 }

@@ -12,15 +12,15 @@ use hyper::{
     http::request::Parts,
 };
 
-use super::{Api, ApiRefusal, response::Response, routes::Route};
-use crate::{app::admins::Signed, clock::now_ms, cookies};
+use super::{Api, ApiError, response::Response, routes::Route};
+use crate::{app::admins::AdminSession, clock::now_ms, cookies};
 
 /// The header with the proof.
-pub(super) const PROOF: &str = "x-admin-proof";
+pub(super) const CSRF_PROOF_HEADER: &str = "x-admin-proof";
 
 /// Where a request comes from.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Origin {
+pub(super) struct PeerInfo {
     /// The peer's address.
     pub(super) ip: IpAddr,
     /// Whether it came by TLS.
@@ -28,50 +28,57 @@ pub(super) struct Origin {
 }
 
 /// Cookies of one name that are looked at.
-const MAX_TOKENS: usize = 8;
+const MAX_SESSION_COOKIES: usize = 8;
 
 /// Who makes a request.
-pub(super) enum By {
+pub(super) enum Principal {
     /// Whoever asks, or has an API key.
     Backend,
     /// An admin at the page.
-    Admin(Signed),
+    Admin(AdminSession),
 }
 
 /// Lets a request in, or says why not.
-pub(super) async fn enter(
+pub(super) async fn authorize_request(
     api: &Api,
     route: &Route,
     head: &Parts,
-    from: Origin,
-) -> Result<By, ApiRefusal> {
+    peer: PeerInfo,
+) -> Result<Principal, ApiError> {
     let Some(scope) = route.scope else {
-        return Ok(By::Backend);
+        return Ok(Principal::Backend);
     };
-    let cookie = session_token(api, &head.headers, from);
+    let cookie = session_token(api, &head.headers, peer);
     let (None, Some(token)) = (head.headers.get(AUTHORIZATION), cookie) else {
         super::authorize(api, scope, &head.headers).await?;
-        return Ok(By::Backend);
+        return Ok(Principal::Backend);
     };
-    let signed = signed(api, head, &token)?;
-    if route.page {
-        Ok(By::Admin(signed))
+    let session = admin_session(api, head, &token)?;
+    if route.allows_admin_session {
+        Ok(Principal::Admin(session))
     } else {
         let message = "the session of an admin may not do this; it needs an API key";
-        Err(ApiRefusal::forbidden(message))
+        Err(ApiError::forbidden(message))
     }
 }
 
 /// Whose session a request carries, if the page itself makes the request.
-pub(super) fn signed(api: &Api, head: &Parts, token: &str) -> Result<Signed, ApiRefusal> {
-    own_origin(head)?;
-    let signed = api.accounts.admins().session(token, now_ms());
-    let signed = signed.ok_or_else(ApiRefusal::no_login)?;
-    let proof = head.headers.get(PROOF).and_then(|it| it.to_str().ok());
-    if proof.is_some_and(|proof| signed.is_proved_by(proof)) {
-        Ok(signed)
+pub(super) fn admin_session(
+    api: &Api,
+    head: &Parts,
+    token: &str,
+) -> Result<AdminSession, ApiError> {
+    require_same_origin(head)?;
+    let admin_session = api.accounts.admins().session(token, now_ms());
+    let admin_session = admin_session.ok_or_else(ApiError::not_logged_in)?;
+    let proof = head
+        .headers
+        .get(CSRF_PROOF_HEADER)
+        .and_then(|it| it.to_str().ok());
+    if proof.is_some_and(|proof| admin_session.verify_csrf_token(proof)) {
+        Ok(admin_session)
     } else {
-        Err(ApiRefusal::forbidden(
+        Err(ApiError::forbidden(
             "the header X-Admin-Proof is missing or wrong",
         ))
     }
@@ -79,19 +86,19 @@ pub(super) fn signed(api: &Api, head: &Parts, token: &str) -> Result<Signed, Api
 
 /// Refuses what pages of other origins have a browser ask. What changes something has to name its
 /// origin, as browsers do.
-pub(super) fn own_origin(head: &Parts) -> Result<(), ApiRefusal> {
+pub(super) fn require_same_origin(head: &Parts) -> Result<(), ApiError> {
     let text = |name| head.headers.get(name).and_then(|it| it.to_str().ok());
     let site = head.headers.get("sec-fetch-site");
-    let by_other = site.is_some_and(|site| site != "same-origin");
+    let is_cross_site = site.is_some_and(|site| site != "same-origin");
     let origin = head.headers.get(ORIGIN);
-    let is_own = match origin {
+    let is_same_origin = match origin {
         None => head.method == Method::GET || head.method == Method::HEAD,
         Some(origin) => origin
             .to_str()
             .is_ok_and(|origin| text(HOST).is_some_and(|host| is_origin_of(origin, host))),
     };
-    if by_other || !is_own {
-        return Err(ApiRefusal::forbidden(
+    if is_cross_site || !is_same_origin {
+        return Err(ApiError::forbidden(
             "only the admin page itself may ask for this",
         ));
     }
@@ -116,43 +123,48 @@ pub(super) fn cookie_name(secure: bool) -> &'static str {
 
 /// The token of a session's cookie: of several the first that opens one, as a page at another port
 /// of this host may have set one of that name, too.
-pub(super) fn session_token(api: &Api, headers: &HeaderMap, from: Origin) -> Option<String> {
+pub(super) fn session_token(api: &Api, headers: &HeaderMap, peer: PeerInfo) -> Option<String> {
     let admins = api.accounts.admins();
-    let opens = |token: &&String| admins.session(token, now_ms()).is_some();
-    let tokens = tokens(headers, from.secure);
-    tokens.iter().find(opens).or(tokens.first()).cloned()
+    let is_valid = |token: &&String| admins.session(token, now_ms()).is_some();
+    let tokens = cookie_tokens(headers, peer.secure);
+    tokens.iter().find(is_valid).or(tokens.first()).cloned()
 }
 
 /// What may be one; a few at most.
-fn tokens(headers: &HeaderMap, secure: bool) -> Vec<String> {
+fn cookie_tokens(headers: &HeaderMap, secure: bool) -> Vec<String> {
     let header = cookies::header(headers).unwrap_or_default();
     let values = cookies::values(&header, cookie_name(secure));
-    values.take(MAX_TOKENS).map(str::to_owned).collect()
+    values
+        .take(MAX_SESSION_COOKIES)
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Writes into the log what an admin did to whom, and what came of it.
-pub(super) fn note(
-    by: &By,
-    from: Origin,
+pub(super) fn log_admin_action(
+    principal: &Principal,
+    peer: PeerInfo,
     route: &Route,
-    on: Option<&str>,
-    done: &Result<Response, ApiRefusal>,
+    target: Option<&str>,
+    result: &Result<Response, ApiError>,
 ) {
-    let By::Admin(signed) = by else { return };
+    let Principal::Admin(session) = principal else {
+        return;
+    };
     if route.method == "GET" {
         return;
     }
-    let status = match done {
+    let status = match result {
         Ok(response) => response.status(),
-        Err(refusal) => refusal.status(),
+        Err(error) => error.status(),
     };
     // Names of users come from outside: shown so that they cannot look like another line.
     tracing::info!(
         target: "tidings::audit",
-        admin = ?signed.name,
-        ip = %from.ip,
-        act = ?route.call,
-        on = ?on.unwrap_or_default(),
+        admin = ?session.name,
+        ip = %peer.ip,
+        act = ?route.operation,
+        on = ?target.unwrap_or_default(),
         status = status.as_u16(),
         "an admin acted"
     );
@@ -164,16 +176,16 @@ mod tests {
 
     use super::*;
 
-    fn asked(method: &str, headers: &[(&str, &str)]) -> bool {
+    fn is_allowed(method: &str, headers: &[(&str, &str)]) -> bool {
         let mut request = hyper::Request::builder().method(method).uri("/");
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        own_origin(&request.body(()).unwrap().into_parts().0).is_ok()
+        require_same_origin(&request.body(()).unwrap().into_parts().0).is_ok()
     }
 
     #[test]
-    fn only_the_pages_own_origin_may_ask() {
+    fn allows_only_same_origin_requests() {
         let host = ("host", "localhost:8081");
         let origin = |value| ("origin", value);
         let site = |value| ("sec-fetch-site", value);
@@ -198,18 +210,18 @@ mod tests {
             ),
             ("DELETE", &[host], false),
         ] {
-            assert_eq!(asked(method, headers), allowed, "{method} {headers:?}");
+            assert_eq!(is_allowed(method, headers), allowed, "{method} {headers:?}");
         }
     }
 
     #[test]
-    fn the_cookie_is_found_among_others() {
+    fn finds_session_cookie_among_others() {
         let mut headers = HeaderMap::new();
         headers.append(COOKIE, "a=b; tidings-admin=one".parse().unwrap());
         headers.append(COOKIE, "__Host-tidings-admin=two".parse().unwrap());
         headers.append(COOKIE, "tidings-admin=three".parse().unwrap());
-        assert_eq!(tokens(&headers, false), ["one", "three"]);
-        assert_eq!(tokens(&headers, true), ["two"]);
-        assert!(tokens(&HeaderMap::new(), true).is_empty());
+        assert_eq!(cookie_tokens(&headers, false), ["one", "three"]);
+        assert_eq!(cookie_tokens(&headers, true), ["two"]);
+        assert!(cookie_tokens(&HeaderMap::new(), true).is_empty());
     }
 }

@@ -5,19 +5,19 @@ use tidings_cluster::{PeerStatus, Status, Totals};
 
 use super::{
     Api,
-    emit::Outcome,
-    metrics::{self, Figure, figures},
-    response::JsonAnswer,
+    emit::ApiResult,
+    metrics::{self, MetricDef, metric_defs},
+    response::JsonResponse,
 };
-use crate::{node::Node, prometheus::Page, relay::ReplicationMetrics};
+use crate::{node::Node, prometheus::MetricsPage, relay::ReplicationMetrics};
 
 /// Every node, its links, and whether it is in step.
-pub(super) async fn show(api: &Api) -> Outcome {
-    Ok(JsonAnswer::ok(&view(&api.node).await))
+pub(super) async fn get(api: &Api) -> ApiResult {
+    Ok(JsonResponse::ok(&to_json(&api.node).await))
 }
 
 /// The cluster in JSON; a node that is alone says so.
-pub(crate) async fn view(node: &Node) -> Value {
+pub(crate) async fn to_json(node: &Node) -> Value {
     let own = json!({
         "name": node.name(),
         "version": env!("CARGO_PKG_VERSION"),
@@ -30,9 +30,9 @@ pub(crate) async fn view(node: &Node) -> Value {
     let peers: Vec<Value> = status
         .peers
         .iter()
-        .map(|peer| of_peer(peer, &status))
+        .map(|peer| peer_json(peer, &status))
         .collect();
-    let carried = node.relay().carrying();
+    let proxied = node.relay().proxy_stats();
     let mut own = own;
     let more = json!({
         "generation": status.generation,
@@ -40,8 +40,8 @@ pub(crate) async fn view(node: &Node) -> Value {
         "state": status.lifecycle.name(),
         "rooms": status.rooms,
         "interest": status.seq,
-        "acknowledgedByAll": status.floor >= status.seq,
-        "answeredUnacknowledged": node.peers.unknown(),
+        "acknowledgedByAll": status.ack_watermark >= status.seq,
+        "answeredUnacknowledged": node.peers.barrier_timeouts(),
     });
     if let (Some(own), Value::Object(more)) = (own.as_object_mut(), more) {
         own.extend(more);
@@ -51,21 +51,21 @@ pub(crate) async fn view(node: &Node) -> Value {
         "name": status.cluster,
         "node": own,
         "peers": peers,
-        "totals": of_totals(&status.totals),
+        "totals": totals_json(&status.totals),
         "carried": {
-            "requestsOut": carried.requests,
-            "requestsIn": carried.peers_requests,
-            "websocketsOut": carried.tunnels,
-            "websocketsIn": carried.peers_tunnels,
+            "requestsOut": proxied.requests_sent,
+            "requestsIn": proxied.requests_received,
+            "websocketsOut": proxied.outbound_tunnels,
+            "websocketsIn": proxied.inbound_tunnels,
         },
     })
 }
 
 /// The state of a node that was stopped; of one that died it is the last that it was in.
-const LEFT: &str = "left";
+const STATE_LEFT: &str = "left";
 
 /// A figure of the cluster since the start.
-const TOTALS: [Figure<Totals>; 6] = figures! {
+const TOTAL_METRICS: [MetricDef<Totals>; 6] = metric_defs! {
     "cluster_forwarded_total" = |it| it.forwarded as f64, "Emits given to links to peers.";
     "cluster_dropped_total" = |it| it.dropped as f64,
         "Emits dropped for peers that did not keep up.";
@@ -76,7 +76,7 @@ const TOTALS: [Figure<Totals>; 6] = figures! {
         "Bytes passed on between nodes that cannot reach each other.";
 };
 
-const REPLICATION: [Figure<ReplicationMetrics>; 5] = figures! {
+const REPLICATION_METRICS: [MetricDef<ReplicationMetrics>; 5] = metric_defs! {
     "cluster_state_synchronized" = |it| f64::from(it.synchronized),
         "1 once the node has the cluster's sessions, users and keys, else 0.";
     "cluster_state_pushed_rows_total" = |it| it.pushed as f64,
@@ -89,54 +89,58 @@ const REPLICATION: [Figure<ReplicationMetrics>; 5] = figures! {
         "Live peers of a release that does not replicate sessions, users and keys.";
 };
 
-const PEERS: [Figure<PeerStatus>; 6] = figures! {
+const PEER_METRICS: [MetricDef<PeerStatus>; 6] = metric_defs! {
     "cluster_peer_alive" = |it| f64::from(it.alive),
         "1 if gossip says that the peer is alive, else 0.";
-    "cluster_peer_linked" = |it| f64::from(it.linked && it.heard),
+    "cluster_peer_linked" = |it| f64::from(it.has_outbound_link && it.has_inbound_link),
         "1 if there are links to and from the peer, else 0.";
     "cluster_peer_relayed" = |it| f64::from(it.relayed_via.is_some()),
         "1 if the peer is reached only through another node, else 0.";
-    "cluster_peer_in_step" = |it| f64::from(it.in_step),
+    "cluster_peer_in_step" = |it| f64::from(it.is_synced),
         "1 if the peer's rooms are known exactly. If 0, it is sent everything.";
-    "cluster_peer_waiting_bytes" = |it| it.waiting_bytes as f64,
+    "cluster_peer_waiting_bytes" = |it| it.queued_bytes as f64,
         "Bytes of emits that wait for the peer.";
     "cluster_peer_round_trip_seconds" = |it| it.round_trip.unwrap_or_default().as_secs_f64(),
         "Round-trip time of the link to the peer.";
 };
 
 /// The figures of a node that is not alone.
-pub(super) fn expose(node: &Node, status: &Status, page: &mut Page) {
-    metrics::expose(&status.totals, &TOTALS, page);
-    metrics::expose(&node.relay().replication_metrics(), &REPLICATION, page);
+pub(super) fn write_metrics(node: &Node, status: &Status, page: &mut MetricsPage) {
+    metrics::write_metrics(&status.totals, &TOTAL_METRICS, page);
+    metrics::write_metrics(
+        &node.relay().replication_metrics(),
+        &REPLICATION_METRICS,
+        page,
+    );
     let name = "cluster_unacknowledged_total";
     let help = "Clients answered before a slow peer knew of their rooms.";
-    page.one(name, help, node.peers.unknown() as f64);
-    let carried = node.relay().carrying();
+    page.metric(name, help, node.peers.barrier_timeouts() as f64);
+    let proxied = node.relay().proxy_stats();
     let name = "cluster_carried_requests_total";
     let help = "Polls and posts passed on to the peers that hold their connections (out), and by \
                 peers to this node (in).";
     let samples = [
-        (["out"], carried.requests as f64),
-        (["in"], carried.peers_requests as f64),
+        (["out"], proxied.requests_sent as f64),
+        (["in"], proxied.requests_received as f64),
     ];
     page.family(name, help, ["direction"], samples);
     let name = "cluster_carried_websockets";
     let help = "WebSockets that are passed on now, to peers (out) and by peers (in).";
     let samples = [
-        (["out"], carried.tunnels as f64),
-        (["in"], carried.peers_tunnels as f64),
+        (["out"], proxied.outbound_tunnels as f64),
+        (["in"], proxied.inbound_tunnels as f64),
     ];
     page.family(name, help, ["direction"], samples);
-    for (name, help, value) in PEERS {
+    for (name, help, value) in PEER_METRICS {
         let peers = status.peers.iter();
         let samples = peers.map(|peer| ([&peer.name], value(peer)));
         page.family(name, help, ["peer"], samples);
     }
 }
 
-fn of_peer(peer: &PeerStatus, status: &Status) -> Value {
+fn peer_json(peer: &PeerStatus, status: &Status) -> Value {
     let state = match peer.has_left {
-        true => LEFT,
+        true => STATE_LEFT,
         false => peer.lifecycle.name(),
     };
     json!({
@@ -146,26 +150,26 @@ fn of_peer(peer: &PeerStatus, status: &Status) -> Value {
         "version": peer.version,
         "state": state,
         "alive": peer.alive,
-        "linked": peer.linked,
-        "heard": peer.heard,
+        "linked": peer.has_outbound_link,
+        "heard": peer.has_inbound_link,
         "relayedVia": peer.relayed_via,
         "connections": peer.load,
-        "inStep": peer.in_step,
+        "inStep": peer.is_synced,
         "rooms": peer.rooms,
-        "acknowledged": peer.acknowledged,
-        "behind": status.seq.saturating_sub(peer.acknowledged),
+        "acknowledged": peer.acked_seq,
+        "behind": status.seq.saturating_sub(peer.acked_seq),
         "roundTripMs": peer.round_trip.map(|time| time.as_secs_f64() * 1000.0),
         "sentBytes": peer.sent_bytes,
         "forwarded": peer.forwarded,
         "forwardedBytes": peer.forwarded_bytes,
-        "forwardedWrites": peer.forwarded_pieces,
+        "forwardedWrites": peer.forwarded_chunks,
         "received": peer.received,
         "receivedBytes": peer.received_bytes,
-        "waitingBytes": peer.waiting_bytes,
+        "waitingBytes": peer.queued_bytes,
     })
 }
 
-fn of_totals(totals: &Totals) -> Value {
+fn totals_json(totals: &Totals) -> Value {
     json!({
         "forwarded": totals.forwarded,
         "dropped": totals.dropped,

@@ -10,33 +10,33 @@ use tokio::runtime::Handle;
 use crate::handler::BoxFuture;
 
 /// Done by whoever waits for it. If the caller leaves, a task of its own does what is left.
-pub(super) struct Finish<T: Send + 'static>(Option<BoxFuture<T>>);
+pub(super) struct DetachOnDrop<T: Send + 'static>(Option<BoxFuture<T>>);
 
-impl<T: Send + 'static> Finish<T> {
+impl<T: Send + 'static> DetachOnDrop<T> {
     pub(super) fn new(work: impl Future<Output = T> + Send + 'static) -> Self {
         Self(Some(Box::pin(work)))
     }
 }
 
-impl<T: Send + 'static> Future for Finish<T> {
+impl<T: Send + 'static> Future for DetachOnDrop<T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
         let Some(work) = &mut self.0 else {
             return Poll::Pending;
         };
-        let done = ready!(work.as_mut().poll(cx));
+        let output = ready!(work.as_mut().poll(cx));
         self.0 = None;
-        Poll::Ready(done)
+        Poll::Ready(output)
     }
 }
 
-impl<T: Send + 'static> Drop for Finish<T> {
+impl<T: Send + 'static> Drop for DetachOnDrop<T> {
     fn drop(&mut self) {
-        if let Some(rest) = self.0.take()
+        if let Some(work) = self.0.take()
             && let Ok(runtime) = Handle::try_current()
         {
-            runtime.spawn(rest);
+            runtime.spawn(work);
         }
     }
 }
@@ -50,24 +50,24 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_has_begun_is_finished_though_its_caller_has_left() {
-        let (go, may_go) = oneshot::channel::<()>();
-        let (tell, told) = oneshot::channel();
-        let mut work = Finish::new(async move {
-            may_go.await.expect("it is told to go on");
-            tell.send("done").expect("the test waits");
+    async fn work_completes_after_caller_drops_it() {
+        let (resume_tx, resume_rx) = oneshot::channel::<()>();
+        let (done_tx, done_rx) = oneshot::channel();
+        let mut work = DetachOnDrop::new(async move {
+            resume_rx.await.expect("it is told to go on");
+            done_tx.send("done").expect("the test waits");
         });
-        let begun = poll_fn(|cx| Poll::Ready(Pin::new(&mut work).poll(cx)));
-        assert!(begun.await.is_pending());
+        let first_poll = poll_fn(|cx| Poll::Ready(Pin::new(&mut work).poll(cx)));
+        assert!(first_poll.await.is_pending());
         drop(work);
-        go.send(()).expect("it still waits");
-        let told = timeout(Duration::from_secs(5), told).await;
-        assert_eq!(told.expect("it goes on"), Ok("done"));
+        resume_tx.send(()).expect("it still waits");
+        let done_rx = timeout(Duration::from_secs(5), done_rx).await;
+        assert_eq!(done_rx.expect("it goes on"), Ok("done"));
     }
 
     #[tokio::test]
-    async fn nothing_is_left_of_what_was_finished() {
-        let mut work = Finish::new(async { "done" });
+    async fn completed_work_is_not_respawned() {
+        let mut work = DetachOnDrop::new(async { "done" });
         assert_eq!((&mut work).await, "done");
         assert!(work.0.is_none());
     }

@@ -10,45 +10,45 @@ use tokio::time::Instant;
 
 use super::{
     Api,
-    emit_command::Command,
-    error::ApiRefusal,
+    emit_command::EmitCommand,
+    error::ApiError,
     fields,
-    idempotency::{Claim, Ticket, Waiter},
-    response::JsonAnswer,
+    idempotency::{Claim, ClaimGuard, ResponseWaiter},
+    response::JsonResponse,
     trading_routes,
 };
 use crate::{
-    event::shown,
+    event::inline_attachments,
     handler::BoxFuture,
-    hub::{Accepted, Responses, order::Order, publish::Begun},
-    relay::AskedAll,
+    hub::{AckResponses, EmitReceipt, order::EmitOrder, publish::PendingEmit},
+    relay::PendingClusterAcks,
 };
 
 /// Emits in one batch.
-const MAX_BATCH: usize = 1000;
+const MAX_BATCH_EMITS: usize = 1000;
 
 /// What an emit comes to.
-pub(super) type Outcome = Result<JsonAnswer, ApiRefusal>;
+pub(super) type ApiResult = Result<JsonResponse, ApiError>;
 
 /// An emit that was taken in and waits for its answer.
-enum Sent {
-    Begun(Begun),
-    Asked(AskedAll),
+enum InFlightEmit {
+    Plain(PendingEmit),
+    WithAck(PendingClusterAcks),
 }
 
 /// How far an emit has come.
-enum Stage {
+enum EmitStage {
     /// To its end.
-    Known(Outcome),
+    Done(ApiResult),
     /// It waits for its answer.
-    Sent(Sent, Option<Ticket>),
+    InFlight(InFlightEmit, Option<ClaimGuard>),
     /// It waits for that of another with its idempotency key.
-    Second(Box<Command>, Waiter),
+    Duplicate(Box<EmitCommand>, ResponseWaiter),
 }
 
 /// The answer to an emit that asked for no acknowledgements.
 #[derive(Serialize)]
-struct Taken {
+struct AcceptedBody {
     id: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     offset: Option<String>,
@@ -60,7 +60,7 @@ struct Taken {
 
 /// The answer to an emit that asked for acknowledgements.
 #[derive(Serialize)]
-struct Acknowledged<'a> {
+struct AcksBody<'a> {
     responses: Vec<Box<RawValue>>,
     missing: Vec<Arc<str>>,
     /// Nodes that did not tell their clients' answers.
@@ -69,52 +69,59 @@ struct Acknowledged<'a> {
 }
 
 /// The idempotency key of an item in a batch or a stream, from that of the request.
-pub(super) fn item_key(key: Option<&str>, index: usize) -> Option<String> {
+pub(super) fn item_idempotency_key(key: Option<&str>, index: usize) -> Option<String> {
     key.map(|key| format!("{key}#{index}"))
 }
 
 /// Handles one emit. `key` is its idempotency key, unless the body has an `id`.
-pub(super) async fn one(api: &Arc<Api>, key: Option<String>, body: &[u8]) -> Outcome {
-    let stage = take_in(api, &mut Order::default(), key, body).await;
-    outcome(api.clone(), stage).await
+pub(super) async fn emit_one(api: &Arc<Api>, key: Option<String>, body: &[u8]) -> ApiResult {
+    let stage = parse_and_start(api, &mut EmitOrder::default(), key, body).await;
+    final_result(api.clone(), stage).await
 }
 
 /// A list of emits, in its order. One that fails does not stop the others.
-pub(super) async fn batch(api: &Arc<Api>, key: Option<&str>, body: &[u8]) -> Outcome {
-    let text = fields::text(body)?;
+pub(super) async fn emit_batch(api: &Arc<Api>, key: Option<&str>, body: &[u8]) -> ApiResult {
+    let text = fields::body_as_str(body)?;
     let items: Vec<&RawValue> = match serde_json::from_str(text) {
         Ok(items) => items,
         Err(error) if error.is_data() => {
-            return Err(ApiRefusal::params("the body must be a list of emits"));
+            return Err(ApiError::invalid_params("the body must be a list of emits"));
         }
-        Err(error) => return Err(fields::not_json(&error)),
+        Err(error) => return Err(fields::invalid_json(&error)),
     };
-    if items.len() > MAX_BATCH {
+    if items.len() > MAX_BATCH_EMITS {
         let len = items.len();
-        let message = format!("the list has {len} emits; it may have {MAX_BATCH}");
-        return Err(ApiRefusal::params(message));
+        let message = format!("the list has {len} emits; it may have {MAX_BATCH_EMITS}");
+        return Err(ApiError::invalid_params(message));
     }
-    let mut waiting = FuturesOrdered::new();
-    let mut order = Order::default();
+    let mut pending = FuturesOrdered::new();
+    let mut order = EmitOrder::default();
     for (index, item) in items.into_iter().enumerate() {
-        waiting
-            .push_back(begin(api, &mut order, item_key(key, index), item.get().as_bytes()).await);
+        pending.push_back(
+            begin(
+                api,
+                &mut order,
+                item_idempotency_key(key, index),
+                item.get().as_bytes(),
+            )
+            .await,
+        );
     }
-    let mut results = Vec::with_capacity(waiting.len());
-    while let Some(outcome) = waiting.next().await {
-        results.push(line(outcome));
+    let mut results = Vec::with_capacity(pending.len());
+    while let Some(outcome) = pending.next().await {
+        results.push(result_json(outcome));
     }
     let mut body = br#"{"results":["#.to_vec();
     body.extend(results.join(&b","[..]));
     body.extend(b"]}");
-    Ok(JsonAnswer::new(hyper::StatusCode::ACCEPTED, body))
+    Ok(JsonResponse::new(hyper::StatusCode::ACCEPTED, body))
 }
 
 /// An outcome as one JSON value among others.
-pub(super) fn line(outcome: Outcome) -> Bytes {
+pub(super) fn result_json(outcome: ApiResult) -> Bytes {
     match outcome {
-        Ok(answer) => answer.body,
-        Err(refusal) => refusal.value().to_string().into(),
+        Ok(response) => response.body,
+        Err(error) => error.to_json().to_string().into(),
     }
 }
 
@@ -122,134 +129,155 @@ pub(super) fn line(outcome: Outcome) -> Bytes {
 /// it is dropped, the emit still takes place.
 pub(super) async fn begin(
     api: &Arc<Api>,
-    order: &mut Order,
+    order: &mut EmitOrder,
     key: Option<String>,
     body: &[u8],
-) -> BoxFuture<Outcome> {
-    let stage = take_in(api, order, key, body).await;
-    Box::pin(outcome(api.clone(), stage))
+) -> BoxFuture<ApiResult> {
+    let stage = parse_and_start(api, order, key, body).await;
+    Box::pin(final_result(api.clone(), stage))
 }
 
-async fn take_in(api: &Api, order: &mut Order, key: Option<String>, body: &[u8]) -> Stage {
-    let by_path = |path: &str, body: &[u8]| trading_routes::by_path(api, path, body);
-    match Command::parse(body, by_path) {
+async fn parse_and_start(
+    api: &Api,
+    order: &mut EmitOrder,
+    key: Option<String>,
+    body: &[u8],
+) -> EmitStage {
+    let by_path = |path: &str, body: &[u8]| trading_routes::parse_by_path(api, path, body);
+    match EmitCommand::parse(body, by_path) {
         Ok(mut command) => {
             command.request.id = command.request.id.or(key);
             start(api, order, command).await
         }
-        Err(refusal) => Stage::Known(Err(refusal)),
+        Err(error) => EmitStage::Done(Err(error)),
     }
 }
 
 /// Emits what was read already.
-pub(super) async fn perform(api: &Arc<Api>, command: Command) -> Outcome {
-    let stage = start(api, &mut Order::default(), command).await;
-    outcome(api.clone(), stage).await
+pub(super) async fn execute(api: &Arc<Api>, command: EmitCommand) -> ApiResult {
+    let stage = start(api, &mut EmitOrder::default(), command).await;
+    final_result(api.clone(), stage).await
 }
 
-async fn start(api: &Api, order: &mut Order, command: Command) -> Stage {
-    let ticket = match claim(api, &command) {
+async fn start(api: &Api, order: &mut EmitOrder, command: EmitCommand) -> EmitStage {
+    let guard = match claim_idempotency_key(api, &command) {
         None => None,
-        Some(Claim::First(ticket)) => Some(ticket),
-        Some(Claim::Answered(answer)) => return Stage::Known(Ok(answer)),
-        Some(Claim::Wait(first)) => return Stage::Second(Box::new(command), first),
+        Some(Claim::New(guard)) => Some(guard),
+        Some(Claim::Cached(response)) => return EmitStage::Done(Ok(response)),
+        Some(Claim::InFlight(first)) => return EmitStage::Duplicate(Box::new(command), first),
     };
     match send(api, order, command).await {
-        Ok(sent) => Stage::Sent(sent, ticket),
-        Err(refusal) => Stage::Known(Err(refusal)),
+        Ok(in_flight) => EmitStage::InFlight(in_flight, guard),
+        Err(error) => EmitStage::Done(Err(error)),
     }
 }
 
-async fn outcome(api: Arc<Api>, stage: Stage) -> Outcome {
+async fn final_result(api: Arc<Api>, stage: EmitStage) -> ApiResult {
     let outcome = match stage {
-        Stage::Known(outcome) => outcome,
-        Stage::Sent(sent, ticket) => finish(sent, ticket).await,
+        EmitStage::Done(outcome) => outcome,
+        EmitStage::InFlight(in_flight, guard) => finish(in_flight, guard).await,
         // Seldom, and as large as a whole emit.
-        Stage::Second(command, first) => Box::pin(second(&api, *command, first)).await,
+        EmitStage::Duplicate(command, first) => {
+            Box::pin(resolve_duplicate(&api, *command, first)).await
+        }
     };
-    api.counts.emit(&outcome);
+    api.metrics.record_emit(&outcome);
     outcome
 }
 
 /// A repeat that came while the first was under way; if that fails, this one takes its place.
-async fn second(api: &Api, command: Command, mut first: Waiter) -> Outcome {
+async fn resolve_duplicate(
+    api: &Api,
+    command: EmitCommand,
+    mut first: ResponseWaiter,
+) -> ApiResult {
     // What its emitter has said since does not wait for it.
-    let mut order = Order::default();
+    let mut order = EmitOrder::default();
     loop {
-        if let Some(answer) = first.wait().await {
-            return Ok(answer);
+        if let Some(response) = first.wait().await {
+            return Ok(response);
         }
-        match claim(api, &command) {
-            Some(Claim::Answered(answer)) => return Ok(answer),
-            Some(Claim::Wait(other)) => first = other,
-            Some(Claim::First(ticket)) => {
-                return finish(send(api, &mut order, command).await?, Some(ticket)).await;
+        match claim_idempotency_key(api, &command) {
+            Some(Claim::Cached(response)) => return Ok(response),
+            Some(Claim::InFlight(other)) => first = other,
+            Some(Claim::New(guard)) => {
+                return finish(send(api, &mut order, command).await?, Some(guard)).await;
             }
             None => return finish(send(api, &mut order, command).await?, None).await,
         }
     }
 }
 
-fn claim(api: &Api, command: &Command) -> Option<Claim> {
+fn claim_idempotency_key(api: &Api, command: &EmitCommand) -> Option<Claim> {
     let id = command.request.id.as_deref()?;
-    Some(api.repeats.claim(id, Instant::now()))
+    Some(api.idempotency.claim(id, Instant::now()))
 }
 
-async fn send(api: &Api, order: &mut Order, command: Command) -> Result<Sent, ApiRefusal> {
+async fn send(
+    api: &Api,
+    order: &mut EmitOrder,
+    command: EmitCommand,
+) -> Result<InFlightEmit, ApiError> {
     let node = &*api.node;
-    Ok(match command.ack {
-        None => Sent::Begun(node.hub().begin_in(node, order, command.request).await?),
+    Ok(match command.ack_timeout {
+        None => InFlightEmit::Plain(
+            node.hub()
+                .publish_ordered(node, order, command.request)
+                .await?,
+        ),
         Some(timeout) => {
-            let asked = node.relay().ask(node, order, command.request, timeout);
-            Sent::Asked(asked.await?)
+            let acks = node
+                .relay()
+                .emit_with_ack(node, order, command.request, timeout);
+            InFlightEmit::WithAck(acks.await?)
         }
     })
 }
 
-async fn finish(sent: Sent, ticket: Option<Ticket>) -> Outcome {
-    let answer = match sent {
-        Sent::Begun(begun) => taken(begun.kept().await?),
-        Sent::Asked(asked) => {
-            let (responses, silent) = asked.answered().await;
-            acknowledged(responses, &silent)
+async fn finish(in_flight: InFlightEmit, guard: Option<ClaimGuard>) -> ApiResult {
+    let response = match in_flight {
+        InFlightEmit::Plain(pending) => accepted_response(pending.committed().await?),
+        InFlightEmit::WithAck(acks) => {
+            let (responses, unreachable) = acks.collect().await;
+            acks_response(responses, &unreachable)
         }
     };
-    if let Some(ticket) = ticket {
-        ticket.settle(answer.clone(), Instant::now());
+    if let Some(guard) = guard {
+        guard.complete(response.clone(), Instant::now());
     }
-    Ok(answer)
+    Ok(response)
 }
 
-fn taken(accepted: Accepted) -> JsonAnswer {
-    let Accepted { id, history } = accepted;
-    let offset = history.and_then(|kept| kept.offset);
-    JsonAnswer::accepted(&Taken {
+fn accepted_response(accepted: EmitReceipt) -> JsonResponse {
+    let EmitReceipt { id, history } = accepted;
+    let offset = history.and_then(|commit| commit.offset);
+    JsonResponse::accepted(&AcceptedBody {
         id,
         offset: offset.map(|offset| offset.encode()),
-        copies: history.map(|kept| kept.copies),
-        kept: history.map(|kept| kept.kept),
+        copies: history.map(|commit| commit.copies),
+        kept: history.map(|commit| commit.quorum_committed),
     })
 }
 
-fn acknowledged(responses: Responses, silent: &[Arc<str>]) -> JsonAnswer {
-    let Responses { responses, missing } = responses;
+fn acks_response(responses: AckResponses, unreachable: &[Arc<str>]) -> JsonResponse {
+    let AckResponses { responses, missing } = responses;
     let responses = responses
         .iter()
-        .map(|(_, args, attachments)| argument(args, attachments))
+        .map(|(_, args, attachments)| first_ack_arg(args, attachments))
         .collect();
-    JsonAnswer::ok(&Acknowledged {
+    JsonResponse::ok(&AcksBody {
         responses,
         missing,
-        unreachable: silent,
+        unreachable,
     })
 }
 
 /// The argument of an acknowledgement: the first, as `emitWithAck` gives it, or null.
-fn argument(args: &str, attachments: &[Bytes]) -> Box<RawValue> {
+fn first_ack_arg(args: &str, attachments: &[Bytes]) -> Box<RawValue> {
     let args: Vec<&RawValue> = serde_json::from_str(args).unwrap_or_default();
     let first = args.first().copied().unwrap_or(RawValue::NULL);
-    let shown = shown([first.to_owned()], attachments);
-    shown.into_iter().next().expect("one comes of one")
+    let rendered = inline_attachments([first.to_owned()], attachments);
+    rendered.into_iter().next().expect("one comes of one")
 }
 
 #[cfg(test)]
@@ -257,15 +285,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_argument_of_an_acknowledgement_counts() {
-        let argument =
-            |args: &str, attachments: &[Bytes]| argument(args, attachments).get().to_owned();
-        assert_eq!(argument("[]", &[]), "null");
+    fn returns_first_ack_argument() {
+        let first_ack_arg =
+            |args: &str, attachments: &[Bytes]| first_ack_arg(args, attachments).get().to_owned();
+        assert_eq!(first_ack_arg("[]", &[]), "null");
         let first = r#"{"a" :1,"b":["\ud83d",1e999,0.10]}"#;
-        assert_eq!(argument(&format!("[{first},2]"), &[]), first);
+        assert_eq!(first_ack_arg(&format!("[{first},2]"), &[]), first);
         let args = r#"[[{"_placeholder":true,"num":1},{"a":{"_placeholder":true,"num":0}},"x"]]"#;
         let attachments = [Bytes::from_static(b"zero"), Bytes::from_static(b"one")];
         let expected = r#"[{"base64":"b25l"},{"a":{"base64":"emVybw=="}},"x"]"#;
-        assert_eq!(argument(args, &attachments), expected);
+        assert_eq!(first_ack_arg(args, &attachments), expected);
     }
 }

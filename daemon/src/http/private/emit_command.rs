@@ -5,11 +5,11 @@ use std::time::Duration;
 use serde_json::value::RawValue;
 
 use super::{
-    error::ApiRefusal,
+    error::ApiError,
     fields::{Fields, quoted},
 };
 use crate::{
-    app::accounts::is_user,
+    app::accounts::is_valid_user_id,
     event::{EmitRequest, Event},
 };
 
@@ -17,20 +17,20 @@ use crate::{
 pub(super) const MAX_TARGETS: usize = 1000;
 
 /// Longest time to wait for acknowledgements, in milliseconds.
-const MAX_ACK_MS: u64 = 60_000;
+const MAX_ACK_TIMEOUT_MS: u64 = 60_000;
 
 /// Longest idempotency key.
-const MAX_ID: usize = 128;
+const MAX_IDEMPOTENCY_KEY_LEN: usize = 128;
 
 /// The header with the idempotency key of emits that have no `id`.
-pub(super) const ID_HEADER: &str = "idempotency-key";
+pub(super) const IDEMPOTENCY_KEY_HEADER: &str = "idempotency-key";
 
-const TARGETS: [&str; 5] = ["room", "rooms", "user", "users", "broadcast"];
+const TARGET_FIELDS: [&str; 5] = ["room", "rooms", "user", "users", "broadcast"];
 
 /// What a call by its path has.
-const CALL: [&str; 3] = ["path", "data", "id"];
+const PATH_FORM_FIELDS: [&str; 3] = ["path", "data", "id"];
 
-const FIELDS: [&str; 14] = [
+const EMIT_FIELDS: [&str; 14] = [
     "room",
     "rooms",
     "user",
@@ -49,72 +49,79 @@ const FIELDS: [&str; 14] = [
 
 /// An emit as the HTTP API takes it.
 #[derive(Clone, Debug)]
-pub(super) struct Command {
+pub(super) struct EmitCommand {
     /// What goes where.
     pub(super) request: EmitRequest,
     /// How long to wait for acknowledgements, if they are asked for.
-    pub(super) ack: Option<Duration>,
+    pub(super) ack_timeout: Option<Duration>,
 }
 
-impl Command {
+impl EmitCommand {
     /// Reads the body of an emit. One that names a `path` of the trading profile stands for a call of that,
     /// with `data` as its body.
     pub(super) fn parse(
         body: &[u8],
-        call: impl FnOnce(&str, &[u8]) -> Result<Self, ApiRefusal>,
-    ) -> Result<Self, ApiRefusal> {
-        let fields = Fields::parse(body, &FIELDS)?;
-        let Some(path) = fields.text("path")? else {
-            return Self::of(&fields);
+        parse_path_form: impl FnOnce(&str, &[u8]) -> Result<Self, ApiError>,
+    ) -> Result<Self, ApiError> {
+        let fields = Fields::parse(body, &EMIT_FIELDS)?;
+        let Some(path) = fields.string("path")? else {
+            return Self::from_fields(&fields);
         };
-        let mut others = FIELDS.iter().filter(|name| !CALL.contains(name));
+        let mut others = EMIT_FIELDS
+            .iter()
+            .filter(|name| !PATH_FORM_FIELDS.contains(name));
         if let Some(other) = others.find(|name| fields.has(name)) {
             let message = format!("`path` goes with `data` and `id` only, not with `{other}`");
-            return Err(ApiRefusal::params(message));
+            return Err(ApiError::invalid_params(message));
         }
         let data = fields.raw("data").map_or("null", RawValue::get);
-        let mut command = call(&path, data.as_bytes())?;
+        let mut command = parse_path_form(&path, data.as_bytes())?;
         command.request.id = id(&fields)?;
         Ok(command)
     }
 
-    fn of(fields: &Fields<'_>) -> Result<Self, ApiRefusal> {
+    fn from_fields(fields: &Fields<'_>) -> Result<Self, ApiError> {
         let request = EmitRequest {
-            rooms: rooms(fields)?,
-            except: except(fields)?,
-            namespace: fields.text("namespace")?.unwrap_or_else(|| "/".to_owned()),
+            rooms: parse_rooms(fields)?,
+            except: parse_except(fields)?,
+            namespace: fields
+                .string("namespace")?
+                .unwrap_or_else(|| "/".to_owned()),
             event: Event {
-                name: fields.required("event")?,
-                args: args(fields)?,
+                name: fields.required_string("event")?,
+                args: parse_args(fields)?,
                 attachments: Vec::new(),
             },
-            volatile: fields.flag("volatile")?,
+            volatile: fields.boolean("volatile")?,
             id: id(fields)?,
             local: false,
         };
-        let ack = ack(fields)?;
-        if ack.is_some() && request.volatile {
+        let ack_timeout = ack(fields)?;
+        if ack_timeout.is_some() && request.volatile {
             let message = "`ack` and `volatile` exclude each other: what may be dropped is not \
                            acknowledged";
-            return Err(ApiRefusal::params(message));
+            return Err(ApiError::invalid_params(message));
         }
-        Ok(Self { request, ack })
+        Ok(Self {
+            request,
+            ack_timeout,
+        })
     }
 }
 
 /// The room that all sockets of a user are in.
-pub(super) fn user_room(field: &str, user: &str) -> Result<String, ApiRefusal> {
-    if is_user(user) {
+pub(super) fn user_room(field: &str, user: &str) -> Result<String, ApiError> {
+    if is_valid_user_id(user) {
         return Ok(format!("user:{user}"));
     }
     let allowed = "1 to 128 characters without control characters";
-    Err(ApiRefusal::params(format!(
+    Err(ApiError::invalid_params(format!(
         "`{field}` names no user; a user has {allowed}"
     )))
 }
 
-fn rooms(fields: &Fields<'_>) -> Result<Vec<String>, ApiRefusal> {
-    let mut given: Vec<&str> = TARGETS
+fn parse_rooms(fields: &Fields<'_>) -> Result<Vec<String>, ApiError> {
+    let mut given: Vec<&str> = TARGET_FIELDS
         .into_iter()
         .filter(|name| fields.has(name))
         .collect();
@@ -124,49 +131,53 @@ fn rooms(fields: &Fields<'_>) -> Result<Vec<String>, ApiRefusal> {
         given.retain(|name| *name != "broadcast");
     }
     let [target] = given[..] else {
-        let all = quoted(&TARGETS);
+        let all = quoted(&TARGET_FIELDS);
         let found = if given.is_empty() {
             "none is".into()
         } else {
             quoted(&given) + " are"
         };
         let message = format!("exactly one of {all} must be given; {found}");
-        return Err(ApiRefusal::params(message));
+        return Err(ApiError::invalid_params(message));
     };
     match target {
-        "room" => Ok(vec![fields.required(target)?]),
-        "rooms" => Ok(fields.texts(target, MAX_TARGETS)?.unwrap_or_default()),
-        "user" => Ok(vec![user_room(target, &fields.required(target)?)?]),
+        "room" => Ok(vec![fields.required_string(target)?]),
+        "rooms" => Ok(fields
+            .bounded_strings(target, MAX_TARGETS)?
+            .unwrap_or_default()),
+        "user" => Ok(vec![user_room(target, &fields.required_string(target)?)?]),
         "users" => {
-            let users = fields.texts(target, MAX_TARGETS)?.unwrap_or_default();
+            let users = fields
+                .bounded_strings(target, MAX_TARGETS)?
+                .unwrap_or_default();
             users.iter().map(|user| user_room(target, user)).collect()
         }
-        _ if fields.flag(target)? => Ok(Vec::new()),
-        _ => Err(ApiRefusal::params(
+        _ if fields.boolean(target)? => Ok(Vec::new()),
+        _ => Err(ApiError::invalid_params(
             "`broadcast` is false; it must be true, or left out",
         )),
     }
 }
 
 /// One name or a list of names; a list may be empty.
-fn except(fields: &Fields<'_>) -> Result<Vec<String>, ApiRefusal> {
+fn parse_except(fields: &Fields<'_>) -> Result<Vec<String>, ApiError> {
     let allowed = "a string or a list of strings";
-    if let Some(name) = fields.raw("except").and_then(tidings_base::id::text) {
+    if let Some(name) = fields.raw("except").and_then(tidings_base::id::from_json) {
         return Ok(vec![name]);
     }
-    let names = fields.list("except", allowed)?.unwrap_or_default();
+    let names = fields.string_list("except", allowed)?.unwrap_or_default();
     match names.len() {
         0..=MAX_TARGETS => Ok(names),
         len => {
             let message = format!("`except` has {len} items; it may have {MAX_TARGETS}");
-            Err(ApiRefusal::params(message))
+            Err(ApiError::invalid_params(message))
         }
     }
 }
 
-fn args(fields: &Fields<'_>) -> Result<Vec<Box<RawValue>>, ApiRefusal> {
+fn parse_args(fields: &Fields<'_>) -> Result<Vec<Box<RawValue>>, ApiError> {
     match (fields.raw("data"), fields.has("args")) {
-        (Some(_), true) if fields.has("data") => Err(ApiRefusal::params(
+        (Some(_), true) if fields.has("data") => Err(ApiError::invalid_params(
             "`data` (one argument) and `args` (a list) exclude each other",
         )),
         (Some(data), false) => Ok(vec![data.to_owned()]),
@@ -176,34 +187,38 @@ fn args(fields: &Fields<'_>) -> Result<Vec<Box<RawValue>>, ApiRefusal> {
     }
 }
 
-fn id(fields: &Fields<'_>) -> Result<Option<String>, ApiRefusal> {
-    fields.text("id")?.map(|id| accept_id("id", id)).transpose()
+fn id(fields: &Fields<'_>) -> Result<Option<String>, ApiError> {
+    fields
+        .string("id")?
+        .map(|id| validate_idempotency_key("id", id))
+        .transpose()
 }
 
 /// An idempotency key, if it may be one.
-pub(super) fn accept_id(name: &str, id: String) -> Result<String, ApiRefusal> {
+pub(super) fn validate_idempotency_key(name: &str, id: String) -> Result<String, ApiError> {
     let printable = id
         .bytes()
         .all(|byte| byte == b' ' || byte.is_ascii_graphic());
-    if printable && (1..=MAX_ID).contains(&id.len()) {
+    if printable && (1..=MAX_IDEMPOTENCY_KEY_LEN).contains(&id.len()) {
         return Ok(id);
     }
-    let message = format!("`{name}` must have 1 to {MAX_ID} printable ASCII characters");
-    Err(ApiRefusal::params(message))
+    let message =
+        format!("`{name}` must have 1 to {MAX_IDEMPOTENCY_KEY_LEN} printable ASCII characters");
+    Err(ApiError::invalid_params(message))
 }
 
-fn ack(fields: &Fields<'_>) -> Result<Option<Duration>, ApiRefusal> {
-    let allowed = format!("{{\"timeoutMs\": 1 to {MAX_ACK_MS}}}");
+fn ack(fields: &Fields<'_>) -> Result<Option<Duration>, ApiError> {
+    let allowed = format!("{{\"timeoutMs\": 1 to {MAX_ACK_TIMEOUT_MS}}}");
     if !fields.has("ack") {
         return Ok(None);
     }
-    let wrong = || ApiRefusal::params(format!("`ack` must be {allowed}"));
+    let invalid = || ApiError::invalid_params(format!("`ack` must be {allowed}"));
     let ack = fields.raw("ack").map(RawValue::get).unwrap_or_default();
-    let ack = Fields::parse(ack.as_bytes(), &["timeoutMs"]).map_err(|_| wrong())?;
-    let timeout: Option<u64> = ack.read("timeoutMs", "").map_err(|_| wrong())?;
+    let ack = Fields::parse(ack.as_bytes(), &["timeoutMs"]).map_err(|_| invalid())?;
+    let timeout: Option<u64> = ack.read("timeoutMs", "").map_err(|_| invalid())?;
     match timeout {
-        Some(ms @ 1..=MAX_ACK_MS) => Ok(Some(Duration::from_millis(ms))),
-        _ => Err(wrong()),
+        Some(ms @ 1..=MAX_ACK_TIMEOUT_MS) => Ok(Some(Duration::from_millis(ms))),
+        _ => Err(invalid()),
     }
 }
 
@@ -212,15 +227,15 @@ mod tests {
     use super::*;
     use crate::test_table::cases;
 
-    fn parse(body: &str) -> Command {
-        Command::parse(body.as_bytes(), by_path).unwrap()
+    fn parse(body: &str) -> EmitCommand {
+        EmitCommand::parse(body.as_bytes(), by_path).unwrap()
     }
 
     /// As if each path were the name of an event for all.
-    fn by_path(path: &str, data: &[u8]) -> Result<Command, ApiRefusal> {
+    fn by_path(path: &str, data: &[u8]) -> Result<EmitCommand, ApiError> {
         let data = str::from_utf8(data).unwrap();
         let body = format!("{{\"broadcast\":true,\"event\":{path:?},\"data\":{data}}}");
-        Command::parse(body.as_bytes(), |_, _| unreachable!())
+        EmitCommand::parse(body.as_bytes(), |_, _| unreachable!())
     }
 
     #[test]
@@ -239,12 +254,12 @@ mod tests {
             let command = parse(&format!("{{{target},\"event\":\"e\"}}"));
             assert_eq!(command.request.rooms, rooms);
             assert_eq!(command.request.namespace, "/");
-            assert!(args(&command.request).is_empty() && command.ack.is_none());
+            assert!(raw_args(&command.request).is_empty() && command.ack_timeout.is_none());
         }
     }
 
     #[test]
-    fn arguments_stay_as_they_were_written() {
+    fn arguments_preserve_source_text() {
         for (fields, expected) in [
             (
                 r#""data":{"b": 1.50,  "a":1e400}"#,
@@ -262,12 +277,12 @@ mod tests {
             (r#""args":null,"data":null"#, vec!["null"]),
         ] {
             let command = parse(&format!(r#"{{"room":"a","event":"e",{fields}}}"#));
-            assert_eq!(args(&command.request), expected, "{fields}");
+            assert_eq!(raw_args(&command.request), expected, "{fields}");
         }
     }
 
     #[test]
-    fn options_are_read() {
+    fn parses_emit_options() {
         let command = parse(
             r#"{"room":"a","event":"e","except":"s","namespace":"/x","volatile":true,"id":"i 1"}"#,
         );
@@ -286,21 +301,21 @@ mod tests {
         let command =
             parse(r#"{"room":"a","event":"e","except":["s","t"],"ack":{"timeoutMs":60000}}"#);
         assert_eq!(command.request.except, ["s", "t"]);
-        assert_eq!(command.ack, Some(Duration::from_secs(60)));
+        assert_eq!(command.ack_timeout, Some(Duration::from_secs(60)));
     }
 
     #[test]
-    fn a_path_stands_for_a_call() {
+    fn path_form_delegates_to_route() {
         let command = parse(r#"{"path":"/a","data":{"b": 1.50},"id":"i"}"#);
         assert_eq!(command.request.event.name, "/a");
-        assert_eq!(args(&command.request), [r#"{"b": 1.50}"#]);
+        assert_eq!(raw_args(&command.request), [r#"{"b": 1.50}"#]);
         assert_eq!(command.request.id.as_deref(), Some("i"));
-        assert_eq!(args(&parse(r#"{"path":"/a"}"#).request), ["null"]);
+        assert_eq!(raw_args(&parse(r#"{"path":"/a"}"#).request), ["null"]);
     }
 
     #[test]
-    fn a_bad_body_is_told_what_is_wrong_and_what_is_allowed() {
-        let refused = |body: &[u8]| Command::parse(body, by_path).unwrap_err().to_string();
+    fn invalid_body_errors_name_field_and_allowed_values() {
+        let error_of = |body: &[u8]| EmitCommand::parse(body, by_path).unwrap_err().to_string();
         for (body, message) in cases(
             r#"
              => the body is empty; it must be JSON
@@ -318,7 +333,7 @@ mod tests {
             {"path":"/a","event":"e"} => `path` goes with `data` and `id` only, not with `event`
             "#,
         ) {
-            assert_eq!(refused(body.as_bytes()), message, "{body}");
+            assert_eq!(error_of(body.as_bytes()), message, "{body}");
         }
         for (more, message) in cases(
             r#"
@@ -336,10 +351,10 @@ mod tests {
             "#,
         ) {
             let body = format!(r#"{{"room":"a","event":"e",{more}}}"#);
-            assert_eq!(refused(body.as_bytes()), message, "{body}");
+            assert_eq!(error_of(body.as_bytes()), message, "{body}");
         }
         let one = "exactly one of `room`, `rooms`, `user`, `users`, `broadcast` must be given";
-        let known = quoted(&FIELDS);
+        let known = quoted(&EMIT_FIELDS);
         for (body, message) in [
             (r#"{"event":"e"}"#, format!("{one}; none is")),
             (
@@ -351,28 +366,28 @@ mod tests {
                 format!("there is no field `rom`; known are {known}"),
             ),
         ] {
-            assert_eq!(refused(body.as_bytes()), message);
+            assert_eq!(error_of(body.as_bytes()), message);
         }
-        let nobody = refused(br#"{"user":"","event":"e"}"#);
+        let no_user = error_of(br#"{"user":"","event":"e"}"#);
         let allowed = "a user has 1 to 128 characters without control characters";
-        assert_eq!(nobody, format!("`user` names no user; {allowed}"));
-        let both = refused(br#"{"room":"a","event":"e","volatile":true,"ack":{"timeoutMs":5}}"#);
-        let why = "what may be dropped is not acknowledged";
+        assert_eq!(no_user, format!("`user` names no user; {allowed}"));
+        let both = error_of(br#"{"room":"a","event":"e","volatile":true,"ack":{"timeoutMs":5}}"#);
+        let reason = "what may be dropped is not acknowledged";
         assert_eq!(
             both,
-            format!("`ack` and `volatile` exclude each other: {why}")
+            format!("`ack` and `volatile` exclude each other: {reason}")
         );
-        assert_eq!(refused(b"{\"room\":\"\xff\"}"), "the body is not UTF-8");
+        assert_eq!(error_of(b"{\"room\":\"\xff\"}"), "the body is not UTF-8");
     }
 
-    fn args(request: &EmitRequest) -> Vec<&str> {
+    fn raw_args(request: &EmitRequest) -> Vec<&str> {
         request.event.args.iter().map(|arg| arg.get()).collect()
     }
 
     proptest::proptest! {
         #[test]
         fn never_panics(body: Vec<u8>) {
-            let _ = Command::parse(&body, |_, _| Err(ApiRefusal::internal()));
+            let _ = EmitCommand::parse(&body, |_, _| Err(ApiError::internal()));
         }
     }
 }

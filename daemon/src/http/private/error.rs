@@ -6,24 +6,24 @@ use hyper::{
 };
 use serde_json::{Value, json, value::RawValue};
 
-use super::response::{JsonAnswer, Response};
+use super::response::{JsonResponse, Response};
 use crate::{
     app::{
         accounts::AccountError,
-        admins::{Locked, LoginError},
-        keys::KeyRefusal,
+        admins::{Lockout, LoginError},
+        keys::KeyError,
     },
     hub::EmitError,
-    json_object::kind,
+    json_object::describe_type,
 };
 
 /// When to come again if nothing better is known, in seconds.
-const RETRY_AFTER_SECONDS: u64 = 1;
+const DEFAULT_RETRY_AFTER_SECS: u64 = 1;
 
 /// A request that was not carried out.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub(crate) struct ApiRefusal {
+pub(crate) struct ApiError {
     status: StatusCode,
     /// For programs.
     code: &'static str,
@@ -35,7 +35,7 @@ pub(crate) struct ApiRefusal {
     allow: Option<String>,
 }
 
-impl ApiRefusal {
+impl ApiError {
     fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> Self {
         Self {
             status,
@@ -47,24 +47,27 @@ impl ApiRefusal {
     }
 
     /// The same request may succeed after so many seconds.
-    fn after(mut self, seconds: u64) -> Self {
+    fn with_retry_after(mut self, seconds: u64) -> Self {
         self.retry_after = Some(seconds);
         self
     }
 
     /// The body is no JSON.
-    pub(super) fn json(message: impl Into<String>) -> Self {
+    pub(super) fn invalid_json(message: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "invalid_json", message)
     }
 
     /// Something in the request is not as it must be.
-    pub(super) fn params(message: impl Into<String>) -> Self {
+    pub(super) fn invalid_params(message: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "invalid_params", message)
     }
 
     /// A field holds the wrong kind of value.
-    pub(super) fn field(name: &str, found: &RawValue, allowed: &str) -> Self {
-        Self::params(format!("`{name}` is {}; it must be {allowed}", kind(found)))
+    pub(super) fn wrong_type(name: &str, found: &RawValue, allowed: &str) -> Self {
+        Self::invalid_params(format!(
+            "`{name}` is {}; it must be {allowed}",
+            describe_type(found)
+        ))
     }
 
     /// What the path names is not there.
@@ -78,7 +81,7 @@ impl ApiRefusal {
     }
 
     /// The path knows other methods.
-    pub(super) fn method(allow: String) -> Self {
+    pub(super) fn method_not_allowed(allow: String) -> Self {
         let message = format!("this path allows {allow} only");
         let status = StatusCode::METHOD_NOT_ALLOWED;
         Self {
@@ -104,7 +107,7 @@ impl ApiRefusal {
     }
 
     /// The body did not arrive in time, or broke off.
-    pub(super) fn incomplete(message: &str) -> Self {
+    pub(super) fn incomplete_body(message: &str) -> Self {
         Self::new(StatusCode::REQUEST_TIMEOUT, "timeout", message)
     }
 
@@ -114,13 +117,13 @@ impl ApiRefusal {
     }
 
     /// There is no session of an admin, or not any more.
-    pub(super) fn no_login() -> Self {
+    pub(super) fn not_logged_in() -> Self {
         let message = "log in at /admin/ first";
         Self::new(StatusCode::UNAUTHORIZED, "unauthorized", message)
     }
 
     /// The body must be JSON and say so.
-    pub(super) fn no_json() -> Self {
+    pub(super) fn unsupported_media_type() -> Self {
         let message = "the Content-Type must be application/json";
         let status = StatusCode::UNSUPPORTED_MEDIA_TYPE;
         Self::new(status, "unsupported_media_type", message)
@@ -129,7 +132,8 @@ impl ApiRefusal {
     /// The node is leaving.
     pub(super) fn draining() -> Self {
         let message = "this node is shutting down, send it to another one or try again";
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, "draining", message).after(RETRY_AFTER_SECONDS)
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, "draining", message)
+            .with_retry_after(DEFAULT_RETRY_AFTER_SECS)
     }
 
     /// Something else is in the way.
@@ -140,7 +144,7 @@ impl ApiRefusal {
     /// It cannot be done now.
     pub(super) fn unavailable(message: impl Into<String>) -> Self {
         let status = StatusCode::SERVICE_UNAVAILABLE;
-        Self::new(status, "unavailable", message).after(RETRY_AFTER_SECONDS)
+        Self::new(status, "unavailable", message).with_retry_after(DEFAULT_RETRY_AFTER_SECS)
     }
 
     /// The node is at fault; the log says more.
@@ -158,20 +162,20 @@ impl ApiRefusal {
     }
 
     /// `{"error":{"code","message"}}`.
-    pub(super) fn value(&self) -> Value {
+    pub(super) fn to_json(&self) -> Value {
         json!({ "error": { "code": self.code, "message": self.message } })
     }
 
     /// The answer, without what only HTTP has to say.
-    pub(in crate::http) fn answer(&self) -> JsonAnswer {
-        JsonAnswer::new(self.status, self.value().to_string())
+    pub(in crate::http) fn to_json_response(&self) -> JsonResponse {
+        JsonResponse::new(self.status, self.to_json().to_string())
     }
 
     /// The answer to the request.
-    pub(super) fn response(&self) -> Response {
-        let mut response = self.answer().response();
-        response.headers_mut().extend(self.headers());
-        response
+    pub(super) fn http_response(&self) -> Response {
+        let mut http_response = self.to_json_response().http_response();
+        http_response.headers_mut().extend(self.headers());
+        http_response
     }
 
     /// What only HTTP has to say.
@@ -190,24 +194,24 @@ impl ApiRefusal {
     }
 }
 
-impl From<EmitError> for ApiRefusal {
+impl From<EmitError> for ApiError {
     fn from(error: EmitError) -> Self {
         match error {
             EmitError::Namespace(_)
             | EmitError::Room(_)
             | EmitError::EventName(_)
-            | EmitError::TooLong(_) => Self::params(error.to_string()),
+            | EmitError::TooLong(_) => Self::invalid_params(error.to_string()),
             EmitError::History(_) | EmitError::Joining => Self::unavailable(error.to_string()),
             EmitError::Draining => Self::draining(),
         }
     }
 }
 
-impl From<AccountError> for ApiRefusal {
+impl From<AccountError> for ApiError {
     fn from(error: AccountError) -> Self {
         let status = StatusCode::from_u16(error.status()).expect("it names a status");
         let retry_after =
-            (status == StatusCode::SERVICE_UNAVAILABLE).then_some(RETRY_AFTER_SECONDS);
+            (status == StatusCode::SERVICE_UNAVAILABLE).then_some(DEFAULT_RETRY_AFTER_SECS);
         Self {
             retry_after,
             ..Self::new(status, error.code(), error.to_string())
@@ -215,26 +219,28 @@ impl From<AccountError> for ApiRefusal {
     }
 }
 
-impl From<LoginError> for ApiRefusal {
+impl From<LoginError> for ApiError {
     fn from(error: LoginError) -> Self {
         match error {
             LoginError::Account(error) => error.into(),
-            LoginError::Locked(Locked { after, .. }) => {
+            LoginError::Locked(Lockout {
+                retry_after: after, ..
+            }) => {
                 let message = "too many failed attempts to log in";
                 let status = StatusCode::TOO_MANY_REQUESTS;
-                Self::new(status, "rate_limited", message).after(after.seconds())
+                Self::new(status, "rate_limited", message).with_retry_after(after.seconds())
             }
         }
     }
 }
 
-impl From<KeyRefusal> for ApiRefusal {
-    fn from(error: KeyRefusal) -> Self {
+impl From<KeyError> for ApiError {
+    fn from(error: KeyError) -> Self {
         let status = StatusCode::from_u16(error.status()).expect("it names a status");
         let retry_after = match &error {
-            KeyRefusal::Limited(after) => Some(after.seconds()),
-            KeyRefusal::Unavailable(_) => Some(RETRY_AFTER_SECONDS),
-            KeyRefusal::Unauthorized | KeyRefusal::Forbidden(_) => None,
+            KeyError::RateLimited(after) => Some(after.seconds()),
+            KeyError::Unavailable(_) => Some(DEFAULT_RETRY_AFTER_SECS),
+            KeyError::Unauthorized | KeyError::Forbidden(_) => None,
         };
         Self {
             retry_after,

@@ -24,166 +24,183 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Api, emit::Outcome, error::ApiRefusal};
-use crate::{clock::now_ms, http::first_request::Ahead};
-use encoder::Answers;
-use request::{MAX_REQUEST, PlainEmit, Seen};
+use super::{Api, emit::ApiResult, error::ApiError};
+use crate::{clock::now_ms, http::first_request::PrefixedStream};
+use encoder::ResponseEncoder;
+use request::{MAX_REQUEST_BYTES, ParseResult, SimpleEmit};
 
 /// Reads in which a request may come: many clients write head and body apart. It is looked at anew after each.
-const READS: usize = 4;
+const MAX_READS_PER_REQUEST: usize = 4;
 
 /// How long they may take. What is slower has hyper's patience.
-const PATIENCE: Duration = Duration::from_millis(500);
+const PARTIAL_REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What a connection is held to.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Terms {
+pub(super) struct ConnLimits {
     /// Bytes in a head.
-    pub(super) header: usize,
+    pub(super) max_header_bytes: usize,
     /// Bytes in a body.
-    pub(super) body: usize,
+    pub(super) max_body_bytes: usize,
     /// How long it may be idle.
-    pub(super) idle: Duration,
+    pub(super) idle_timeout: Duration,
     /// How long an answer may take once the node is leaving.
-    pub(super) grace: Duration,
+    pub(super) shutdown_grace: Duration,
 }
 
 /// Who carries emits out.
-pub(super) trait Emitter {
+pub(super) trait EmitHandler {
     /// Emits, if the key allows it.
-    fn perform(&self, emit: PlainEmit<'_>) -> impl Future<Output = Outcome> + Send;
+    fn handle(&self, emit: SimpleEmit<'_>) -> impl Future<Output = ApiResult> + Send;
 
     /// One was answered so.
-    fn answered(&self, status: StatusCode);
+    fn record_response(&self, status: StatusCode);
 }
 
-impl Emitter for Arc<Api> {
-    async fn perform(&self, emit: PlainEmit<'_>) -> Outcome {
+impl EmitHandler for Arc<Api> {
+    async fn handle(&self, emit: SimpleEmit<'_>) -> ApiResult {
         let caller = self.accounts.keys().verify(emit.token, now_ms()).await?;
         caller.require(emit.scope)?;
-        let id = emit.id.map(|id| String::from_utf8_lossy(id).into_owned());
-        super::emit_at(self, emit.call, &emit.params, id, emit.body).await
+        let id = emit
+            .idempotency_key
+            .map(|id| String::from_utf8_lossy(id).into_owned());
+        super::dispatch_emit(self, emit.operation, &emit.params, id, emit.body).await
     }
 
-    fn answered(&self, status: StatusCode) {
-        self.counts.request(status);
+    fn record_response(&self, status: StatusCode) {
+        self.metrics.record_response(status);
     }
 }
 
 /// Answers plain emits. Gives the connection and its `place` back if another request comes; else both are dropped
 /// as soon as the connection is over.
 pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin, P>(
-    emitter: &impl Emitter,
+    handler: &impl EmitHandler,
     mut stream: S,
-    place: P,
-    terms: Terms,
+    permit: P,
+    limits: ConnLimits,
     shutdown: &CancellationToken,
-) -> Option<(Ahead<S>, P)> {
-    let mut read = Vec::with_capacity(MAX_REQUEST);
+) -> Option<(PrefixedStream<S>, P)> {
+    let mut buffer = Vec::with_capacity(MAX_REQUEST_BYTES);
     // What comes while `read` is in use.
-    let mut behind = Vec::new();
-    let mut answers = Answers::default();
-    let mut leaving = pin!(shutdown.cancelled());
+    let mut pipelined = Vec::new();
+    let mut encoder = ResponseEncoder::default();
+    let mut shutting_down = pin!(shutdown.cancelled());
     // One for all requests, and moved only when it ends.
-    let mut idle = pin!(sleep(terms.idle));
-    let mut answered = Instant::now();
-    let mut rest = None;
+    let mut idle = pin!(sleep(limits.idle_timeout));
+    let mut last_response_at = Instant::now();
+    let mut read_budget = None;
     loop {
-        while read.is_empty() {
+        while buffer.is_empty() {
             // All are cancel-safe.
-            let goes_on = tokio::select! {
+            let is_open = tokio::select! {
                 biased;
-                len = stream.read_buf(&mut read) => matches!(len, Ok(1..)),
-                () = &mut leaving => false,
+                len = stream.read_buf(&mut buffer) => matches!(len, Ok(1..)),
+                () = &mut shutting_down => false,
                 () = &mut idle => {
-                    idle.as_mut().reset(answered + terms.idle);
+                    idle.as_mut().reset(last_response_at + limits.idle_timeout);
                     idle.deadline() > Instant::now()
                 }
             };
-            if !goes_on {
+            if !is_open {
                 return close(stream).await;
             }
         }
-        let emit = match request::look(&read, terms.body) {
-            Seen::Emit(emit) if emit.len - emit.body.len() <= terms.header => emit,
-            Seen::Part => match read_on(&mut stream, &mut read, &mut rest).await {
-                true => continue,
-                false => break,
-            },
-            Seen::Emit(_) | Seen::Other => break,
+        let emit = match request::parse(&buffer, limits.max_body_bytes) {
+            ParseResult::Emit(emit) if emit.len - emit.body.len() <= limits.max_header_bytes => {
+                emit
+            }
+            ParseResult::Incomplete => {
+                match read_more(&mut stream, &mut buffer, &mut read_budget).await {
+                    true => continue,
+                    false => break,
+                }
+            }
+            ParseResult::Emit(_) | ParseResult::Unsupported => break,
         };
         let len = emit.len;
         let outcome = {
-            let mut work = pin!(AssertUnwindSafe(emitter.perform(emit)).catch_unwind());
+            let mut work = pin!(AssertUnwindSafe(handler.handle(emit)).catch_unwind());
             tokio::select! {
                 biased;
                 // One that panics is a request that failed, not a connection.
-                outcome = &mut work => outcome.unwrap_or_else(|_| Err(ApiRefusal::internal())),
-                () = hung_up(&mut stream, &mut behind), if len == read.len() => {
+                outcome = &mut work => outcome.unwrap_or_else(|_| Err(ApiError::internal())),
+                () = wait_for_hangup(&mut stream, &mut pipelined), if len == buffer.len() => {
                     // The emit takes place all the same.
-                    drop((stream, place));
-                    in_time(work, terms.grace, shutdown).await;
+                    drop((stream, permit));
+                    within_grace(work, limits.shutdown_grace, shutdown).await;
                     return None;
                 }
-                () = cut_off(terms.grace, shutdown) => return None,
+                () = grace_expired(limits.shutdown_grace, shutdown) => return None,
             }
         };
         let is_last = shutdown.is_cancelled();
-        let (status, bytes) = answers.encode(outcome, is_last);
-        emitter.answered(status);
+        let (status, bytes) = encoder.encode(outcome, is_last);
+        handler.record_response(status);
         let written = async { stream.write_all(bytes).await.and(stream.flush().await) };
-        in_time(written, terms.grace, shutdown).await?.ok()?;
+        within_grace(written, limits.shutdown_grace, shutdown)
+            .await?
+            .ok()?;
         if is_last {
             return close(stream).await;
         }
-        read.drain(..len);
-        read.append(&mut behind);
-        (answered, rest) = (Instant::now(), None);
+        buffer.drain(..len);
+        buffer.append(&mut pipelined);
+        (last_response_at, read_budget) = (Instant::now(), None);
     }
-    let bytes = read.into();
-    Some((Ahead { bytes, stream }, place))
+    let bytes = buffer.into();
+    Some((PrefixedStream { bytes, stream }, permit))
 }
 
 /// Reads more of a request that is not all there; false if that is left to hyper. `rest` has until when it may
 /// come, and in how many reads.
-async fn read_on(
+async fn read_more(
     stream: &mut (impl AsyncRead + Unpin),
-    read: &mut Vec<u8>,
-    rest: &mut Option<(Instant, usize)>,
+    buffer: &mut Vec<u8>,
+    read_budget: &mut Option<(Instant, usize)>,
 ) -> bool {
-    let (until, reads) = rest.get_or_insert_with(|| (Instant::now() + PATIENCE, READS));
+    let (deadline, reads) = read_budget.get_or_insert_with(|| {
+        (
+            Instant::now() + PARTIAL_REQUEST_TIMEOUT,
+            MAX_READS_PER_REQUEST,
+        )
+    });
     *reads -= 1;
-    *reads > 0 && matches!(timeout_at(*until, stream.read_buf(read)).await, Ok(Ok(1..)))
+    *reads > 0
+        && matches!(
+            timeout_at(*deadline, stream.read_buf(buffer)).await,
+            Ok(Ok(1..))
+        )
 }
 
 /// Ready when the caller has left without saying more. What it says instead is kept. Cancel-safe.
-async fn hung_up(stream: &mut (impl AsyncRead + Unpin), said: &mut Vec<u8>) {
-    if matches!(stream.read_buf(said).await, Ok(1..)) {
+async fn wait_for_hangup(stream: &mut (impl AsyncRead + Unpin), pipelined: &mut Vec<u8>) {
+    if matches!(stream.read_buf(pipelined).await, Ok(1..)) {
         std::future::pending().await
     }
 }
 
 /// Ready when the node has waited long enough to leave.
-async fn cut_off(grace: Duration, shutdown: &CancellationToken) {
+async fn grace_expired(grace: Duration, shutdown: &CancellationToken) {
     shutdown.cancelled().await;
     sleep(grace).await;
 }
 
 /// What some work comes to, unless it is cut off.
-async fn in_time<T>(
+async fn within_grace<T>(
     work: impl Future<Output = T>,
     grace: Duration,
     shutdown: &CancellationToken,
 ) -> Option<T> {
     tokio::select! {
         biased;
-        done = work => Some(done),
-        () = cut_off(grace, shutdown) => None,
+        output = work => Some(output),
+        () = grace_expired(grace, shutdown) => None,
     }
 }
 
 /// Ends a connection in order: over TLS, clients take an end without a word for a fault.
 async fn close<T>(mut stream: impl AsyncWrite + Unpin) -> Option<T> {
-    let _ = timeout(PATIENCE, stream.shutdown()).await;
+    let _ = timeout(PARTIAL_REQUEST_TIMEOUT, stream.shutdown()).await;
     None
 }

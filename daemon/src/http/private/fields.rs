@@ -7,11 +7,11 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use tidings_base::id;
 
-use super::error::ApiRefusal;
-use crate::json_object::{Object, kind};
+use super::error::ApiError;
+use crate::json_object::{RawObject, describe_type};
 
 /// The fields in which an integer counts as its digits.
-const IDS: [&str; 8] = [
+const ID_FIELDS: [&str; 8] = [
     "except",
     "id",
     "room",
@@ -29,12 +29,12 @@ pub(super) struct Fields<'a>(Vec<(Cow<'a, str>, &'a RawValue)>);
 impl<'a> Fields<'a> {
     /// Reads an object whose fields are all among `allowed`; none comes twice. Others that are `null`
     /// count as absent, too: a program's type may have more fields than a call takes.
-    pub(super) fn parse(body: &'a [u8], allowed: &[&str]) -> Result<Self, ApiRefusal> {
-        let fields = Self::any(body)?;
-        let is_strange = |name: &str| !allowed.contains(&name) && fields.has(name);
-        match fields.0.iter().find(|(name, _)| is_strange(name)) {
+    pub(super) fn parse(body: &'a [u8], allowed: &[&str]) -> Result<Self, ApiError> {
+        let fields = Self::parse_any(body)?;
+        let is_unknown = |name: &str| !allowed.contains(&name) && fields.has(name);
+        match fields.0.iter().find(|(name, _)| is_unknown(name)) {
             None => Ok(fields),
-            Some((name, _)) => Err(ApiRefusal::params(format!(
+            Some((name, _)) => Err(ApiError::invalid_params(format!(
                 "there is no field `{}`; known are {}",
                 name.escape_debug(),
                 quoted(allowed)
@@ -43,7 +43,7 @@ impl<'a> Fields<'a> {
     }
 
     /// As [`Fields::parse`]; without a body there are no fields.
-    pub(super) fn parse_optional(body: &'a [u8], allowed: &[&str]) -> Result<Self, ApiRefusal> {
+    pub(super) fn parse_optional(body: &'a [u8], allowed: &[&str]) -> Result<Self, ApiError> {
         if body.is_empty() {
             Ok(Self(Vec::new()))
         } else {
@@ -52,21 +52,22 @@ impl<'a> Fields<'a> {
     }
 
     /// Reads any object.
-    pub(super) fn any(body: &'a [u8]) -> Result<Self, ApiRefusal> {
-        let text = text(body)?;
+    pub(super) fn parse_any(body: &'a [u8]) -> Result<Self, ApiError> {
+        let text = body_as_str(body)?;
         if !text.trim_ascii_start().starts_with('{') {
-            let value: &RawValue = serde_json::from_str(text).map_err(|error| not_json(&error))?;
-            return Err(ApiRefusal::params(format!(
+            let value: &RawValue =
+                serde_json::from_str(text).map_err(|error| invalid_json(&error))?;
+            return Err(ApiError::invalid_params(format!(
                 "the body is {}; it must be an object",
-                kind(value)
+                describe_type(value)
             )));
         }
-        let object: Result<Object<'a>, _> = serde_json::from_str(text);
+        let object: Result<RawObject<'a>, _> = serde_json::from_str(text);
         object
             .map(|object| Self(object.0))
             .map_err(|error| match error.is_data() {
-                true => ApiRefusal::params(format!("the body {error}")),
-                false => not_json(&error),
+                true => ApiError::invalid_params(format!("the body {error}")),
+                false => invalid_json(&error),
             })
     }
 
@@ -98,17 +99,17 @@ impl<'a> Fields<'a> {
         &self,
         name: &str,
         allowed: &str,
-    ) -> Result<Option<T>, ApiRefusal> {
+    ) -> Result<Option<T>, ApiError> {
         let Some(value) = self.value(name) else {
             return Ok(None);
         };
         let read = serde_json::from_str(value.get());
         read.map(Some)
-            .map_err(|_| ApiRefusal::field(name, value, allowed))
+            .map_err(|_| ApiError::wrong_type(name, value, allowed))
     }
 
     /// A text.
-    pub(super) fn text(&self, name: &str) -> Result<Option<String>, ApiRefusal> {
+    pub(super) fn string(&self, name: &str) -> Result<Option<String>, ApiError> {
         // It is JSON: without an escape, what stands between its quotes is all there is to it.
         let json = self.raw(name).map_or("", RawValue::get);
         let inner = json.strip_prefix('"').and_then(|it| it.strip_suffix('"'));
@@ -116,8 +117,8 @@ impl<'a> Fields<'a> {
             Some(inner) => Ok(Some(inner.to_owned())),
             None => match self
                 .value(name)
-                .filter(|_| IDS.contains(&name))
-                .and_then(id::text)
+                .filter(|_| ID_FIELDS.contains(&name))
+                .and_then(id::from_json)
             {
                 Some(id) => Ok(Some(id)),
                 None => self.read(name, "a string"),
@@ -126,58 +127,63 @@ impl<'a> Fields<'a> {
     }
 
     /// A text that must be there.
-    pub(super) fn required(&self, name: &str) -> Result<String, ApiRefusal> {
-        let missing = || ApiRefusal::params(format!("`{name}` is missing; it must be a string"));
-        self.text(name)?.ok_or_else(missing)
+    pub(super) fn required_string(&self, name: &str) -> Result<String, ApiError> {
+        let missing =
+            || ApiError::invalid_params(format!("`{name}` is missing; it must be a string"));
+        self.string(name)?.ok_or_else(missing)
     }
 
     /// True or false; false if it is not there.
-    pub(super) fn flag(&self, name: &str) -> Result<bool, ApiRefusal> {
+    pub(super) fn boolean(&self, name: &str) -> Result<bool, ApiError> {
         Ok(self.read(name, "true or false")?.unwrap_or_default())
     }
 
     /// A list of texts, of any length.
-    pub(super) fn list(
+    pub(super) fn string_list(
         &self,
         name: &str,
         allowed: &str,
-    ) -> Result<Option<Vec<String>>, ApiRefusal> {
+    ) -> Result<Option<Vec<String>>, ApiError> {
         let items = self
             .read::<Vec<&RawValue>>(name, allowed)?
-            .filter(|_| IDS.contains(&name));
-        match items.and_then(|items| items.into_iter().map(id::text).collect()) {
+            .filter(|_| ID_FIELDS.contains(&name));
+        match items.and_then(|items| items.into_iter().map(id::from_json).collect()) {
             Some(ids) => Ok(Some(ids)),
             None => self.read(name, allowed),
         }
     }
 
     /// A list of 1 to `max` texts.
-    pub(super) fn texts(&self, name: &str, max: usize) -> Result<Option<Vec<String>>, ApiRefusal> {
-        let Some(texts) = self.list(name, "a list of strings")? else {
+    pub(super) fn bounded_strings(
+        &self,
+        name: &str,
+        max: usize,
+    ) -> Result<Option<Vec<String>>, ApiError> {
+        let Some(strings) = self.string_list(name, "a list of strings")? else {
             return Ok(None);
         };
-        if (1..=max).contains(&texts.len()) {
-            return Ok(Some(texts));
+        if (1..=max).contains(&strings.len()) {
+            return Ok(Some(strings));
         }
-        let len = texts.len();
-        Err(ApiRefusal::params(format!(
+        let len = strings.len();
+        Err(ApiError::invalid_params(format!(
             "`{name}` has {len} items; it must have 1 to {max}"
         )))
     }
 }
 
 /// A body as text, without the mark that some programs put before UTF-8.
-pub(super) fn text(body: &[u8]) -> Result<&str, ApiRefusal> {
+pub(super) fn body_as_str(body: &[u8]) -> Result<&str, ApiError> {
     let body = body.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(body);
     if body.is_empty() {
-        return Err(ApiRefusal::json("the body is empty; it must be JSON"));
+        return Err(ApiError::invalid_json("the body is empty; it must be JSON"));
     }
-    std::str::from_utf8(body).map_err(|_| ApiRefusal::json("the body is not UTF-8"))
+    std::str::from_utf8(body).map_err(|_| ApiError::invalid_json("the body is not UTF-8"))
 }
 
 /// The complaint about a text that is no JSON; it tells the place, not the content.
-pub(super) fn not_json(error: &serde_json::Error) -> ApiRefusal {
-    ApiRefusal::json(format!("this is no JSON: {error}"))
+pub(super) fn invalid_json(error: &serde_json::Error) -> ApiError {
+    ApiError::invalid_json(format!("this is no JSON: {error}"))
 }
 
 /// Names in backquotes, with commas.

@@ -3,42 +3,42 @@
 use serde::Serialize;
 use serde_json::value::RawValue;
 use tidings_history::{
-    Refused,
-    slots::{Body, Entry, MANY},
+    HistoryError,
+    slots::{Entry, EntryBody, MULTI_ROOM_SUFFIX},
 };
 
-use super::{Api, emit::Outcome, error::ApiRefusal, query::Query, response::JsonAnswer};
+use super::{Api, emit::ApiResult, error::ApiError, query::Query, response::JsonResponse};
 use crate::{
     cursor::{
         room,
         slot::{Offset, Position, slot_of},
     },
-    event::shown,
-    recovery::event::Logged,
+    event::inline_attachments,
+    recovery::event::LoggedEvent,
 };
 
 /// The events of a recoverable room that are kept, oldest first.
-pub(super) async fn show(api: &Api, name: &str, query: &Query) -> Outcome {
-    let page = query.page()?;
+pub(super) async fn get(api: &Api, name: &str, query: &Query) -> ApiResult {
+    let page = query.pagination()?;
     let namespace = query.value("namespace").unwrap_or_else(|| "/".to_owned());
     let after = match page.after.as_deref().map(Offset::decode) {
         None => None,
         Some(Ok(offset)) if offset.slot == slot_of(name) => Some(offset.position),
         Some(_) => {
-            let what = "`after` must be an offset of this room, as an emit's answer or an entry of \
+            let message = "`after` must be an offset of this room, as an emit's answer or an entry of \
                         its history has it";
-            return Err(ApiRefusal::params(what.to_owned()));
+            return Err(ApiError::invalid_params(message.to_owned()));
         }
     };
     let key = room::key(&namespace, name);
     let log = api.node.recovery.history();
-    let read = match log.history(key.clone(), after, page.limit as u32).await {
+    let read = match log.read_room(key.clone(), after, page.limit as u32).await {
         Ok(read) => read,
-        Err(Refused::Invalid) => {
-            let what = "what followed `after` is not known any more";
-            return Err(ApiRefusal::gone(what.to_owned()));
+        Err(HistoryError::Invalid) => {
+            let message = "what followed `after` is not known any more";
+            return Err(ApiError::gone(message.to_owned()));
         }
-        Err(error) => return Err(ApiRefusal::unavailable(error.to_string())),
+        Err(error) => return Err(ApiError::unavailable(error.to_string())),
     };
     let offset = |position| {
         let slot = slot_of(name);
@@ -46,31 +46,31 @@ pub(super) async fn show(api: &Api, name: &str, query: &Query) -> Outcome {
     };
     // A page ends by its bytes, too. Where reading stopped at an event, there may be more.
     let last = read.entries.last().map(|entry| entry.position);
-    let next = match last.filter(|last| *last == read.upto) {
+    let next = match last.filter(|last| *last == read.up_to) {
         None => None,
-        Some(last) => match log.history(key, Some(last), 1).await {
+        Some(last) => match log.read_room(key, Some(last), 1).await {
             Ok(rest) if rest.entries.is_empty() => None,
             _ => Some(offset(last)),
         },
     };
     let events = read.entries.iter();
-    Ok(JsonAnswer::ok(&Page {
+    Ok(JsonResponse::ok(&HistoryPage {
         room: name,
         namespace: &namespace,
         events: events
-            .filter_map(|entry| Past::of(name, entry, offset))
+            .filter_map(|entry| HistoryItem::from_entry(name, entry, offset))
             .collect(),
         next,
-        up_to: offset(read.upto),
+        up_to: offset(read.up_to),
     }))
 }
 
 /// A page of what a recoverable room holds.
 #[derive(Serialize)]
-struct Page<'a> {
+struct HistoryPage<'a> {
     room: &'a str,
     namespace: &'a str,
-    events: Vec<Past>,
+    events: Vec<HistoryItem>,
     next: Option<String>,
     #[serde(rename = "upTo")]
     up_to: String,
@@ -78,7 +78,7 @@ struct Page<'a> {
 
 /// An event of a recoverable room.
 #[derive(Serialize)]
-struct Past {
+struct HistoryItem {
     offset: String,
     id: String,
     at: u64,
@@ -87,9 +87,9 @@ struct Past {
     except: Vec<String>,
 }
 
-impl Past {
-    fn of(room: &str, entry: &Entry, offset: impl Fn(Position) -> String) -> Option<Self> {
-        let Body::Event {
+impl HistoryItem {
+    fn from_entry(room: &str, entry: &Entry, offset: impl Fn(Position) -> String) -> Option<Self> {
+        let EntryBody::Event {
             id,
             payload: Some(payload),
             ..
@@ -98,18 +98,19 @@ impl Past {
             return None;
         };
         let unreadable = |error| tracing::error!(%error, "an event is missing in an answer");
-        let Logged { except, event } = Logged::decode(payload).map_err(unreadable).ok()?;
+        let LoggedEvent { except, event } =
+            LoggedEvent::decode(payload).map_err(unreadable).ok()?;
         let id = String::from_utf8_lossy(id);
         Some(Self {
             offset: offset(entry.position),
             // Of an emit to several rooms the id is told with the room, however many they are.
-            id: match entry.copy() {
-                Some(_) => format!("{} {room}", id.trim_end_matches(MANY)),
+            id: match entry.multi_room_copy() {
+                Some(_) => format!("{} {room}", id.trim_end_matches(MULTI_ROOM_SUFFIX)),
                 None => id.into_owned(),
             },
-            at: entry.at_ms,
+            at: entry.appended_at_ms,
             event: event.name,
-            args: shown(event.args, &event.attachments),
+            args: inline_attachments(event.args, &event.attachments),
             except,
         })
     }

@@ -5,18 +5,18 @@ use std::sync::atomic::Ordering::Relaxed;
 use serde_json::{Value, json};
 
 use super::Api;
-use crate::{histogram::Counted, prometheus::Page};
+use crate::{histogram::HistogramSnapshot, prometheus::MetricsPage};
 
 /// Each with what keeps it from answering; nothing if there is none.
-pub(super) fn view(api: &Api) -> Value {
+pub(super) fn to_json(api: &Api) -> Value {
     let hooks = api.node.hooks.iter().map(|hook| {
-        let figures = &hook.figures;
+        let metrics = &hook.metrics;
         json!({
             "url": hook.name(),
-            "waiting": hook.waiting(),
-            "answered": figures.answered.load(Relaxed),
-            "unanswered": figures.unanswered.load(Relaxed),
-            "trouble": figures.trouble().map(|why| why.to_string()),
+            "waiting": hook.queued_count(),
+            "answered": metrics.answered.load(Relaxed),
+            "unanswered": metrics.unanswered.load(Relaxed),
+            "trouble": metrics.last_error().map(|error| error.to_string()),
         })
     });
     let hooks: Vec<Value> = hooks.collect();
@@ -27,30 +27,32 @@ pub(super) fn view(api: &Api) -> Value {
 }
 
 /// The same as metrics.
-pub(super) fn expose(api: &Api, page: &mut Page) {
+pub(super) fn write_metrics(api: &Api, page: &mut MetricsPage) {
     let hooks: Vec<_> = api.node.hooks.iter().collect();
     if hooks.is_empty() {
         return;
     }
     let events = hooks.iter().flat_map(|hook| {
-        let figures = &hook.figures;
+        let metrics = &hook.metrics;
         let counts = [
-            ("answered", &figures.answered),
-            ("unanswered", &figures.unanswered),
+            ("answered", &metrics.answered),
+            ("unanswered", &metrics.unanswered),
         ];
         counts.map(|(outcome, count)| ([hook.name(), outcome], count.load(Relaxed) as f64))
     });
     let help = "Events that were sent to a hook.";
     page.family("hook_events_total", help, ["url", "outcome"], events);
-    let waiting = hooks.iter().map(|it| ([it.name()], it.waiting() as f64));
+    let waiting = hooks
+        .iter()
+        .map(|it| ([it.name()], it.queued_count() as f64));
     let help = "Events that wait to be sent to a hook.";
     page.family("hook_waiting", help, ["url"], waiting);
     let up = hooks
         .iter()
-        .map(|it| ([it.name()], f64::from(it.figures.trouble().is_none())));
+        .map(|it| ([it.name()], f64::from(it.metrics.last_error().is_none())));
     let help = "1 if the hook answered the last request, else 0.";
     page.family("hook_up", help, ["url"], up);
-    let took = Counted::of(hooks.iter().map(|hook| &hook.figures.took));
+    let latency = HistogramSnapshot::merge(hooks.iter().map(|hook| &hook.metrics.latency));
     let help = "From an event for a hook until its answer was handled.";
-    page.histogram("hook_seconds", help, &took);
+    page.histogram("hook_seconds", help, &latency);
 }

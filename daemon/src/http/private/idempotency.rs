@@ -12,27 +12,27 @@ use std::{
 
 use tokio::{sync::watch, time::Instant};
 
-use super::response::JsonAnswer;
+use super::response::JsonResponse;
 use crate::locks::lock;
 
 /// How long an answer is remembered.
-const WINDOW: Duration = Duration::from_secs(120);
+const RESPONSE_TTL: Duration = Duration::from_secs(120);
 
 /// Answers remembered at most; beyond it the oldest are forgotten.
-const MAX_ANSWERS: usize = 100_000;
+const MAX_ENTRIES: usize = 100_000;
 
 /// Bytes of answers and their keys remembered at most; beyond it the oldest are forgotten.
 const MAX_BYTES: usize = 64 << 20;
 
 /// The memory of answers; a cheap handle.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Repeats(Arc<Mutex<Memory>>);
+pub(super) struct IdempotencyCache(Arc<Mutex<CacheState>>);
 
 #[derive(Debug, Default)]
-struct Memory {
+struct CacheState {
     entries: HashMap<Arc<str>, Entry>,
     /// The settled ones, oldest first.
-    settled: VecDeque<(Instant, Arc<str>)>,
+    completed: VecDeque<(Instant, Arc<str>)>,
     /// What the settled ones take.
     bytes: usize,
 }
@@ -40,112 +40,112 @@ struct Memory {
 #[derive(Debug)]
 enum Entry {
     /// The first is under way.
-    Open(watch::Receiver<Option<JsonAnswer>>),
+    InFlight(watch::Receiver<Option<JsonResponse>>),
     /// The first was answered.
-    Settled(JsonAnswer),
+    Completed(JsonResponse),
 }
 
 /// What a key means now.
 #[derive(Debug)]
 pub(super) enum Claim {
     /// It is new, and the caller's to settle.
-    First(Ticket),
+    New(ClaimGuard),
     /// The answer to the first.
-    Answered(JsonAnswer),
+    Cached(JsonResponse),
     /// The first is under way.
-    Wait(Waiter),
+    InFlight(ResponseWaiter),
 }
 
 /// The right to settle a key. Dropped unsettled, the key is free again.
 #[derive(Debug)]
-pub(super) struct Ticket {
-    repeats: Repeats,
+pub(super) struct ClaimGuard {
+    cache: IdempotencyCache,
     id: Arc<str>,
-    done: watch::Sender<Option<JsonAnswer>>,
-    is_settled: bool,
+    done: watch::Sender<Option<JsonResponse>>,
+    is_completed: bool,
 }
 
 /// Waits for the first.
 #[derive(Debug)]
-pub(super) struct Waiter(watch::Receiver<Option<JsonAnswer>>);
+pub(super) struct ResponseWaiter(watch::Receiver<Option<JsonResponse>>);
 
-impl Repeats {
+impl IdempotencyCache {
     /// Whether a key was seen before; if not, it is the caller's.
     pub(super) fn claim(&self, id: &str, now: Instant) -> Claim {
-        let mut memory = lock(&self.0);
-        memory.forget(now);
-        match memory.entries.get(id) {
-            Some(Entry::Settled(answer)) => Claim::Answered(answer.clone()),
-            Some(Entry::Open(first)) => Claim::Wait(Waiter(first.clone())),
+        let mut state = lock(&self.0);
+        state.evict(now);
+        match state.entries.get(id) {
+            Some(Entry::Completed(response)) => Claim::Cached(response.clone()),
+            Some(Entry::InFlight(first)) => Claim::InFlight(ResponseWaiter(first.clone())),
             None => {
                 let (done, first) = watch::channel(None);
                 let id: Arc<str> = id.into();
-                memory.entries.insert(id.clone(), Entry::Open(first));
-                Claim::First(Ticket {
-                    repeats: self.clone(),
+                state.entries.insert(id.clone(), Entry::InFlight(first));
+                Claim::New(ClaimGuard {
+                    cache: self.clone(),
                     id,
                     done,
-                    is_settled: false,
+                    is_completed: false,
                 })
             }
         }
     }
 }
 
-impl Memory {
+impl CacheState {
     /// Forgets what is too old or too much.
-    fn forget(&mut self, now: Instant) {
-        while let Some((at, _)) = self.settled.front() {
-            let old = now.saturating_duration_since(*at) >= WINDOW;
-            if !old && self.settled.len() <= MAX_ANSWERS && self.bytes <= MAX_BYTES {
+    fn evict(&mut self, now: Instant) {
+        while let Some((at, _)) = self.completed.front() {
+            let old = now.saturating_duration_since(*at) >= RESPONSE_TTL;
+            if !old && self.completed.len() <= MAX_ENTRIES && self.bytes <= MAX_BYTES {
                 break;
             }
-            let Some((_, id)) = self.settled.pop_front() else {
+            let Some((_, id)) = self.completed.pop_front() else {
                 break;
             };
-            if let Some(Entry::Settled(answer)) = self.entries.remove(&id) {
-                self.bytes -= cost(&id, &answer);
+            if let Some(Entry::Completed(response)) = self.entries.remove(&id) {
+                self.bytes -= entry_bytes(&id, &response);
             }
         }
     }
 }
 
-impl Ticket {
+impl ClaimGuard {
     /// Remembers the answer and gives it to those who wait.
-    pub(super) fn settle(mut self, answer: JsonAnswer, now: Instant) {
-        let mut memory = lock(&self.repeats.0);
-        memory.bytes += cost(&self.id, &answer);
-        memory.settled.push_back((now, self.id.clone()));
-        memory
+    pub(super) fn complete(mut self, response: JsonResponse, now: Instant) {
+        let mut state = lock(&self.cache.0);
+        state.bytes += entry_bytes(&self.id, &response);
+        state.completed.push_back((now, self.id.clone()));
+        state
             .entries
-            .insert(self.id.clone(), Entry::Settled(answer.clone()));
-        memory.forget(now);
-        drop(memory);
-        self.is_settled = true;
-        self.done.send_replace(Some(answer));
+            .insert(self.id.clone(), Entry::Completed(response.clone()));
+        state.evict(now);
+        drop(state);
+        self.is_completed = true;
+        self.done.send_replace(Some(response));
     }
 }
 
-impl Drop for Ticket {
+impl Drop for ClaimGuard {
     fn drop(&mut self) {
-        if !self.is_settled {
-            lock(&self.repeats.0).entries.remove(&self.id);
+        if !self.is_completed {
+            lock(&self.cache.0).entries.remove(&self.id);
         }
     }
 }
 
-impl Waiter {
+impl ResponseWaiter {
     /// The first's answer, or nothing if it failed. Cancel-safe.
-    pub(super) async fn wait(mut self) -> Option<JsonAnswer> {
-        let answered = self.0.wait_for(Option::is_some).await;
-        answered.ok().and_then(|answer| answer.clone())
+    pub(super) async fn wait(mut self) -> Option<JsonResponse> {
+        let result = self.0.wait_for(Option::is_some).await;
+        result.ok().and_then(|response| response.clone())
     }
 }
 
 /// Bytes that an answer takes, with what the tables need.
-fn cost(id: &str, answer: &JsonAnswer) -> usize {
-    const TABLES: usize = 200;
-    id.len() + answer.body.len() + TABLES
+fn entry_bytes(id: &str, response: &JsonResponse) -> usize {
+    const ENTRY_OVERHEAD_BYTES: usize = 200;
+    id.len() + response.body.len() + ENTRY_OVERHEAD_BYTES
 }
 
 #[cfg(test)]
@@ -154,80 +154,80 @@ mod tests {
 
     use super::*;
 
-    fn answer(text: &str) -> JsonAnswer {
-        JsonAnswer::new(StatusCode::ACCEPTED, text.to_owned())
+    fn response(text: &str) -> JsonResponse {
+        JsonResponse::new(StatusCode::ACCEPTED, text.to_owned())
     }
 
-    fn first(repeats: &Repeats, id: &str, now: Instant) -> Ticket {
-        match repeats.claim(id, now) {
-            Claim::First(ticket) => ticket,
+    fn claim_new(cache: &IdempotencyCache, id: &str, now: Instant) -> ClaimGuard {
+        match cache.claim(id, now) {
+            Claim::New(guard) => guard,
             other => panic!("{id} is not new: {other:?}"),
         }
     }
 
-    fn is_remembered(repeats: &Repeats, id: &str, now: Instant) -> bool {
-        matches!(repeats.claim(id, now), Claim::Answered(_))
+    fn is_cached(cache: &IdempotencyCache, id: &str, now: Instant) -> bool {
+        matches!(cache.claim(id, now), Claim::Cached(_))
     }
 
     #[test]
-    fn a_repeat_gets_the_first_answer_until_the_window_has_passed() {
-        let (repeats, start) = (Repeats::default(), Instant::now());
-        first(&repeats, "a", start).settle(answer("1"), start);
-        let late = start + WINDOW - Duration::from_millis(1);
-        match repeats.claim("a", late) {
-            Claim::Answered(first) => assert_eq!(first, answer("1")),
+    fn retry_gets_cached_response_until_ttl() {
+        let (cache, start) = (IdempotencyCache::default(), Instant::now());
+        claim_new(&cache, "a", start).complete(response("1"), start);
+        let late = start + RESPONSE_TTL - Duration::from_millis(1);
+        match cache.claim("a", late) {
+            Claim::Cached(first) => assert_eq!(first, response("1")),
             other => panic!("{other:?}"),
         }
-        first(&repeats, "b", late);
-        first(&repeats, "a", start + WINDOW);
-        assert_eq!(lock(&repeats.0).bytes, 0);
+        claim_new(&cache, "b", late);
+        claim_new(&cache, "a", start + RESPONSE_TTL);
+        assert_eq!(lock(&cache.0).bytes, 0);
     }
 
     #[tokio::test]
-    async fn a_second_waits_for_the_first() {
-        let (repeats, now) = (Repeats::default(), Instant::now());
-        let ticket = first(&repeats, "a", now);
-        let Claim::Wait(waiter) = repeats.claim("a", now) else {
+    async fn duplicate_waits_for_in_flight_request() {
+        let (cache, now) = (IdempotencyCache::default(), Instant::now());
+        let guard = claim_new(&cache, "a", now);
+        let Claim::InFlight(waiter) = cache.claim("a", now) else {
             panic!("the first is under way")
         };
         let waiting = tokio::spawn(waiter.wait());
         tokio::task::yield_now().await;
         assert!(!waiting.is_finished());
-        ticket.settle(answer("1"), now);
-        assert_eq!(waiting.await.unwrap(), Some(answer("1")));
+        guard.complete(response("1"), now);
+        assert_eq!(waiting.await.unwrap(), Some(response("1")));
     }
 
     #[tokio::test]
-    async fn a_failure_is_not_remembered() {
-        let (repeats, now) = (Repeats::default(), Instant::now());
-        let ticket = first(&repeats, "a", now);
-        let Claim::Wait(waiter) = repeats.claim("a", now) else {
+    async fn failure_is_not_cached() {
+        let (cache, now) = (IdempotencyCache::default(), Instant::now());
+        let guard = claim_new(&cache, "a", now);
+        let Claim::InFlight(waiter) = cache.claim("a", now) else {
             panic!("the first is under way")
         };
-        drop(ticket);
+        drop(guard);
         assert_eq!(waiter.wait().await, None);
-        first(&repeats, "a", now);
-        assert!(lock(&repeats.0).entries.is_empty());
+        claim_new(&cache, "a", now);
+        assert!(lock(&cache.0).entries.is_empty());
     }
 
     #[test]
     fn memory_is_bounded() {
-        let (repeats, now) = (Repeats::default(), Instant::now());
+        let (cache, now) = (IdempotencyCache::default(), Instant::now());
         let large = "x".repeat(MAX_BYTES / 4);
         for id in ["a", "b", "c", "d"] {
-            first(&repeats, id, now).settle(answer(&large), now);
+            claim_new(&cache, id, now).complete(response(&large), now);
         }
-        assert!(!is_remembered(&repeats, "a", now));
-        assert!(is_remembered(&repeats, "b", now) && is_remembered(&repeats, "d", now));
-        for nth in 0..=MAX_ANSWERS {
-            first(&repeats, &nth.to_string(), now).settle(answer(""), now);
+        assert!(!is_cached(&cache, "a", now));
+        assert!(is_cached(&cache, "b", now) && is_cached(&cache, "d", now));
+        for nth in 0..=MAX_ENTRIES {
+            claim_new(&cache, &nth.to_string(), now).complete(response(""), now);
         }
-        assert!(!is_remembered(&repeats, "d", now) && !is_remembered(&repeats, "0", now));
-        let memory = lock(&repeats.0);
+        assert!(!is_cached(&cache, "d", now) && !is_cached(&cache, "0", now));
+        let state = lock(&cache.0);
         assert_eq!(
-            (memory.entries.len(), memory.settled.len()),
-            (MAX_ANSWERS, MAX_ANSWERS)
+            (state.entries.len(), state.completed.len()),
+            (MAX_ENTRIES, MAX_ENTRIES)
         );
-        assert!(memory.bytes <= MAX_BYTES);
+        assert!(state.bytes <= MAX_BYTES);
     }
 }

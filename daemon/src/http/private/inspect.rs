@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 
 use super::{
     Api,
-    emit::Outcome,
-    error::ApiRefusal,
-    query::{Page, Query},
-    response::{JsonAnswer, with_silent},
+    emit::ApiResult,
+    error::ApiError,
+    query::{Pagination, Query},
+    response::{JsonResponse, with_unreachable},
 };
 use crate::{
     app::accounts::rfc3339,
@@ -17,8 +17,8 @@ use crate::{
 };
 
 /// The rooms of a namespace: by name, or those with the most sockets first.
-pub(super) async fn rooms(api: &Api, query: &Query) -> Outcome {
-    let (page, largest) = (query.page()?, by_size(query)?);
+pub(super) async fn rooms(api: &Api, query: &Query) -> ApiResult {
+    let (page, largest) = (query.pagination()?, is_ordered_by_size(query)?);
     let contains = query.value("contains").unwrap_or_default();
     let found = api.node.relay().rooms(&api.node, &namespace(query)).await;
     let all = found.value.into_iter();
@@ -29,24 +29,27 @@ pub(super) async fn rooms(api: &Api, query: &Query) -> Outcome {
         rooms.sort_by(|a, b| (b.1, &a.0).cmp(&(a.1, &b.0)));
         rooms.truncate(page.limit);
     }
-    let show = |(room, sockets): &(_, usize)| json!({ "room": room, "sockets": sockets });
-    let (rooms, next) = page.cut(rooms.into_iter(), |(room, _)| room, show);
+    let to_json = |(room, sockets): &(_, usize)| json!({ "room": room, "sockets": sockets });
+    let (rooms, next) = page.paginate(rooms.into_iter(), |(room, _)| room, to_json);
     let body = json!({ "rooms": rooms, "count": count, "next": next });
-    Ok(JsonAnswer::ok(&with_silent(body, &found.silent)))
+    Ok(JsonResponse::ok(&with_unreachable(
+        body,
+        &found.unresponsive,
+    )))
 }
 
 /// The sockets in a room.
-pub(super) async fn room(api: &Api, room: &str, query: &Query) -> Outcome {
-    let page = query.page()?;
+pub(super) async fn room(api: &Api, room: &str, query: &Query) -> ApiResult {
+    let page = query.pagination()?;
     let namespace = namespace(query);
     let head = |_| json!({ "room": room, "namespace": namespace });
-    Ok(sockets_page(api, members(room, &namespace), &page, head).await)
+    Ok(sockets_page(api, room_target(room, &namespace), &page, head).await)
 }
 
 /// The users in a room, each with their connections.
-pub(super) async fn presence(api: &Api, room: &str, query: &Query) -> Outcome {
-    let (page, namespace) = (query.page()?, namespace(query));
-    let target = members(room, &namespace);
+pub(super) async fn presence(api: &Api, room: &str, query: &Query) -> ApiResult {
+    let (page, namespace) = (query.pagination()?, namespace(query));
+    let target = room_target(room, &namespace);
     let found = api.node.relay().sockets(&api.node, target).await;
     let mut users: BTreeMap<Arc<str>, Vec<Value>> = BTreeMap::new();
     for socket in found.value {
@@ -60,17 +63,21 @@ pub(super) async fn presence(api: &Api, room: &str, query: &Query) -> Outcome {
         }
     }
     let count = users.len();
-    let show = |(user, connections): &(_, _)| json!({ "userId": user, "connections": connections });
-    let (users, next) = page.cut(users.into_iter(), |(user, _)| user, show);
+    let to_json =
+        |(user, connections): &(_, _)| json!({ "userId": user, "connections": connections });
+    let (users, next) = page.paginate(users.into_iter(), |(user, _)| user, to_json);
     let body = json!({
         "room": room, "namespace": namespace, "count": count, "users": users, "next": next,
     });
-    Ok(JsonAnswer::ok(&with_silent(body, &found.silent)))
+    Ok(JsonResponse::ok(&with_unreachable(
+        body,
+        &found.unresponsive,
+    )))
 }
 
 /// All sockets, or those of a namespace.
-pub(super) async fn sockets(api: &Api, query: &Query) -> Outcome {
-    let page = query.page()?;
+pub(super) async fn sockets(api: &Api, query: &Query) -> ApiResult {
+    let page = query.pagination()?;
     let target = Target {
         namespace: query.value("namespace"),
         ..Target::all()
@@ -79,7 +86,7 @@ pub(super) async fn sockets(api: &Api, query: &Query) -> Outcome {
 }
 
 /// One socket.
-pub(super) async fn socket(api: &Api, id: &str) -> Outcome {
+pub(super) async fn socket(api: &Api, id: &str) -> ApiResult {
     let found = api
         .node
         .relay()
@@ -87,13 +94,13 @@ pub(super) async fn socket(api: &Api, id: &str) -> Outcome {
         .await;
     // A room may have the id's form; only the socket itself is meant.
     let found = found.value.iter().find(|socket| *socket.id == *id);
-    let found = found.ok_or_else(|| ApiRefusal::not_found("there is no such socket"))?;
-    Ok(JsonAnswer::ok(&view(found)))
+    let found = found.ok_or_else(|| ApiError::not_found("there is no such socket"))?;
+    Ok(JsonResponse::ok(&socket_json(found)))
 }
 
 /// A user and its sockets.
-pub(super) async fn user(api: &Api, user: &str, query: &Query) -> Outcome {
-    let page = query.page()?;
+pub(super) async fn user(api: &Api, user: &str, query: &Query) -> ApiResult {
+    let page = query.pagination()?;
     let target = Target {
         namespace: query.value("namespace"),
         ..Target::user(user)
@@ -103,12 +110,16 @@ pub(super) async fn user(api: &Api, user: &str, query: &Query) -> Outcome {
 }
 
 /// Whether the largest are to come first; then there is one page only.
-fn by_size(query: &Query) -> Result<bool, ApiRefusal> {
+fn is_ordered_by_size(query: &Query) -> Result<bool, ApiError> {
     match query.value("order").as_deref() {
         None | Some("name") => Ok(false),
         Some("sockets") if query.value("after").is_none() => Ok(true),
-        Some("sockets") => Err(ApiRefusal::params("`after` goes with `order=name` only")),
-        Some(_) => Err(ApiRefusal::params("`order` must be `name` or `sockets`")),
+        Some("sockets") => Err(ApiError::invalid_params(
+            "`after` goes with `order=name` only",
+        )),
+        Some(_) => Err(ApiError::invalid_params(
+            "`order` must be `name` or `sockets`",
+        )),
     }
 }
 
@@ -116,7 +127,7 @@ fn namespace(query: &Query) -> String {
     query.value("namespace").unwrap_or_else(|| "/".to_owned())
 }
 
-fn members(room: &str, namespace: &str) -> Target {
+fn room_target(room: &str, namespace: &str) -> Target {
     Target {
         namespace: Some(namespace.to_owned()),
         rooms: vec![room.to_owned()],
@@ -129,9 +140,9 @@ fn members(room: &str, namespace: &str) -> Target {
 async fn sockets_page(
     api: &Api,
     target: Target,
-    page: &Page,
+    page: &Pagination,
     head: impl Fn(usize) -> Value,
-) -> JsonAnswer {
+) -> JsonResponse {
     let (after, limit) = (page.after.clone(), page.limit);
     let relay = api.node.relay();
     // One more tells whether there is another page.
@@ -139,15 +150,19 @@ async fn sockets_page(
         .sockets_page(&api.node, target, after, limit + 1)
         .await;
     let (count, all) = found.value;
-    let (sockets, next) = page.cut(all.iter(), |socket| &socket.id, |socket| view(socket));
+    let (sockets, next) = page.paginate(
+        all.iter(),
+        |socket| &socket.id,
+        |socket| socket_json(socket),
+    );
     let mut body = head(count);
     body["count"] = json!(count);
     body["sockets"] = json!(sockets);
     body["next"] = next;
-    JsonAnswer::ok(&with_silent(body, &found.silent))
+    JsonResponse::ok(&with_unreachable(body, &found.unresponsive))
 }
 
-fn view(socket: &SocketInfo) -> Value {
+fn socket_json(socket: &SocketInfo) -> Value {
     json!({
         "id": socket.id,
         "namespace": socket.namespace,

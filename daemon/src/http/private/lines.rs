@@ -17,7 +17,7 @@ pub(super) enum Line {
 
 /// PURE: cuts chunks into lines.
 #[derive(Debug)]
-pub(super) struct Splitter {
+pub(super) struct LineSplitter {
     /// Bytes that a line may have.
     limit: usize,
     /// The line that is not complete.
@@ -32,11 +32,11 @@ pub(super) struct Splitter {
 #[derive(Debug)]
 pub(super) struct LineReader<B> {
     body: B,
-    splitter: Splitter,
-    is_over: bool,
+    splitter: LineSplitter,
+    is_eof: bool,
 }
 
-impl Splitter {
+impl LineSplitter {
     /// A splitter for lines of at most `limit` bytes.
     pub(super) fn new(limit: usize) -> Self {
         Self {
@@ -94,23 +94,23 @@ impl<B: Body<Data = Bytes> + Unpin> LineReader<B> {
     pub(super) fn new(body: B, limit: usize) -> Self {
         Self {
             body,
-            splitter: Splitter::new(limit),
-            is_over: false,
+            splitter: LineSplitter::new(limit),
+            is_eof: false,
         }
     }
 
     /// The next line, if it has been read already.
-    pub(super) fn buffered(&mut self) -> Option<Line> {
+    pub(super) fn next_buffered(&mut self) -> Option<Line> {
         self.splitter.next()
     }
 
     /// The next line; nothing at the end. An error if the body broke off. Cancel-safe.
     pub(super) async fn next(&mut self) -> Result<Option<Line>, B::Error> {
         loop {
-            if let Some(line) = self.buffered() {
+            if let Some(line) = self.next_buffered() {
                 return Ok(Some(line));
             }
-            if self.is_over {
+            if self.is_eof {
                 return Ok(None);
             }
             match self.body.frame().await {
@@ -120,7 +120,7 @@ impl<B: Body<Data = Bytes> + Unpin> LineReader<B> {
                     }
                 }
                 None => {
-                    self.is_over = true;
+                    self.is_eof = true;
                     self.splitter.finish();
                 }
             }
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     fn split(limit: usize, chunks: &[&[u8]]) -> Vec<Line> {
-        let mut splitter = Splitter::new(limit);
+        let mut splitter = LineSplitter::new(limit);
         chunks.iter().for_each(|chunk| splitter.push(chunk));
         splitter.finish();
         std::iter::from_fn(|| splitter.next()).collect()
@@ -146,13 +146,13 @@ mod tests {
     }
 
     #[test]
-    fn lines_end_where_they_end() {
+    fn splits_lines_across_chunks() {
         let lines = split(10, &[b"a\nb", b"c\r\n\n  \nd"]);
         assert_eq!(lines, [text("a"), text("bc\r"), text("d")]);
     }
 
     #[test]
-    fn a_line_that_is_too_long_is_told_of_once() {
+    fn overlong_line_is_reported_once() {
         let lines = split(3, &[b"abc\nabcd", b"efgh\nx\nabcd"]);
         assert_eq!(
             lines,
@@ -161,8 +161,8 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_there_as_soon_as_it_has_ended() {
-        let mut splitter = Splitter::new(10);
+    fn line_is_available_after_its_newline() {
+        let mut splitter = LineSplitter::new(10);
         splitter.push(b"a");
         assert_eq!(splitter.next(), None);
         splitter.push(b"\n");
@@ -171,15 +171,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn cuts_do_not_matter(bytes in "[ab\n ]{0,40}", cut in any::<proptest::sample::Index>()) {
+        fn chunk_boundaries_do_not_affect_lines(bytes in "[ab\n ]{0,40}", cut in any::<proptest::sample::Index>()) {
             let cut = cut.index(bytes.len() + 1);
-            let whole = split(8, &[bytes.as_bytes()]);
+            let unsplit = split(8, &[bytes.as_bytes()]);
             let (head, tail) = bytes.as_bytes().split_at(cut);
-            prop_assert_eq!(&split(8, &[head, tail]), &whole);
-            let is_told = |line: &&str| !line.trim().is_empty() || line.len() > 8;
-            prop_assert_eq!(whole.len(), bytes.split('\n').filter(is_told).count());
+            prop_assert_eq!(&split(8, &[head, tail]), &unsplit);
+            let is_reported = |line: &&str| !line.trim().is_empty() || line.len() > 8;
+            prop_assert_eq!(unsplit.len(), bytes.split('\n').filter(is_reported).count());
             let is_within = |line: &Line| !matches!(line, Line::Text(line) if line.len() > 8);
-            prop_assert!(whole.iter().all(is_within));
+            prop_assert!(unsplit.iter().all(is_within));
         }
     }
 }

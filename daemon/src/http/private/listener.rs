@@ -13,34 +13,34 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Api, authorize::Origin, fast_path, response::Response};
+use super::{Api, authorize::PeerInfo, fast_path, response::Response};
 use crate::{
-    accept_limit::{Place, accept_all},
-    app::admin_rpc::BACKUP,
+    accept_limit::{ConnectionPermit, accept_loop},
+    app::admin_rpc::BACKUP_PATH,
     handler::BoxFuture,
-    http::{admin, first_request::Ahead},
-    reloadable::Live,
-    tls::Shown,
+    http::{admin, first_request::PrefixedStream},
+    reloadable::Reloadable,
+    tls::ServerCert,
 };
 
 /// How long a peer may take for the head of a request, and a kept connection may be idle.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// How long a peer may take for the TLS handshake.
-const TLS_TIMEOUT: Duration = Duration::from_secs(10);
+const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a peer may take, once the node is leaving, to read the answer that is under way.
-const GRACE: Duration = Duration::from_secs(5);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
 /// The cap of hyper's read buffer, unless `limits.header` is larger.
-const READ_BUFFER: usize = 64 << 10;
+const READ_BUFFER_BYTES: usize = 64 << 10;
 
 impl Api {
     /// Serves the private API until `shutdown`; then answers what was asked before, and returns.
     pub(crate) async fn serve(
         self: Arc<Self>,
         listener: TcpListener,
-        tls: Option<Live<Shown>>,
+        tls: Option<Reloadable<ServerCert>>,
         shutdown: CancellationToken,
     ) {
         let accept = async || {
@@ -49,57 +49,64 @@ impl Api {
             let _ = stream.set_nodelay(true);
             Ok((stream, peer.ip().to_canonical()))
         };
-        let serve = |(stream, ip): (TcpStream, IpAddr), mut place: Place| {
+        let serve = |(stream, ip): (TcpStream, IpAddr), mut permit: ConnectionPermit| {
             let (api, tls, shutdown) = (self.clone(), tls.clone(), shutdown.clone());
             async move {
-                let speaks = place.has_spoken(&stream);
-                if shutdown.run_until_cancelled(speaks).await != Some(true) {
+                let first_byte = permit.received_first_byte(&stream);
+                if shutdown.run_until_cancelled(first_byte).await != Some(true) {
                     return;
                 }
-                let from = Origin {
+                let peer = PeerInfo {
                     ip,
                     secure: tls.is_some(),
                 };
                 let stream: Box<dyn Stream> = match tls {
                     None => Box::new(stream),
                     Some(tls) => {
-                        let handshake =
-                            tokio::time::timeout(TLS_TIMEOUT, tls.keep().acceptor.accept(stream));
+                        let handshake = tokio::time::timeout(
+                            TLS_HANDSHAKE_TIMEOUT,
+                            tls.load_full().acceptor.accept(stream),
+                        );
                         match shutdown.run_until_cancelled(handshake).await {
                             Some(Ok(Ok(stream))) => Box::new(stream),
                             _ => return,
                         }
                     }
                 };
-                api.serve_one(stream, place, from, &shutdown).await;
+                api.serve_connection(stream, permit, peer, &shutdown).await;
             }
         };
-        accept_all("private", accept, serve, &shutdown).await;
+        accept_loop("private", accept, serve, &shutdown).await;
     }
 
     /// Serves one connection to the private listener.
-    async fn serve_one(
+    async fn serve_connection(
         self: Arc<Self>,
         stream: Box<dyn Stream>,
-        place: Place,
-        from: Origin,
+        permit: ConnectionPermit,
+        peer: PeerInfo,
         shutdown: &CancellationToken,
     ) {
-        let terms = fast_path::Terms {
-            header: self.header_limit,
-            body: self.body_limit,
-            idle: HEADER_TIMEOUT,
-            grace: GRACE,
+        let limits = fast_path::ConnLimits {
+            max_header_bytes: self.header_limit,
+            max_body_bytes: self.body_limit,
+            idle_timeout: HEADER_TIMEOUT,
+            shutdown_grace: SHUTDOWN_GRACE,
         };
-        let Some((io, _place)) = fast_path::serve(&self, stream, place, terms, shutdown).await
+        let Some((io, _permit)) = fast_path::serve(&self, stream, permit, limits, shutdown).await
         else {
             return;
         };
         let (stop, header_limit) = (shutdown.clone(), self.header_limit);
-        let respond: Respond = Box::new(move |request| {
-            Box::pin(super::answer(self.clone(), request, from, stop.clone()))
+        let handler: RequestHandler = Box::new(move |request| {
+            Box::pin(super::serve_request(
+                self.clone(),
+                request,
+                peer,
+                stop.clone(),
+            ))
         });
-        connection(io, header_limit, respond, shutdown).await;
+        hyper_connection(io, header_limit, handler, shutdown).await;
     }
 
     /// Serves the admin socket, as [`Api::serve`] does the private API. Whoever may write to the
@@ -110,20 +117,26 @@ impl Api {
         shutdown: CancellationToken,
     ) {
         let accept = async || Ok(listener.accept().await?.0);
-        let serve = |stream: UnixStream, place: Place| {
+        let serve = |stream: UnixStream, permit: ConnectionPermit| {
             let (api, shutdown) = (self.clone(), shutdown.clone());
             async move {
                 // Whoever may open the socket may be silent on it.
-                let _place = place.for_good();
-                let respond: Respond = Box::new(move |request| {
+                let _permit = permit.into_permanent();
+                let handler: RequestHandler = Box::new(move |request| {
                     let api = api.clone();
-                    Box::pin(async move { admin_answer(&api, request).await })
+                    Box::pin(async move { handle_admin_request(&api, request).await })
                 });
                 let (bytes, stream) = (Bytes::new(), Box::new(stream) as Box<dyn Stream>);
-                connection(Ahead { bytes, stream }, READ_BUFFER, respond, &shutdown).await;
+                hyper_connection(
+                    PrefixedStream { bytes, stream },
+                    READ_BUFFER_BYTES,
+                    handler,
+                    &shutdown,
+                )
+                .await;
             }
         };
-        accept_all("admin", accept, serve, &shutdown).await;
+        accept_loop("admin", accept, serve, &shutdown).await;
     }
 }
 
@@ -133,17 +146,17 @@ pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send + Any {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + Any> Stream for T {}
 
 /// The same, as hyper has it.
-type Io = Ahead<Box<dyn Stream>>;
+type Io = PrefixedStream<Box<dyn Stream>>;
 
 /// What is behind an upgrade, and what has come by it already.
-pub(super) fn taken_over(upgraded: Upgraded) -> Option<(Box<dyn Stream>, Bytes)> {
+pub(super) fn into_raw_stream(upgraded: Upgraded) -> Option<(Box<dyn Stream>, Bytes)> {
     let parts = upgraded.downcast::<TokioIo<Io>>().ok()?;
-    let Ahead { bytes, stream } = parts.io.into_inner();
+    let PrefixedStream { bytes, stream } = parts.io.into_inner();
     Some((stream, [parts.read_buf, bytes].concat().into()))
 }
 
 /// The TCP connection that a stream is, if it is one.
-pub(super) fn as_tcp(stream: Box<dyn Stream>) -> Result<TcpStream, Box<dyn Stream>> {
+pub(super) fn try_into_tcp(stream: Box<dyn Stream>) -> Result<TcpStream, Box<dyn Stream>> {
     if (&*stream as &dyn Any).is::<TcpStream>() {
         let stream: Box<dyn Any> = stream;
         return Ok(*stream.downcast().expect("it was looked at"));
@@ -152,19 +165,24 @@ pub(super) fn as_tcp(stream: Box<dyn Stream>) -> Result<TcpStream, Box<dyn Strea
 }
 
 /// Answers requests.
-type Respond = Box<dyn Fn(Request<Incoming>) -> BoxFuture<Response> + Send + Sync>;
+type RequestHandler = Box<dyn Fn(Request<Incoming>) -> BoxFuture<Response> + Send + Sync>;
 
 /// Serves one connection; at `shutdown` it ends after the answer that is under way.
-async fn connection(io: Io, header_limit: usize, respond: Respond, shutdown: &CancellationToken) {
+async fn hyper_connection(
+    io: Io,
+    header_limit: usize,
+    handler: RequestHandler,
+    shutdown: &CancellationToken,
+) {
     let service = service_fn(|request| {
-        let response = respond(request);
+        let response = handler(request);
         async { Ok::<_, Infallible>(response.await) }
     });
-    let mut connection = pin!(
+    let mut hyper_connection = pin!(
         http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(HEADER_TIMEOUT)
-            .max_buf_size(READ_BUFFER.max(header_limit))
+            .max_buf_size(READ_BUFFER_BYTES.max(header_limit))
             .serve_connection(TokioIo::new(io), service)
             .with_upgrades()
     );
@@ -172,23 +190,23 @@ async fn connection(io: Io, header_limit: usize, respond: Respond, shutdown: &Ca
     tokio::select! {
         // A request that was read already is under way.
         biased;
-        _ = connection.as_mut() => return,
-        () = shutdown.cancelled() => connection.as_mut().graceful_shutdown(),
+        _ = hyper_connection.as_mut() => return,
+        () = shutdown.cancelled() => hyper_connection.as_mut().graceful_shutdown(),
     }
-    let _ = tokio::time::timeout(GRACE, connection).await;
+    let _ = tokio::time::timeout(SHUTDOWN_GRACE, hyper_connection).await;
 }
 
-async fn admin_answer(api: &Api, request: Request<Incoming>) -> Response {
+async fn handle_admin_request(api: &Api, request: Request<Incoming>) -> Response {
     let (head, body) = request.into_parts();
-    if head.method == Method::GET && head.uri.path() == BACKUP {
-        let answered = super::backup::answer(api).await;
-        return answered.unwrap_or_else(|refusal| refusal.response());
+    if head.method == Method::GET && head.uri.path() == BACKUP_PATH {
+        let result = super::backup::respond(api).await;
+        return result.unwrap_or_else(|error| error.http_response());
     }
     let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
-    match super::body::read(&api.bodies, &head.headers, body, api.body_limit).await {
-        Ok((body, _taken)) => admin::answer(api, head.method.as_str(), path, &body)
+    match super::body::read(&api.body_budget, &head.headers, body, api.body_limit).await {
+        Ok((body, _permit)) => admin::handle(api, head.method.as_str(), path, &body)
             .await
-            .response(),
-        Err(refusal) => refusal.response(),
+            .http_response(),
+        Err(error) => error.http_response(),
     }
 }

@@ -9,16 +9,16 @@ use hyper::{
 use serde_json::{Value, json};
 
 use super::{
-    Api, ApiRefusal,
-    authorize::{self, Origin},
+    Api, ApiError,
+    authorize::{self, PeerInfo},
     fields::Fields,
-    response::{JsonAnswer, Response},
-    routes::Call,
+    response::{JsonResponse, Response},
+    routes::Operation,
 };
 use crate::{
     app::{
         accounts::{AccountError, rfc3339},
-        admins::{ABSOLUTE_MS, LoginError, Signed},
+        admins::{AdminSession, LoginError, MAX_LIFETIME_MS},
     },
     clock::now_ms,
     cookies::{SameSite, SetCookie},
@@ -26,31 +26,36 @@ use crate::{
 };
 
 /// Bytes of a login at most: anybody may send one.
-pub(super) const MAX_BODY: usize = 8 << 10;
+pub(super) const MAX_BODY_BYTES: usize = 8 << 10;
 
 /// Answers a request about the login itself, which the page's own origin makes.
-pub(super) async fn answer(
+pub(super) async fn reply(
     api: &Api,
-    call: Call,
+    operation: Operation,
     head: &Parts,
-    from: Origin,
+    peer: PeerInfo,
     body: &[u8],
-) -> Result<Response, ApiRefusal> {
-    let token = authorize::session_token(api, &head.headers, from);
-    match call {
-        Call::AdminLogin => log_in(api, head, from, body).await,
-        Call::AdminLogout => log_out(api, head, from, token.as_deref()),
-        Call::RenewAdminSession => {
-            let token = token.ok_or_else(ApiRefusal::no_login)?;
-            authorize::signed(api, head, &token)?;
-            let signed = api.accounts.admins().renew(&token, now_ms());
-            Ok(JsonAnswer::ok(&view(&signed.ok_or_else(ApiRefusal::no_login)?)).response())
+) -> Result<Response, ApiError> {
+    let token = authorize::session_token(api, &head.headers, peer);
+    match operation {
+        Operation::AdminLogin => log_in(api, head, peer, body).await,
+        Operation::AdminLogout => log_out(api, head, peer, token.as_deref()),
+        Operation::RenewAdminSession => {
+            let token = token.ok_or_else(ApiError::not_logged_in)?;
+            authorize::admin_session(api, head, &token)?;
+            let admin_session = api.accounts.admins().renew(&token, now_ms());
+            Ok(JsonResponse::ok(&session_json(
+                &admin_session.ok_or_else(ApiError::not_logged_in)?,
+            ))
+            .http_response())
         }
         _ => {
             let session = |token: String| api.accounts.admins().session(&token, now_ms());
-            let signed = token.and_then(session);
-            let answer = signed.map_or_else(JsonAnswer::deleted, |it| JsonAnswer::ok(&view(&it)));
-            Ok(answer.response())
+            let admin_session = token.and_then(session);
+            let reply = admin_session.map_or_else(JsonResponse::no_content, |it| {
+                JsonResponse::ok(&session_json(&it))
+            });
+            Ok(reply.http_response())
         }
     }
 }
@@ -59,32 +64,35 @@ pub(super) async fn answer(
 async fn log_in(
     api: &Api,
     head: &Parts,
-    from: Origin,
+    peer: PeerInfo,
     body: &[u8],
-) -> Result<Response, ApiRefusal> {
+) -> Result<Response, ApiError> {
     // A form of another site cannot send this type.
     if !is_json(&head.headers) {
-        return Err(ApiRefusal::no_json());
+        return Err(ApiError::unsupported_media_type());
     }
     let fields = Fields::parse(body, &["username", "password"])?;
-    let (name, password) = (fields.required("username")?, fields.required("password")?);
+    let (name, password) = (
+        fields.required_string("username")?,
+        fields.required_string("password")?,
+    );
     let admins = api.accounts.admins();
-    match admins.login(&name, &password, from.ip, now_ms()).await {
+    match admins.login(&name, &password, peer.ip, now_ms()).await {
         Ok(opened) => {
-            if let Some(before) = authorize::session_token(api, &head.headers, from) {
+            if let Some(before) = authorize::session_token(api, &head.headers, peer) {
                 admins.logout(&before);
             }
             tracing::info!(
                 target: "tidings::audit",
-                admin = ?opened.signed.name,
-                ip = %from.ip,
+                admin = ?opened.session.name,
+                ip = %peer.ip,
                 "an admin logged in"
             );
-            let response = JsonAnswer::ok(&view(&opened.signed)).response();
-            Ok(with_cookie(response, &opened.token, ABSOLUTE_MS, from))
+            let response = JsonResponse::ok(&session_json(&opened.session)).http_response();
+            Ok(with_cookie(response, &opened.token, MAX_LIFETIME_MS, peer))
         }
         Err(error) => {
-            note_failure(api, &name, from, &error).await;
+            log_failure(api, &name, peer, &error).await;
             Err(error.into())
         }
     }
@@ -93,27 +101,32 @@ async fn log_in(
 fn log_out(
     api: &Api,
     head: &Parts,
-    from: Origin,
+    peer: PeerInfo,
     token: Option<&str>,
-) -> Result<Response, ApiRefusal> {
+) -> Result<Response, ApiError> {
     if let Some(token) = token
         && api.accounts.admins().session(token, now_ms()).is_some()
     {
-        authorize::signed(api, head, token)?;
+        authorize::admin_session(api, head, token)?;
         let name = api.accounts.admins().logout(token);
         tracing::info!(
             target: "tidings::audit",
             admin = ?name.unwrap_or_default(),
-            ip = %from.ip,
+            ip = %peer.ip,
             "an admin logged out"
         );
     }
-    Ok(with_cookie(JsonAnswer::deleted().response(), "", 0, from))
+    Ok(with_cookie(
+        JsonResponse::no_content().http_response(),
+        "",
+        0,
+        peer,
+    ))
 }
 
 /// A name that nobody has may be a password in the wrong field: it stays out of the log.
-async fn note_failure(api: &Api, name: &str, from: Origin, error: &LoginError) {
-    let known = api.accounts.admins().is_known(name).await;
+async fn log_failure(api: &Api, name: &str, peer: PeerInfo, error: &LoginError) {
+    let known = api.accounts.admins().exists(name).await;
     let admin = if known { name } else { "(unknown)" };
     let why = match error {
         LoginError::Account(AccountError::WrongCredentials) => "wrong name or password",
@@ -125,18 +138,18 @@ async fn note_failure(api: &Api, name: &str, from: Origin, error: &LoginError) {
     tracing::warn!(
         target: "tidings::audit",
         admin = ?admin,
-        ip = %from.ip,
+        ip = %peer.ip,
         why,
         "an admin's login failed"
     );
 }
 
-fn with_cookie(mut response: Response, token: &str, ms: u64, from: Origin) -> Response {
+fn with_cookie(mut response: Response, token: &str, max_age_ms: u64, peer: PeerInfo) -> Response {
     let cookie = SetCookie {
-        name: authorize::cookie_name(from.secure),
+        name: authorize::cookie_name(peer.secure),
         value: token,
-        max_age: Duration::from_millis(ms),
-        secure: from.secure,
+        max_age: Duration::from_millis(max_age_ms),
+        secure: peer.secure,
         same_site: SameSite::Strict,
     };
     let cookie = HeaderValue::from_str(&cookie.to_string());
@@ -145,11 +158,11 @@ fn with_cookie(mut response: Response, token: &str, ms: u64, from: Origin) -> Re
     response
 }
 
-fn view(signed: &Signed) -> Value {
+fn session_json(admin_session: &AdminSession) -> Value {
     json!({
-        "name": signed.name,
-        "proof": signed.proof(),
-        "idleEnds": rfc3339(signed.idle_end_ms),
-        "ends": rfc3339(signed.end_ms),
+        "name": admin_session.name,
+        "proof": admin_session.csrf_token(),
+        "idleEnds": rfc3339(admin_session.idle_expires_ms),
+        "ends": rfc3339(admin_session.expires_ms),
     })
 }

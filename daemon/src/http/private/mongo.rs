@@ -5,72 +5,72 @@ use std::sync::atomic::Ordering::Relaxed;
 use serde_json::{Value, json};
 use tidings_storage::mongo::MongoHealth;
 
-use super::metrics::{self, Figure, figures};
+use super::metrics::{self, MetricDef, metric_defs};
 use crate::{
     app::{
         accounts::rfc3339,
-        mongo_sessions::{self, Watching},
+        mongo_sessions::{self, WatchMode},
     },
     node::Node,
-    prometheus::Page,
-    streams::StreamFigures,
+    prometheus::MetricsPage,
+    streams::StreamMetrics,
 };
 
 /// MongoDB in detailed health; nothing if none is shared.
-pub(super) fn view(node: &Node) -> Value {
+pub(super) fn status_json(node: &Node) -> Value {
     let Some(mongo) = &node.mongo else {
         return Value::Null;
     };
-    let mut view = match mongo.health() {
-        MongoHealth::Untried => json!({ "status": "unknown" }),
+    let mut status_json = match mongo.health() {
+        MongoHealth::Unknown => json!({ "status": "unknown" }),
         MongoHealth::Up => json!({ "status": "ok" }),
-        MongoHealth::Degraded { since_ms, why } => json!({
+        MongoHealth::Degraded { since_ms, reason } => json!({
             "status": "degraded",
             "since": rfc3339(since_ms),
-            "message": why,
+            "message": reason,
         }),
     };
-    if let Some(shared) = &node.shared {
-        view["logout"] = logout(&shared.watching());
+    if let Some(sessions) = &node.mongo_sessions {
+        status_json["logout"] = logout_detection_json(&sessions.watch_mode());
     }
-    let streams: Vec<_> = node.streams.iter().map(|it| stream(it)).collect();
-    view["streams"] = json!(streams);
-    view
+    let streams: Vec<_> = node.streams.iter().map(|it| stream_json(it)).collect();
+    status_json["streams"] = json!(streams);
+    status_json
 }
 
 /// How ends of sessions are noticed.
-fn logout(watching: &Watching) -> Value {
-    match watching {
-        Watching::Waiting => json!({ "by": "nothing" }),
-        Watching::Stream => json!({ "by": "changeStream" }),
-        Watching::Recheck {
-            why,
+fn logout_detection_json(mode: &WatchMode) -> Value {
+    match mode {
+        WatchMode::Waiting => json!({ "by": "nothing" }),
+        WatchMode::ChangeStream => json!({ "by": "changeStream" }),
+        WatchMode::Polling {
+            reason,
             sessions,
             took_ms,
         } => json!({
             "by": "recheck",
-            "message": why,
+            "message": reason,
             "sessions": sessions,
             "tookMs": took_ms,
         }),
     }
 }
 
-fn stream(figures: &StreamFigures) -> Value {
+fn stream_json(metrics: &StreamMetrics) -> Value {
     json!({
-        "name": figures.name,
-        "reading": figures.reading.load(Relaxed),
-        "lagSeconds": figures.lag_seconds(),
-        "emitted": figures.emitted.load(Relaxed),
-        "skipped": figures.skipped.load(Relaxed),
-        "lost": figures.lost.load(Relaxed),
-        "lostAt": figures.lost_lately().map(rfc3339),
+        "name": metrics.name,
+        "reading": metrics.is_reading.load(Relaxed),
+        "lagSeconds": metrics.lag_seconds(),
+        "emitted": metrics.emitted.load(Relaxed),
+        "skipped": metrics.skipped.load(Relaxed),
+        "lost": metrics.gaps.load(Relaxed),
+        "lostAt": metrics.recent_gap_ms().map(rfc3339),
     })
 }
 
 /// A figure of each stream.
-const STREAMS: [Figure<StreamFigures, u64>; 6] = figures! {
-    "mongodb_stream_reading" = |it| u64::from(it.reading.load(Relaxed)),
+const STREAM_METRICS: [MetricDef<StreamMetrics, u64>; 6] = metric_defs! {
+    "mongodb_stream_reading" = |it| u64::from(it.is_reading.load(Relaxed)),
         "1 if this node reads the stream, else 0.";
     "mongodb_stream_lag_seconds" = |it| it.lag_seconds(),
         "Age of the place that this node has read the stream up to; 0 if another node reads it.";
@@ -79,71 +79,71 @@ const STREAMS: [Figure<StreamFigures, u64>; 6] = figures! {
         "Changes that cannot become events.";
     "mongodb_stream_retried_total" = |it| it.retried.load(Relaxed),
         "Emits of changes that were refused and tried again.";
-    "mongodb_stream_lost_total" = |it| it.lost.load(Relaxed), "How often changes were missed.";
+    "mongodb_stream_lost_total" = |it| it.gaps.load(Relaxed), "How often changes were missed.";
 };
 
 /// A figure of the logins that an application keeps there.
-const SESSIONS: [Figure<mongo_sessions::Figures>; 4] = figures! {
+const SESSION_METRICS: [MetricDef<mongo_sessions::Metrics>; 4] = metric_defs! {
     "mongodb_sessions_malformed_total" = |it| it.malformed.load(Relaxed) as f64,
         "Documents of sessions that could not be read.";
     "mongodb_sessions_ended_total" = |it| it.ended.load(Relaxed) as f64,
         "Sessions in MongoDB that were seen to end.";
-    "mongodb_session_streams_total" = |it| it.streams.load(Relaxed) as f64,
+    "mongodb_session_streams_total" = |it| it.streams_opened.load(Relaxed) as f64,
         "Change streams of sessions that were opened.";
-    "mongodb_session_rounds_total" = |it| it.rounds.load(Relaxed) as f64,
+    "mongodb_session_rounds_total" = |it| it.full_scans.load(Relaxed) as f64,
         "Checks of the sessions of all connected clients.";
 };
 
 /// The figures of a node that shares a MongoDB.
-pub(super) fn expose(node: &Node, page: &mut Page) {
+pub(super) fn write_metrics(node: &Node, page: &mut MetricsPage) {
     let Some(mongo) = &node.mongo else { return };
     let (health, since_ms) = match mongo.health() {
-        MongoHealth::Untried => (0.0, 0),
+        MongoHealth::Unknown => (0.0, 0),
         MongoHealth::Up => (2.0, 0),
         MongoHealth::Degraded { since_ms, .. } => (1.0, since_ms),
     };
     let help = "2 if MongoDB is well, 1 if it is degraded, 0 if it was not tried yet.";
-    page.one("mongodb_health", help, health);
+    page.metric("mongodb_health", help, health);
     let help = "Since when MongoDB is degraded, Unix time; 0 if it is not.";
     let since = since_ms / 1000;
-    page.one("mongodb_degraded_since_seconds", help, since as f64);
-    let figures = mongo.figures();
+    page.metric("mongodb_degraded_since_seconds", help, since as f64);
+    let metrics = mongo.metrics();
     let operations = [
-        (["answered"], figures.answered as f64),
-        (["late"], figures.late as f64),
-        (["unreachable"], figures.unreachable as f64),
-        (["refused"], figures.refused as f64),
-        (["failed"], figures.failed as f64),
-        (["busy"], figures.busy as f64),
+        (["answered"], metrics.answered as f64),
+        (["late"], metrics.timed_out as f64),
+        (["unreachable"], metrics.unreachable as f64),
+        (["refused"], metrics.refused as f64),
+        (["failed"], metrics.failed as f64),
+        (["busy"], metrics.busy as f64),
     ];
     let help = "Operations on MongoDB, by how they ended.";
     page.family("mongodb_operations_total", help, ["outcome"], operations);
     let help = "Operations on MongoDB that are not answered yet.";
-    let under_way = figures.under_way as f64;
-    page.one("mongodb_operations_under_way", help, under_way);
-    if let Some(shared) = &node.shared {
-        sessions(shared.figures(), page);
+    let in_flight = metrics.in_flight as f64;
+    page.metric("mongodb_operations_under_way", help, in_flight);
+    if let Some(sessions) = &node.mongo_sessions {
+        write_session_metrics(sessions.metrics(), page);
     }
     if node.streams.is_empty() {
         return;
     }
-    for (name, help, value) in STREAMS {
+    for (name, help, value) in STREAM_METRICS {
         let streams = node.streams.iter();
         let samples = streams.map(|it| ([&it.name], value(it) as f64));
         page.family(name, help, ["stream"], samples);
     }
 }
 
-fn sessions(figures: &mongo_sessions::Figures, page: &mut Page) {
+fn write_session_metrics(metrics: &mongo_sessions::Metrics, page: &mut MetricsPage) {
     let sources = [
-        ("cached", &figures.cached),
-        ("read", &figures.read),
-        ("stale", &figures.stale),
-        ("unavailable", &figures.unavailable),
+        ("cached", &metrics.cache_hits),
+        ("read", &metrics.reads),
+        ("stale", &metrics.stale_hits),
+        ("unavailable", &metrics.unavailable),
     ];
     let sources = sources.map(|(source, count)| ([source], count.load(Relaxed) as f64));
     let help = "Logins looked up in MongoDB. While it fails, they are stale (known from before) or \
                 unavailable.";
     page.family("mongodb_sessions_total", help, ["source"], sources);
-    metrics::expose(figures, &SESSIONS, page);
+    metrics::write_metrics(metrics, &SESSION_METRICS, page);
 }

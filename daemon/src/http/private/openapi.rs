@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use super::routes::{ROUTES, Route};
 
 /// What any route that needs a key may answer, and any that takes a whole body.
-const REFUSALS: [&[(&str, &str)]; 2] = [
+const COMMON_ERROR_RESPONSES: [&[(&str, &str)]; 2] = [
     &[
         ("400", "Invalid"),
         ("401", "Unauthorized"),
@@ -27,9 +27,9 @@ pub(super) fn document() -> Value {
         paths[&route.path][route.method.to_lowercase()] = operation(route);
     }
     let parameters = ROUTES.parameters.iter();
-    let parameters = parameters.map(|(key, (place, name, why, short))| {
+    let parameters = parameters.map(|(key, (location, name, description, shorthand))| {
         let parameter = json!({
-            "in": place, "name": name, "required": place == "path", "description": why, "schema": schema(short),
+            "in": location, "name": name, "required": location == "path", "description": description, "schema": expand_schema(shorthand),
         });
         (key.clone(), parameter)
     });
@@ -37,34 +37,40 @@ pub(super) fn document() -> Value {
     document["paths"] = paths;
     let components = &mut document["components"];
     components["parameters"] = Value::Object(parameters.collect());
-    components["responses"] = each(&ROUTES.answers, |it| answer(it, "application/json"));
-    components["schemas"] = each(&ROUTES.schemas, schema);
+    components["responses"] = map_values(&ROUTES.responses, |it| response(it, "application/json"));
+    components["schemas"] = map_values(&ROUTES.schemas, expand_schema);
     document
 }
 
 fn operation(route: &Route) -> Value {
     let media = route.r#type.as_deref().unwrap_or("application/json");
-    let mut answers = route.answers.clone();
+    let mut responses = route.responses.clone();
     // What comes line by line is refused line by line.
     let has_body = route.body.is_some() && route.r#type.is_none();
     let applies = [route.scope.is_some(), has_body];
-    for (refusals, _) in REFUSALS.iter().zip(applies).filter(|(_, applies)| *applies) {
-        for (status, name) in *refusals {
-            answers.entry(*status).or_insert_with(|| json!(name));
+    for (errors, _) in COMMON_ERROR_RESPONSES
+        .iter()
+        .zip(applies)
+        .filter(|(_, applies)| *applies)
+    {
+        for (status, name) in *errors {
+            responses.entry(*status).or_insert_with(|| json!(name));
         }
     }
     let parameters = route.parameters.iter();
-    let parameters: Vec<Value> = parameters.map(|it| shared("parameters", it)).collect();
+    let parameters: Vec<Value> = parameters
+        .map(|it| component_ref("parameters", it))
+        .collect();
     let body = route.body.as_ref().map(|body| {
-        json!({ "required": !route.optional, "content": { media: { "schema": schema(body) } } })
+        json!({ "required": !route.body_optional, "content": { media: { "schema": expand_schema(body) } } })
     });
-    let security = match (route.scope, route.page) {
+    let security = match (route.scope, route.allows_admin_session) {
         (None, _) => json!([]),
         (_, true) => json!([{ "key": [] }, { "adminCookie": [], "adminProof": [] }]),
         _ => json!([{ "key": [] }]),
     };
     let mut operation = json!({
-        "operationId": route.call,
+        "operationId": route.operation,
         "tags": [route.tag],
         "summary": route.summary,
         "description": route.description,
@@ -72,7 +78,7 @@ fn operation(route: &Route) -> Value {
         "security": security,
         "parameters": parameters,
         "requestBody": body,
-        "responses": each(&answers, |it| answer(it, media)),
+        "responses": map_values(&responses, |it| response(it, media)),
     });
     if let Some(parts) = operation.as_object_mut() {
         parts.retain(|_, part| !part.is_null());
@@ -81,25 +87,25 @@ fn operation(route: &Route) -> Value {
 }
 
 /// An answer of this type: a shared one by its name, or what it means, its schema and its headers.
-fn answer(short: &Value, media: &str) -> Value {
-    if let Some(name) = short.as_str() {
-        return shared("responses", name);
+fn response(shorthand: &Value, media: &str) -> Value {
+    if let Some(name) = shorthand.as_str() {
+        return component_ref("responses", name);
     }
-    let mut answer = json!({ "description": short[0] });
-    if let Some(short) = short.get(1) {
-        answer["content"] = json!({ media: { "schema": schema(short) } });
+    let mut response = json!({ "description": shorthand[0] });
+    if let Some(shorthand) = shorthand.get(1) {
+        response["content"] = json!({ media: { "schema": expand_schema(shorthand) } });
     }
-    if let Some(headers) = short.get(2).and_then(Value::as_object) {
-        answer["headers"] = each(headers, |it| json!({ "schema": schema(it) }));
+    if let Some(headers) = shorthand.get(2).and_then(Value::as_object) {
+        response["headers"] = map_values(headers, |it| json!({ "schema": expand_schema(it) }));
     }
-    answer
+    response
 }
 
 /// The schema that is written in short.
-fn schema(short: &Value) -> Value {
-    let parts = match short {
-        Value::String(text) => return of_text(text),
-        Value::Array(items) => return json!({ "type": "array", "items": schema(&items[0]) }),
+fn expand_schema(shorthand: &Value) -> Value {
+    let parts = match shorthand {
+        Value::String(text) => return expand_type_name(text),
+        Value::Array(items) => return json!({ "type": "array", "items": expand_schema(&items[0]) }),
         Value::Object(parts) => parts,
         other => return other.clone(),
     };
@@ -107,18 +113,18 @@ fn schema(short: &Value) -> Value {
     for (name, part) in parts {
         match (name.strip_prefix('$'), part) {
             (Some("oneOf"), Value::Array(all)) => {
-                full.insert("oneOf".into(), all.iter().map(schema).collect());
+                full.insert("oneOf".into(), all.iter().map(expand_schema).collect());
             }
             (Some("items"), _) => {
-                full.insert("items".into(), schema(part));
+                full.insert("items".into(), expand_schema(part));
             }
-            (Some(word), _) => {
-                full.insert(word.into(), part.clone());
+            (Some(keyword), _) => {
+                full.insert(keyword.into(), part.clone());
             }
             (None, _) => {
                 let field = name.trim_end_matches('?');
                 required.extend((field == name).then_some(field));
-                fields.insert(field.into(), schema(part));
+                fields.insert(field.into(), expand_schema(part));
             }
         }
     }
@@ -130,36 +136,38 @@ fn schema(short: &Value) -> Value {
     full.into()
 }
 
-fn of_text(text: &str) -> Value {
-    let (what, why) = text.split_once(": ").unwrap_or((text, ""));
-    let (name, or_null) = match what.strip_suffix("|null") {
+fn expand_type_name(text: &str) -> Value {
+    let (type_name, description) = text.split_once(": ").unwrap_or((text, ""));
+    let (name, or_null) = match type_name.strip_suffix("|null") {
         Some(name) => (name, true),
-        None => (what, false),
+        None => (type_name, false),
     };
     let mut schema = match name {
         "any" => json!({}),
         "time" => json!({ "type": "string", "format": "date-time" }),
         "string" | "integer" | "number" | "boolean" | "object" | "array" => json!({ "type": name }),
         _ => match name.strip_suffix("[]") {
-            Some(item) => json!({ "type": "array", "items": of_text(item) }),
-            None => shared("schemas", name),
+            Some(item) => json!({ "type": "array", "items": expand_type_name(item) }),
+            None => component_ref("schemas", name),
         },
     };
     if or_null {
         schema["type"] = json!([schema["type"], "null"]);
     }
-    if !why.is_empty() {
-        schema["description"] = json!(why);
+    if !description.is_empty() {
+        schema["description"] = json!(description);
     }
     schema
 }
 
-fn shared(kind: &str, name: &str) -> Value {
+fn component_ref(kind: &str, name: &str) -> Value {
     json!({ "$ref": format!("#/components/{kind}/{name}") })
 }
 
-fn each(all: &Map<String, Value>, full: impl Fn(&Value) -> Value) -> Value {
-    let all = all.iter().map(|(name, short)| (name.clone(), full(short)));
+fn map_values(all: &Map<String, Value>, full: impl Fn(&Value) -> Value) -> Value {
+    let all = all
+        .iter()
+        .map(|(name, shorthand)| (name.clone(), full(shorthand)));
     Value::Object(all.collect())
 }
 
@@ -180,34 +188,37 @@ mod tests {
     }
 
     #[test]
-    fn what_is_referred_to_is_there() {
+    fn all_references_resolve() {
         let document = document();
         let mut found = Vec::new();
         references(&document, &mut found);
         assert!(found.len() > 100);
         for name in found {
-            let there = document.pointer(name.trim_start_matches('#'));
-            assert!(there.is_some(), "{name} is missing");
+            let target = document.pointer(name.trim_start_matches('#'));
+            assert!(target.is_some(), "{name} is missing");
         }
     }
 
     #[test]
-    fn each_route_tells_what_its_path_names() {
+    fn routes_declare_their_path_parameters() {
         for route in &ROUTES.routes {
             let parameters = route.parameters.iter().map(|it| &ROUTES.parameters[it]);
             let named: Vec<String> = parameters
-                .filter(|(place, ..)| place == "path")
+                .filter(|(location, ..)| location == "path")
                 .map(|(_, name, ..)| format!("{{{name}}}"))
                 .collect();
-            let steps = route.path.split('/').filter(|step| step.starts_with('{'));
-            assert_eq!(named, steps.collect::<Vec<_>>(), "{}", route.path);
+            let segments = route
+                .path
+                .split('/')
+                .filter(|segment| segment.starts_with('{'));
+            assert_eq!(named, segments.collect::<Vec<_>>(), "{}", route.path);
             assert!(!route.summary.is_empty(), "{}", route.path);
         }
     }
 
     #[test]
-    fn schemas_are_written_in_short() {
-        for (short, full) in [
+    fn expands_shorthand_schemas() {
+        for (shorthand, full) in [
             (
                 json!("any: What you like."),
                 json!({ "description": "What you like." }),
@@ -216,7 +227,7 @@ mod tests {
                 json!("time|null"),
                 json!({ "type": ["string", "null"], "format": "date-time" }),
             ),
-            (json!(["Socket"]), schema(&json!("Socket[]"))),
+            (json!(["Socket"]), expand_schema(&json!("Socket[]"))),
             (
                 json!({ "$additionalProperties": false, "a": "integer", "b?": { "$enum": ["c"] } }),
                 json!({
@@ -227,7 +238,7 @@ mod tests {
                 }),
             ),
         ] {
-            assert_eq!(schema(&short), full, "{short}");
+            assert_eq!(expand_schema(&shorthand), full, "{shorthand}");
         }
     }
 }

@@ -7,22 +7,23 @@ use serde_json::{Value, json};
 use tidings_storage::Store;
 
 use super::{
-    Api, cluster, emit::Outcome, hooks, linked_servers, mongo, response::JsonAnswer, slots, status,
+    Api, cluster, emit::ApiResult, hooks, linked_servers, mongo, response::JsonResponse, slots,
+    status,
 };
 use crate::{
     clock::now_ms,
     http::health,
-    limits::{LimitKind, Rules},
+    limits::{LimitKind, LimitRules},
     node::Node,
     protocol::reason::Reason,
     shard::{
-        command::{Connected, Load},
+        command::{ConnectOutcome, ShardMetrics},
         context::Phase,
     },
 };
 
 /// The figures. A page makes rates of two of them.
-pub(super) async fn show(api: &Api) -> Outcome {
+pub(super) async fn get(api: &Api) -> ApiResult {
     let node = &api.node;
     let body = json!({
         "atMs": now_ms(),
@@ -31,25 +32,25 @@ pub(super) async fn show(api: &Api) -> Outcome {
             "version": env!("CARGO_PKG_VERSION"),
             "uptimeSeconds": node.uptime().as_secs(),
             "status": health::status(node),
-            "phase": phase(node),
+            "phase": phase_name(node),
             "shards": node.shards.len(),
         },
-        "now": now(node),
-        "totals": totals(api),
-        "closes": closes(node),
-        "limits": limits(api),
-        "storage": storage(node.recovery.store()),
-        "recovery": recovery(node).await,
-        "mongodb": mongo::view(node),
-        "backends": linked_servers::view(api),
-        "hooks": hooks::view(api),
-        "executors": api.executors.count(),
-        "cluster": cluster::view(node).await,
+        "now": gauges_json(node),
+        "totals": totals_json(api),
+        "closes": closes_json(node),
+        "limits": limits_json(api),
+        "storage": storage_json(node.recovery.store()),
+        "recovery": recovery_json(node).await,
+        "mongodb": mongo::status_json(node),
+        "backends": linked_servers::to_json(api),
+        "hooks": hooks::to_json(api),
+        "executors": api.traders.count(),
+        "cluster": cluster::to_json(node).await,
     });
-    Ok(JsonAnswer::ok(&body))
+    Ok(JsonResponse::ok(&body))
 }
 
-fn phase(node: &Node) -> &'static str {
+fn phase_name(node: &Node) -> &'static str {
     match node.phase() {
         Phase::Starting => "starting",
         Phase::Ready => "ready",
@@ -59,7 +60,7 @@ fn phase(node: &Node) -> &'static str {
 }
 
 /// What there is now.
-fn now(node: &Node) -> Value {
+fn gauges_json(node: &Node) -> Value {
     let shards = &node.shards;
     let waiting = shards.iter().map(|shard| {
         let mailbox = &shard.mailbox;
@@ -67,31 +68,31 @@ fn now(node: &Node) -> Value {
     });
     json!({
         "connections": node.connections(),
-        "sockets": shards.iter().map(|it| it.load.sockets.load(Relaxed)).sum::<usize>(),
-        "rooms": node.board.registry.len(),
-        "outboxBytes": shards.iter().map(|it| it.load.outbox_bytes.load(Relaxed)).sum::<usize>(),
+        "sockets": shards.iter().map(|it| it.metrics.sockets.load(Relaxed)).sum::<usize>(),
+        "rooms": node.room_index.registry.len(),
+        "outboxBytes": shards.iter().map(|it| it.metrics.outbox_bytes.load(Relaxed)).sum::<usize>(),
         "mailboxCommands": waiting.sum::<usize>(),
         "jobs": node.jobs.max_capacity() - node.jobs.capacity(),
     })
 }
 
 /// What there was since the start.
-fn totals(api: &Api) -> Value {
+fn totals_json(api: &Api) -> Value {
     let node = &api.node;
-    let sum = |figure: fn(&Load) -> u64| -> u64 {
+    let sum = |metric: fn(&ShardMetrics) -> u64| -> u64 {
         let shards = node.shards.iter();
-        shards.map(|shard| figure(&shard.load)).sum()
+        shards.map(|shard| metric(&shard.metrics)).sum()
     };
-    let requests = api.counts.requests();
+    let requests = api.metrics.requests();
     json!({
         "emits": node.hub().emits.load(Relaxed),
-        "emitsRefused": api.counts.refused(),
+        "emitsRefused": api.metrics.emits_rejected(),
         "deliveries": sum(|load| load.deliveries.load(Relaxed)),
         "writtenBytes": sum(|load| load.written_bytes.load(Relaxed)),
         "events": sum(|load| load.events.load(Relaxed)),
-        "connectsAccepted": sum(|load| load.connects(Connected::Accepted)),
-        "connectsRefused": sum(|load| load.connects(Connected::Refused)),
-        "connectsPutOff": sum(|load| load.connects(Connected::PutOff)),
+        "connectsAccepted": sum(|load| load.connects(ConnectOutcome::Accepted)),
+        "connectsRefused": sum(|load| load.connects(ConnectOutcome::Refused)),
+        "connectsPutOff": sum(|load| load.connects(ConnectOutcome::Deferred)),
         "dropped": sum(|load| load.dropped.load(Relaxed)),
         "conflated": sum(|load| load.conflated.load(Relaxed)),
         "slowReaders": sum(|load| load.slow_readers.load(Relaxed)),
@@ -101,41 +102,45 @@ fn totals(api: &Api) -> Value {
     })
 }
 
-fn closes(node: &Node) -> Value {
+fn closes_json(node: &Node) -> Value {
     let shards = &node.shards;
-    let closes = Reason::ALL.into_iter().map(|reason| {
-        let count: u64 = shards.iter().map(|it| it.load.closes(reason)).sum();
+    let closes_json = Reason::ALL.into_iter().map(|reason| {
+        let count: u64 = shards.iter().map(|it| it.metrics.closes(reason)).sum();
         (reason.name().to_owned(), json!(count))
     });
-    Value::Object(closes.collect())
+    Value::Object(closes_json.collect())
 }
 
 /// Each limit as it is configured, and how often it held something back.
-fn limits(api: &Api) -> Value {
+fn limits_json(api: &Api) -> Value {
     let node = &api.node;
-    let (rules, access) = (node.limits.rules(), api.access.now());
-    let mut limits: Vec<Value> = LimitKind::ALL
+    let (rules, access) = (node.limits.rules(), api.access.load());
+    let mut limits_json: Vec<Value> = LimitKind::ALL
         .into_iter()
         .map(|limit| {
             let value = match limit {
-                LimitKind::Connections => access.connections as u64,
-                LimitKind::Handshakes if !access.limits_addresses(&*node.handler) => 0,
-                other => u64::from(rule(&rules, other)),
+                LimitKind::Connections => access.max_connections as u64,
+                LimitKind::Handshakes if !access.limits_by_ip(&*node.handler) => 0,
+                other => u64::from(configured_limit(&rules, other)),
             };
-            limited(limit.key(), value, node.limits.held(limit))
+            limit_json(limit.key(), value, node.limits.rejection_count(limit))
         })
         .collect();
     let slow = node.shards.iter();
-    let slow: u64 = slow.map(|it| it.load.slow_readers.load(Relaxed)).sum();
-    limits.push(limited("outbox", node.settings.outbox as u64, slow));
-    Value::Array(limits)
+    let slow: u64 = slow.map(|it| it.metrics.slow_readers.load(Relaxed)).sum();
+    limits_json.push(limit_json(
+        "outbox",
+        node.settings.max_outbox_bytes as u64,
+        slow,
+    ));
+    Value::Array(limits_json)
 }
 
-fn limited(key: &str, value: u64, held: u64) -> Value {
-    json!({ "key": format!("limits.{key}"), "value": value, "held": held })
+fn limit_json(key: &str, value: u64, hits: u64) -> Value {
+    json!({ "key": format!("limits.{key}"), "value": value, "held": hits })
 }
 
-fn rule(rules: &Rules, limit: LimitKind) -> u32 {
+fn configured_limit(rules: &LimitRules, limit: LimitKind) -> u32 {
     match limit {
         LimitKind::Events => rules.events_per_user,
         LimitKind::Handshakes => rules.connections_per_ip,
@@ -147,15 +152,15 @@ fn rule(rules: &Rules, limit: LimitKind) -> u32 {
 }
 
 /// The memory that recoverable rooms take, and how much they may.
-async fn recovery(node: &Node) -> Value {
-    let (_, bytes) = slots::held(node).await;
-    json!({ "bytes": bytes, "limit": node.recovery.memory() })
+async fn recovery_json(node: &Node) -> Value {
+    let (_, bytes) = slots::history_usage(node).await;
+    json!({ "bytes": bytes, "limit": node.recovery.memory_limit() })
 }
 
-fn storage(store: &Store) -> Value {
-    let mut view = status::storage_view(&store.health());
+fn storage_json(store: &Store) -> Value {
+    let mut view = status::storage_json(&store.health());
     let stats = store.stats();
-    view["callsUnderWay"] = json!(stats.under_way);
+    view["callsUnderWay"] = json!(stats.in_flight);
     view["freeBytes"] = json!(stats.free_bytes);
     view
 }

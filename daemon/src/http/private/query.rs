@@ -3,13 +3,13 @@
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
-use super::{error::ApiRefusal, fields::quoted};
+use super::{error::ApiError, fields::quoted};
 
 /// Items on a page if the caller does not say.
-const PAGE: usize = 100;
+const DEFAULT_PAGE_SIZE: usize = 100;
 
 /// Items on a page at most.
-const MAX_PAGE: usize = 1000;
+const MAX_PAGE_SIZE: usize = 1000;
 
 /// A query's parameters.
 #[derive(Debug, Default)]
@@ -17,7 +17,7 @@ pub(super) struct Query(Vec<(String, String)>);
 
 /// The part of a list that is asked for.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Page {
+pub(super) struct Pagination {
     /// Items at most.
     pub(super) limit: usize,
     /// Items whose name comes after this one.
@@ -26,7 +26,7 @@ pub(super) struct Page {
 
 impl Query {
     /// Reads a query whose parameters are all among `allowed`; none comes twice.
-    pub(super) fn parse(query: Option<&str>, allowed: &[&str]) -> Result<Self, ApiRefusal> {
+    pub(super) fn parse(query: Option<&str>, allowed: &[&str]) -> Result<Self, ApiError> {
         let mut pairs: Vec<(String, String)> = Vec::new();
         for pair in query
             .unwrap_or_default()
@@ -43,11 +43,11 @@ impl Query {
                 };
                 let name = name.escape_debug();
                 let message = format!("there is no query parameter `{name}`; known are {known}");
-                return Err(ApiRefusal::params(message));
+                return Err(ApiError::invalid_params(message));
             }
             if pairs.iter().any(|(other, _)| *other == name) {
                 let message = format!("the query parameter `{name}` comes twice");
-                return Err(ApiRefusal::params(message));
+                return Err(ApiError::invalid_params(message));
             }
             pairs.push((name, value));
         }
@@ -63,32 +63,32 @@ impl Query {
     }
 
     /// The page that `limit` and `after` ask for.
-    pub(super) fn page(&self) -> Result<Page, ApiRefusal> {
+    pub(super) fn pagination(&self) -> Result<Pagination, ApiError> {
         let limit = match self.value("limit") {
-            None => PAGE,
+            None => DEFAULT_PAGE_SIZE,
             Some(text) => match text.parse() {
-                Ok(limit @ 1..=MAX_PAGE) => limit,
+                Ok(limit @ 1..=MAX_PAGE_SIZE) => limit,
                 _ => {
-                    let message = format!("`limit` must be a number from 1 to {MAX_PAGE}");
-                    return Err(ApiRefusal::params(message));
+                    let message = format!("`limit` must be a number from 1 to {MAX_PAGE_SIZE}");
+                    return Err(ApiError::invalid_params(message));
                 }
             },
         };
-        Ok(Page {
+        Ok(Pagination {
             limit,
             after: self.value("after"),
         })
     }
 }
 
-impl Page {
+impl Pagination {
     /// Cuts the page out of all items, which are ordered by name. Answers the items, and the name
     /// to go on after, or null.
-    pub(super) fn cut<T>(
+    pub(super) fn paginate<T>(
         &self,
         items: impl Iterator<Item = T>,
         name: impl Fn(&T) -> &str,
-        show: impl Fn(&T) -> Value,
+        to_json: impl Fn(&T) -> Value,
     ) -> (Vec<Value>, Value) {
         let is_before = |item: &T| {
             self.after
@@ -96,11 +96,11 @@ impl Page {
                 .is_some_and(|after| name(item) <= after)
         };
         let mut rest = items.skip_while(is_before).peekable();
-        let (mut shown, mut last) = (Vec::new(), Value::Null);
-        while shown.len() < self.limit
+        let (mut rendered, mut last) = (Vec::new(), Value::Null);
+        while rendered.len() < self.limit
             && let Some(item) = rest.next()
         {
-            shown.push(show(&item));
+            rendered.push(to_json(&item));
             last = json!(name(&item));
         }
         let next = if rest.peek().is_some() {
@@ -108,45 +108,50 @@ impl Page {
         } else {
             Value::Null
         };
-        (shown, next)
+        (rendered, next)
     }
 }
 
-fn decoded(text: &str) -> Result<String, ApiRefusal> {
+fn decoded(text: &str) -> Result<String, ApiError> {
     let spaced = text.replace('+', " ");
     let decoded = percent_decode_str(&spaced).decode_utf8();
-    let wrong = |_| ApiRefusal::params("the query is not percent-encoded UTF-8");
-    decoded.map(Into::into).map_err(wrong)
+    let invalid = |_| ApiError::invalid_params("the query is not percent-encoded UTF-8");
+    decoded.map(Into::into).map_err(invalid)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn page(query: &str) -> Result<Page, ApiRefusal> {
-        Query::parse(Some(query), &["limit", "after"])?.page()
+    fn pagination(query: &str) -> Result<Pagination, ApiError> {
+        Query::parse(Some(query), &["limit", "after"])?.pagination()
     }
 
     #[test]
-    fn pages_follow_each_other() {
+    fn paginates_with_after_cursor() {
         let all = ["a", "b", "c"];
-        let cut = |query: &str| {
-            page(query)
-                .unwrap()
-                .cut(all.iter().copied(), |item| item, |item| json!(item))
+        let paginate = |query: &str| {
+            pagination(query).unwrap().paginate(
+                all.iter().copied(),
+                |item| item,
+                |item| json!(item),
+            )
         };
-        assert_eq!(cut("limit=2"), (vec![json!("a"), json!("b")], json!("b")));
-        assert_eq!(cut("limit=2&after=b"), (vec![json!("c")], Value::Null));
         assert_eq!(
-            cut("limit=2&after=a"),
+            paginate("limit=2"),
+            (vec![json!("a"), json!("b")], json!("b"))
+        );
+        assert_eq!(paginate("limit=2&after=b"), (vec![json!("c")], Value::Null));
+        assert_eq!(
+            paginate("limit=2&after=a"),
             (vec![json!("b"), json!("c")], Value::Null)
         );
-        assert_eq!(cut("after=bb"), (vec![json!("c")], Value::Null));
-        assert_eq!(cut("after=c"), (vec![], Value::Null));
+        assert_eq!(paginate("after=bb"), (vec![json!("c")], Value::Null));
+        assert_eq!(paginate("after=c"), (vec![], Value::Null));
     }
 
     #[test]
-    fn a_bad_query_is_told_what_is_allowed() {
+    fn invalid_query_errors_list_allowed_values() {
         for (query, message) in [
             ("limit=0", "`limit` must be a number from 1 to 1000"),
             ("limit=1001", "`limit` must be a number from 1 to 1000"),
@@ -159,13 +164,17 @@ mod tests {
             ("after=a&after=b", "the query parameter `after` comes twice"),
             ("after=%ff", "the query is not percent-encoded UTF-8"),
         ] {
-            assert_eq!(page(query).unwrap_err().to_string(), message, "{query}");
+            assert_eq!(
+                pagination(query).unwrap_err().to_string(),
+                message,
+                "{query}"
+            );
         }
         let query = Query::parse(Some("&after=a%2Bb+c&"), &["after"]).unwrap();
         assert_eq!(query.value("after").as_deref(), Some("a+b c"));
-        let refusal = Query::parse(Some("a=1"), &[]).unwrap_err();
+        let error = Query::parse(Some("a=1"), &[]).unwrap_err();
         assert_eq!(
-            refusal.to_string(),
+            error.to_string(),
             "there is no query parameter `a`; known are none"
         );
     }

@@ -7,7 +7,7 @@ use super::Api;
 
 /// What became of a reload that was carried out.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct Reloaded {
+pub(crate) struct ReloadReport {
     /// Changed settings that the node goes by now.
     pub(crate) applied: Vec<String>,
     /// Changed settings that need a restart.
@@ -15,7 +15,7 @@ pub(crate) struct Reloaded {
 }
 
 /// Who asks for a reload, and is told what became of it.
-pub(crate) type ReloadRequest = oneshot::Sender<Result<Reloaded, String>>;
+pub(crate) type ReloadRequest = oneshot::Sender<Result<ReloadReport, String>>;
 
 impl Api {
     /// Lets operators have the settings read anew.
@@ -25,15 +25,15 @@ impl Api {
     }
 
     /// Has the settings read anew; says what came of it, or why nothing did.
-    pub(in crate::http) async fn reload(&self) -> Result<Reloaded, String> {
-        let (reply, answer) = oneshot::channel();
+    pub(in crate::http) async fn reload(&self) -> Result<ReloadReport, String> {
+        let (reply_tx, reply_rx) = oneshot::channel();
         let reload = self
             .reload
             .as_ref()
             .ok_or("this node has no settings to read")?;
-        let asked = reload.try_send(reply);
-        asked.map_err(|_| "too many reloads are under way, or the node is stopping")?;
+        let sent = reload.try_send(reply_tx);
+        sent.map_err(|_| "too many reloads are under way, or the node is stopping")?;
         let stopping = |_| Err("the node is stopping".to_owned());
-        answer.await.unwrap_or_else(stopping)
+        reply_rx.await.unwrap_or_else(stopping)
     }
 }

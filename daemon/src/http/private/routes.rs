@@ -7,13 +7,13 @@ use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::{error::ApiRefusal, query::Query};
+use super::{error::ApiError, query::Query};
 use crate::app::keys::Scope;
 
 /// What is done at a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) enum Call {
+pub(super) enum Operation {
     Emit,
     EmitBatch,
     EmitStream,
@@ -59,9 +59,9 @@ pub(super) enum Call {
     RenewAdminSession,
 }
 
-impl Call {
+impl Operation {
     /// Whether it emits what is the whole body of its request.
-    pub(super) fn is_whole_emit(self) -> bool {
+    pub(super) fn is_buffered_emit(self) -> bool {
         matches!(
             self,
             Self::Emit
@@ -91,14 +91,16 @@ pub(super) struct Route {
     pub(super) method: String,
     /// Steps in braces stand for any text.
     pub(super) path: String,
-    pub(super) call: Call,
+    #[serde(rename = "call")]
+    pub(super) operation: Operation,
     /// What a key must allow; null if no key is needed.
     #[serde(deserialize_with = "Option::deserialize")]
     pub(super) scope: Option<Scope>,
     /// Whether the session of an admin at the page may do it, as a key with the scope may. What hands out
     /// secrets, changes what the node is, or speaks for users, needs a key.
     #[serde(default)]
-    pub(super) page: bool,
+    #[serde(rename = "page")]
+    pub(super) allows_admin_session: bool,
     pub(super) tag: String,
     pub(super) summary: String,
     pub(super) description: Option<String>,
@@ -109,59 +111,62 @@ pub(super) struct Route {
     pub(super) body: Option<Value>,
     /// Whether the body may be left out.
     #[serde(default)]
-    pub(super) optional: bool,
+    #[serde(rename = "optional")]
+    pub(super) body_optional: bool,
     /// The type of the body and of what is answered, if that is no JSON.
     pub(super) r#type: Option<String>,
     /// By status: a shared answer's name, or a new one. What all routes may answer is left out.
-    pub(super) answers: Map<String, Value>,
+    #[serde(rename = "answers")]
+    pub(super) responses: Map<String, Value>,
 }
 
 /// What `routes.json` holds. [`description`](super::description) says how schemas are written there.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Routes {
+pub(super) struct RouteTable {
     /// The busiest first.
     pub(super) routes: Vec<Route>,
     /// Where each stands (`path`, `query`, `header`), its name there, what it is for, and its schema.
     pub(super) parameters: BTreeMap<String, (String, String, String, Value)>,
     /// What it means, the schema and the headers of each.
-    pub(super) answers: Map<String, Value>,
+    #[serde(rename = "answers")]
+    pub(super) responses: Map<String, Value>,
     pub(super) schemas: Map<String, Value>,
     /// What else the served description says.
     pub(super) document: Value,
 }
 
 /// All routes.
-pub(super) static ROUTES: LazyLock<Routes> = LazyLock::new(|| {
+pub(super) static ROUTES: LazyLock<RouteTable> = LazyLock::new(|| {
     serde_json::from_str(include_str!("routes.json")).expect("a test reads the same file")
 });
 
 impl Route {
     /// Reads the query of a request, which has none but the route's parameters.
-    pub(super) fn query(&self, query: Option<&str>) -> Result<Query, ApiRefusal> {
+    pub(super) fn query(&self, query: Option<&str>) -> Result<Query, ApiError> {
         let known = self.parameters.iter().map(|name| &ROUTES.parameters[name]);
-        let known = known.filter(|(place, ..)| place == "query");
+        let known = known.filter(|(location, ..)| location == "query");
         let known: Vec<&str> = known.map(|(_, name, ..)| name.as_str()).collect();
         Query::parse(query, &known)
     }
 }
 
 /// The texts of a path that stand where the route has braces, in order.
-pub(super) type Params = Vec<String>;
+pub(super) type PathParams = Vec<String>;
 
 /// The route of a request.
-pub(super) fn find(method: &str, path: &str) -> Result<(&'static Route, Params), ApiRefusal> {
+pub(super) fn find(method: &str, path: &str) -> Result<(&'static Route, PathParams), ApiError> {
     // The busiest has nothing to take apart.
     let busiest = ROUTES.routes.first();
     if let Some(route) = busiest.filter(|route| route.path == path && route.method == method) {
-        return Ok((route, Params::new()));
+        return Ok((route, PathParams::new()));
     }
-    let steps = steps(path)?;
+    let segments = segments(path)?;
     // What answers to GET answers to HEAD; the body is left out on the way.
     let method = if method == "HEAD" { "GET" } else { method };
     let mut allow: Vec<&str> = Vec::new();
     for route in &ROUTES.routes {
-        let Some(params) = matched(&route.path, &steps) else {
+        let Some(params) = match_path(&route.path, &segments) else {
             continue;
         };
         if route.method == method {
@@ -170,28 +175,28 @@ pub(super) fn find(method: &str, path: &str) -> Result<(&'static Route, Params),
         allow.push(&route.method);
     }
     if allow.is_empty() {
-        return Err(ApiRefusal::not_found("there is nothing at this path"));
+        return Err(ApiError::not_found("there is nothing at this path"));
     }
-    Err(ApiRefusal::method(allow.join(", ")))
+    Err(ApiError::method_not_allowed(allow.join(", ")))
 }
 
 /// The steps of a path, each without its escapes.
-fn steps(path: &str) -> Result<Vec<Cow<'_, str>>, ApiRefusal> {
-    let decode = |step| percent_decode_str(step).decode_utf8();
-    let steps: Result<Vec<_>, _> = path.split('/').map(decode).collect();
-    steps.map_err(|_| ApiRefusal::params("the path is not percent-encoded UTF-8"))
+fn segments(path: &str) -> Result<Vec<Cow<'_, str>>, ApiError> {
+    let decode = |segment| percent_decode_str(segment).decode_utf8();
+    let segments: Result<Vec<_>, _> = path.split('/').map(decode).collect();
+    segments.map_err(|_| ApiError::invalid_params("the path is not percent-encoded UTF-8"))
 }
 
-fn matched(pattern: &str, steps: &[Cow<'_, str>]) -> Option<Params> {
-    if pattern.split('/').count() != steps.len() {
+fn match_path(pattern: &str, segments: &[Cow<'_, str>]) -> Option<PathParams> {
+    if pattern.split('/').count() != segments.len() {
         return None;
     }
     let mut params = Vec::new();
-    for (wanted, step) in pattern.split('/').zip(steps) {
-        match wanted.starts_with('{') {
-            true if step.is_empty() => return None,
-            true => params.push(step.clone().into_owned()),
-            false if wanted != step => return None,
+    for (expected, segment) in pattern.split('/').zip(segments) {
+        match expected.starts_with('{') {
+            true if segment.is_empty() => return None,
+            true => params.push(segment.clone().into_owned()),
+            false if expected != segment => return None,
             false => {}
         }
     }
@@ -203,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_route_is_found_with_what_its_path_names() {
+    fn finds_every_route_with_its_path_params() {
         for route in &ROUTES.routes {
             let path = route
                 .path
@@ -214,7 +219,7 @@ mod tests {
                 .replace("{node}", "a%2Fb")
                 .replace("{name}", "a%2Fb");
             let (found, params) = find(&route.method, &path).unwrap();
-            assert_eq!(found.call, route.call, "{path}");
+            assert_eq!(found.operation, route.operation, "{path}");
             assert_eq!(params.len(), route.path.matches('{').count());
             for (param, name) in params.iter().zip(["a/b", "EUR/USD"]) {
                 assert!(
@@ -224,11 +229,14 @@ mod tests {
             }
         }
         let (found, params) = find("HEAD", "/api/v1/users/a").unwrap();
-        assert_eq!((found.call, params), (Call::User, vec!["a".to_owned()]));
+        assert_eq!(
+            (found.operation, params),
+            (Operation::User, vec!["a".to_owned()])
+        );
     }
 
     #[test]
-    fn what_is_not_there_is_told_from_what_works_otherwise() {
+    fn distinguishes_not_found_from_wrong_method() {
         for (method, path, status, allow) in [
             ("GET", "/", 404, None),
             ("GET", "/api/v1/emit", 405, Some("POST")),
@@ -239,8 +247,10 @@ mod tests {
             ("GET", "/admin/users", 404, None),
             ("GET", "/api/v1/rooms/%ff", 400, None),
         ] {
-            let refusal = find(method, path).map(|(route, _)| route.call).unwrap_err();
-            let response = refusal.response();
+            let error = find(method, path)
+                .map(|(route, _)| route.operation)
+                .unwrap_err();
+            let response = error.http_response();
             assert_eq!(response.status(), status, "{method} {path}");
             let found = response
                 .headers()

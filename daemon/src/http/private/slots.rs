@@ -2,74 +2,74 @@
 
 use hyper::StatusCode;
 use serde_json::{Value, json};
-use tidings_history::{CountedNode, Counts, SlotStatus, slots::NodeId};
+use tidings_history::{HistoryStats, RosterMember, SlotStatus, slots::NodeId};
 
 use super::{
     Api,
-    emit::Outcome,
-    error::ApiRefusal,
-    metrics::{self, Figure, figures},
-    response::JsonAnswer,
+    emit::ApiResult,
+    error::ApiError,
+    metrics::{self, MetricDef, metric_defs},
+    response::JsonResponse,
 };
-use crate::{node::Node, prometheus::Page};
+use crate::{node::Node, prometheus::MetricsPage};
 
 /// Every slot as this node knows it.
-pub(super) async fn show(api: &Api) -> Outcome {
-    Ok(JsonAnswer::ok(&view(&api.node).await))
+pub(super) async fn get(api: &Api) -> ApiResult {
+    Ok(JsonResponse::ok(&to_json(&api.node).await))
 }
 
 /// The slots in JSON.
-pub(in crate::http) async fn view(node: &Node) -> Value {
+pub(in crate::http) async fn to_json(node: &Node) -> Value {
     let history = node.recovery.history();
     let slots = history.status().await;
-    let counts = history.counts();
-    let figures = FIGURES.iter().map(|(name, _, value)| {
+    let counts = history.stats();
+    let metrics = HISTORY_METRICS.iter().map(|(name, _, value)| {
         let name = name.trim_start_matches("history_");
         let name = name.trim_end_matches("_total");
-        (super::status::camel(name), json!(value(&counts)))
+        (super::status::camel_case(name), json!(value(&counts)))
     });
-    let failing = history
-        .is_failing()
-        .map(|failing| json!({ "why": failing.why, "seconds": failing.since.elapsed().as_secs() }));
+    let failing = history.storage_failure().map(
+        |failing| json!({ "why": failing.error, "seconds": failing.since.elapsed().as_secs() }),
+    );
     let roster = history.roster().await;
-    let counted: Vec<Value> = roster.nodes.iter().map(of_known).collect();
+    let counted: Vec<Value> = roster.nodes.iter().map(roster_node_json).collect();
     json!({
         "node": hex(node.recovery.node()),
         "counted": counted,
-        "size": roster.size,
+        "size": roster.cluster_size,
         "quorum": roster.quorum,
         "rosterVersion": roster.version,
         "failing": failing,
-        "figures": Value::Object(figures.collect()),
-        "slots": slots.iter().map(of_slot).collect::<Vec<_>>(),
+        "figures": Value::Object(metrics.collect()),
+        "slots": slots.iter().map(slot_json).collect::<Vec<_>>(),
     })
 }
 
-fn of_known(known: &CountedNode) -> Value {
+fn roster_node_json(node: &RosterMember) -> Value {
     json!({
-        "id": hex(known.id),
-        "name": known.name,
-        "alive": known.alive,
-        "ready": known.ready,
+        "id": hex(node.id),
+        "name": node.name,
+        "alive": node.alive,
+        "ready": node.ready,
     })
 }
 
-fn of_slot(slot: &SlotStatus) -> Value {
+fn slot_json(slot: &SlotStatus) -> Value {
     let owner = slot.owner.as_ref();
     let owned = slot.owned.as_ref();
     json!({
         "slot": slot.slot,
         "owner": owner.map(|(id, _)| hex(*id)),
         "ownerName": owner.and_then(|(_, name)| name.clone()),
-        "epoch": slot.eid.map(|eid| eid.counter),
+        "epoch": slot.epoch.map(|eid| eid.counter),
         "owned": owned.map(|owned| json!({
-            "copies": owned.copies.iter().copied().map(hex).collect::<Vec<_>>(),
-            "kept": owned.kept,
+            "copies": owned.replica_set.iter().copied().map(hex).collect::<Vec<_>>(),
+            "kept": owned.quorum_committed,
             "committed": owned.commit.seq,
             "entries": owned.entries,
-            "bytes": slot.bytes,
+            "bytes": slot.memory_bytes,
             "records": owned.records,
-            "listeners": owned.listeners,
+            "listeners": owned.subscriber_nodes,
         })),
     })
 }
@@ -80,74 +80,78 @@ fn hex(NodeId(id): NodeId) -> String {
 }
 
 /// A node will not come back: it is not counted any more, and never heard again.
-pub(in crate::http) async fn forget(api: &Api, id: &str) -> Outcome {
+pub(in crate::http) async fn forget_node(api: &Api, id: &str) -> ApiResult {
     let parsed = (id.len() == 16).then(|| u64::from_str_radix(id, 16));
     let Some(Ok(id)) = parsed else {
-        let what = "a node's id has 16 hexadecimal digits, as in `tidings cluster slots`";
-        return Err(ApiRefusal::params(what.to_owned()));
+        let message = "a node's id has 16 hexadecimal digits, as in `tidings cluster slots`";
+        return Err(ApiError::invalid_params(message.to_owned()));
     };
     let node = &api.node;
     if NodeId(id) == node.recovery.node() {
-        let what = "a node cannot forget itself; stop it, and ask another";
-        return Err(ApiRefusal::params(what.to_owned()));
+        let message = "a node cannot forget itself; stop it, and ask another";
+        return Err(ApiError::invalid_params(message.to_owned()));
     }
     let roster = node.recovery.history().roster().await;
     let was_counted = roster.nodes.iter().any(|it| it.id == NodeId(id));
-    let done = node.recovery.history().forget(NodeId(id)).await;
-    done.map_err(|error| ApiRefusal::unavailable(error.to_string()))?;
-    Ok(JsonAnswer::of(
+    let result = node.recovery.history().forget_node(NodeId(id)).await;
+    result.map_err(|error| ApiError::unavailable(error.to_string()))?;
+    Ok(JsonResponse::with_status(
         StatusCode::OK,
         &json!({ "forgotten": hex(NodeId(id)), "wasCounted": was_counted }),
     ))
 }
 
-const FIGURES: [Figure<Counts>; 15] = figures! {
-    "history_opens_total" = |it| it.opens as f64, "Slots that this node came to own.";
-    "history_aborted_total" = |it| it.aborted as f64, "Failed attempts to own a slot.";
-    "history_cuts_total" = |it| it.cuts as f64,
+const HISTORY_METRICS: [MetricDef<HistoryStats>; 15] = metric_defs! {
+    "history_opens_total" = |it| it.slots_opened as f64, "Slots that this node came to own.";
+    "history_aborted_total" = |it| it.opens_aborted as f64, "Failed attempts to own a slot.";
+    "history_cuts_total" = |it| it.history_resets as f64,
         "Slots opened without their earlier events; clients were told.";
-    "history_rooms_cut_total" = |it| it.rooms_cut as f64,
+    "history_rooms_cut_total" = |it| it.rooms_interrupted as f64,
         "Rooms whose clients here had to start again.";
     "history_gaps_total" = |it| it.gaps as f64,
         "Rooms whose clients were told of events that a partition has lost.";
     "history_unconfirmed_rooms" = |it| it.unconfirmed_rooms as f64,
         "Rooms with events that this node accepted without a majority, and no majority has seen.";
-    "history_refused_total" = |it| it.refused as f64, "Emits and records that nobody kept in time.";
-    "history_kept_total" = |it| it.kept as f64,
+    "history_refused_total" = |it| it.requests_rejected as f64, "Emits and records that nobody kept in time.";
+    "history_kept_total" = |it| it.emits_with_quorum as f64,
         "Recoverable emits of this node that were answered as kept.";
-    "history_not_kept_total" = |it| it.not_kept as f64,
+    "history_not_kept_total" = |it| it.emits_without_quorum as f64,
         "Recoverable emits of this node that were answered as not kept.";
-    "history_owned_slots" = |it| it.owned as f64,
+    "history_owned_slots" = |it| it.owned_slots as f64,
         "Slots of the history that this node owns, of 256.";
-    "history_under_copied_slots" = |it| it.under_copied as f64,
+    "history_under_copied_slots" = |it| it.under_replicated_slots as f64,
         "Slots of this node with too few copies, or unknown to a majority.";
-    "history_opening_slots" = |it| it.opening as f64, "Slots that this node is about to own.";
-    "history_time_to_own_seconds" = |it| it.own_ms as f64 / 1000.0,
+    "history_opening_slots" = |it| it.opening_slots as f64, "Slots that this node is about to own.";
+    "history_time_to_own_seconds" = |it| it.last_open_duration_ms as f64 / 1000.0,
         "How long it took to own the latest slot.";
-    "history_worst_time_to_own_seconds" = |it| it.own_worst_ms as f64 / 1000.0,
+    "history_worst_time_to_own_seconds" = |it| it.max_open_duration_ms as f64 / 1000.0,
         "The longest that it took to own a slot.";
     "history_undelivered_bytes" = |it| it.undelivered_bytes as f64,
         "Bytes of events that the shards have not taken yet.";
 };
 
 /// The figures of recoverable rooms, with what [`held`] gives.
-pub(super) fn expose(node: &Node, (entries, bytes): (usize, u64), page: &mut Page) {
-    let counts = node.recovery.history().counts();
-    metrics::expose(&counts, &FIGURES, page);
+pub(super) fn write_metrics(node: &Node, (entries, bytes): (usize, u64), page: &mut MetricsPage) {
+    let counts = node.recovery.history().stats();
+    metrics::write_metrics(&counts, &HISTORY_METRICS, page);
     let help = "Events that can be replayed, of the slots that this node owns.";
-    page.one("recovery_entries", help, entries as f64);
+    page.metric("recovery_entries", help, entries as f64);
     let help = "Memory of the history, with copies for other owners.";
-    page.one("recovery_bytes", help, bytes as f64);
+    page.metric("recovery_bytes", help, bytes as f64);
     let help = "How much the history may take: [recovery] memory. At this limit events are dropped \
                 before their window has passed.";
-    page.one("recovery_limit_bytes", help, node.recovery.memory() as f64);
+    page.metric(
+        "recovery_limit_bytes",
+        help,
+        node.recovery.memory_limit() as f64,
+    );
 }
 
 /// Events that can be replayed of the slots that this node owns, and the memory that its copies of
 /// all slots take: what `Desk::memory` bounds.
-pub(super) async fn held(node: &Node) -> (usize, u64) {
+pub(super) async fn history_usage(node: &Node) -> (usize, u64) {
     let slots = node.recovery.history().status().await;
     let owned = slots.iter().filter_map(|slot| slot.owned.as_ref());
     let entries = owned.map(|owned| owned.entries).sum();
-    (entries, slots.iter().map(|slot| slot.bytes).sum())
+    (entries, slots.iter().map(|slot| slot.memory_bytes).sum())
 }

@@ -4,73 +4,100 @@ use serde_json::json;
 
 use super::{
     Api,
-    emit::Outcome,
+    emit::ApiResult,
     emit_command::MAX_TARGETS,
-    error::ApiRefusal,
+    error::ApiError,
     fields::{Fields, quoted},
-    response::{JsonAnswer, with_silent},
+    response::{JsonResponse, with_unreachable},
 };
 use crate::{
     event::RoomName,
-    shard::target::{Act, Target},
+    shard::target::{SocketAction, Target},
 };
 
-const MEMBERS: [&str; 3] = ["users", "sockets", "rooms"];
+const TARGET_FIELDS: [&str; 3] = ["users", "sockets", "rooms"];
 
 /// Disconnects one socket.
-pub(super) async fn disconnect_socket(api: &Api, id: &str, body: &[u8]) -> Outcome {
-    let act = disconnect(body)?;
+pub(super) async fn disconnect_socket(api: &Api, id: &str, body: &[u8]) -> ApiResult {
+    let action = parse_disconnect(body)?;
     let found = api
         .node
         .relay()
         .sockets(&api.node, Target::socket(id))
         .await;
     if !found.value.iter().any(|socket| *socket.id == *id) {
-        return Err(ApiRefusal::not_found("there is no such socket"));
+        return Err(ApiError::not_found("there is no such socket"));
     }
-    carry_out(api, Target::socket(id), act).await
+    apply(api, Target::socket(id), action).await
 }
 
 /// Disconnects all sockets of a user.
-pub(super) async fn disconnect_user(api: &Api, user: &str, body: &[u8]) -> Outcome {
-    carry_out(api, Target::user(user), disconnect(body)?).await
+pub(super) async fn disconnect_user(api: &Api, user: &str, body: &[u8]) -> ApiResult {
+    apply(api, Target::user(user), parse_disconnect(body)?).await
 }
 
 /// Puts sockets into a room.
-pub(super) async fn join(api: &Api, room: &str, body: &[u8]) -> Outcome {
-    RoomName::check(room).map_err(|error| ApiRefusal::params(error.to_string()))?;
-    carry_out(api, members(body)?, Act::Join(vec![room.to_owned()])).await
+pub(super) async fn join(api: &Api, room: &str, body: &[u8]) -> ApiResult {
+    RoomName::check(room).map_err(|error| ApiError::invalid_params(error.to_string()))?;
+    apply(
+        api,
+        parse_target(body)?,
+        SocketAction::Join(vec![room.to_owned()]),
+    )
+    .await
 }
 
 /// Takes sockets out of a room.
-pub(super) async fn leave(api: &Api, room: &str, body: &[u8]) -> Outcome {
-    carry_out(api, members(body)?, Act::Leave(vec![room.to_owned()])).await
+pub(super) async fn leave(api: &Api, room: &str, body: &[u8]) -> ApiResult {
+    apply(
+        api,
+        parse_target(body)?,
+        SocketAction::Leave(vec![room.to_owned()]),
+    )
+    .await
 }
 
-async fn carry_out(api: &Api, target: Target, act: Act) -> Outcome {
-    let done = api.node.relay().act(&api.node, target, act).await;
-    let body = json!({ "sockets": done.value });
-    Ok(JsonAnswer::accepted(&with_silent(body, &done.silent)))
+async fn apply(api: &Api, target: Target, action: SocketAction) -> ApiResult {
+    let result = api
+        .node
+        .relay()
+        .socket_action(&api.node, target, action)
+        .await;
+    let body = json!({ "sockets": result.value });
+    Ok(JsonResponse::accepted(&with_unreachable(
+        body,
+        &result.unresponsive,
+    )))
 }
 
-fn disconnect(body: &[u8]) -> Result<Act, ApiRefusal> {
+fn parse_disconnect(body: &[u8]) -> Result<SocketAction, ApiError> {
     let fields = Fields::parse_optional(body, &["close"])?;
-    Ok(Act::Disconnect {
-        close: fields.flag("close")?,
+    Ok(SocketAction::Disconnect {
+        close: fields.boolean("close")?,
     })
 }
 
-fn members(body: &[u8]) -> Result<Target, ApiRefusal> {
+fn parse_target(body: &[u8]) -> Result<Target, ApiError> {
     let fields = Fields::parse(body, &["users", "sockets", "rooms", "namespace"])?;
-    if !MEMBERS.iter().any(|name| fields.has(name)) {
-        let message = format!("at least one of {} must be given", quoted(&MEMBERS));
-        return Err(ApiRefusal::params(message));
+    if !TARGET_FIELDS.iter().any(|name| fields.has(name)) {
+        let message = format!("at least one of {} must be given", quoted(&TARGET_FIELDS));
+        return Err(ApiError::invalid_params(message));
     }
-    let list = |name| Ok::<_, ApiRefusal>(fields.texts(name, MAX_TARGETS)?.unwrap_or_default());
+    let list = |name| {
+        Ok::<_, ApiError>(
+            fields
+                .bounded_strings(name, MAX_TARGETS)?
+                .unwrap_or_default(),
+        )
+    };
     let mut rooms = list("sockets")?;
     rooms.extend(list("rooms")?);
     Ok(Target {
-        namespace: Some(fields.text("namespace")?.unwrap_or_else(|| "/".to_owned())),
+        namespace: Some(
+            fields
+                .string("namespace")?
+                .unwrap_or_else(|| "/".to_owned()),
+        ),
         rooms,
         users: list("users")?,
         ..Target::default()
@@ -83,8 +110,8 @@ mod tests {
     use crate::test_table::cases;
 
     #[test]
-    fn members_are_named() {
-        let target = members(br#"{"users":["a"],"sockets":["s"],"rooms":["r"]}"#).unwrap();
+    fn target_requires_users_sockets_or_rooms() {
+        let target = parse_target(br#"{"users":["a"],"sockets":["s"],"rooms":["r"]}"#).unwrap();
         assert_eq!(
             (target.users, target.rooms),
             (vec!["a".into()], vec!["s".into(), "r".into()])
@@ -99,22 +126,25 @@ mod tests {
             {"user":"a"} => there is no field `user`; known are `users`, `sockets`, `rooms`, `namespace`
             "#,
         ) {
-            assert_eq!(members(body.as_bytes()).unwrap_err().to_string(), message);
+            assert_eq!(
+                parse_target(body.as_bytes()).unwrap_err().to_string(),
+                message
+            );
         }
     }
 
     #[test]
-    fn a_disconnect_needs_no_body() {
+    fn disconnect_body_is_optional() {
         for (body, closes) in [("", false), ("{}", false), (r#"{"close":true}"#, true)] {
-            let act = disconnect(body.as_bytes()).unwrap();
+            let action = parse_disconnect(body.as_bytes()).unwrap();
             assert!(
-                matches!(act, Act::Disconnect { close } if close == closes),
+                matches!(action, SocketAction::Disconnect { close } if close == closes),
                 "{body}"
             );
         }
-        let refusal = disconnect(br#"{"close":1}"#).unwrap_err();
+        let error = parse_disconnect(br#"{"close":1}"#).unwrap_err();
         assert_eq!(
-            refusal.to_string(),
+            error.to_string(),
             "`close` is a number; it must be true or false"
         );
     }

@@ -11,22 +11,22 @@ use tidings_storage::{Health, Store};
 
 use super::{
     Api,
-    emit::Outcome,
-    metrics::{Figure, figures},
-    response::JsonAnswer,
+    emit::ApiResult,
+    metrics::{MetricDef, metric_defs},
+    response::JsonResponse,
 };
 use crate::{
-    histogram::Counted,
+    histogram::HistogramSnapshot,
     http::health,
     limits::LimitKind,
     node::Node,
-    prometheus::{self, Page},
+    prometheus::{self, MetricsPage},
     protocol::reason::Reason,
-    shard::command::{Connected, Load},
+    shard::command::{ConnectOutcome, ShardMetrics},
 };
 
 /// A figure that each shard keeps.
-const FIGURES: [Figure<Load, u64>; 12] = figures! {
+const SHARD_METRICS: [MetricDef<ShardMetrics, u64>; 12] = metric_defs! {
     "streams" = |it| it.streams.load(Relaxed) as u64, "Open TCP connections of HTTP.";
     "connections" = |it| it.connections.load(Relaxed) as u64, "Engine.IO connections.";
     "sockets" = |it| it.sockets.load(Relaxed) as u64, "Sockets in namespaces.";
@@ -41,24 +41,24 @@ const FIGURES: [Figure<Load, u64>; 12] = figures! {
     "slow_readers_total" = |it| it.slow_readers.load(Relaxed), "Connections closed as slow readers.";
     "handler_panics_total" = |it| it.panics.load(Relaxed),
         "Panics in a handler: a defect, please report it.";
-    "admin_ui_unshown_total" = |it| it.unshown.load(Relaxed),
+    "admin_ui_unshown_total" = |it| it.admin_events_dropped.load(Relaxed),
         "Events that were too many to be shown in Socket.IO's Admin UI.";
 };
 
 /// What the API counts itself.
 #[derive(Debug, Default)]
-pub(super) struct Counts {
+pub(super) struct ApiMetrics {
     /// Answered requests by the first digit of their status.
     requests: [AtomicU64; 6],
     /// Emits that were taken in.
-    taken: AtomicU64,
+    emits_accepted: AtomicU64,
     /// Emits that were refused or failed.
-    refused: AtomicU64,
+    emits_rejected: AtomicU64,
 }
 
-impl Counts {
+impl ApiMetrics {
     /// A request was answered.
-    pub(super) fn request(&self, status: StatusCode) {
+    pub(super) fn record_response(&self, status: StatusCode) {
         let class = usize::from(status.as_u16() / 100);
         if let Some(count) = self.requests.get(class) {
             count.fetch_add(1, Relaxed);
@@ -66,11 +66,11 @@ impl Counts {
     }
 
     /// An emit came to its end.
-    pub(super) fn emit(&self, outcome: &Outcome) {
+    pub(super) fn record_emit(&self, outcome: &ApiResult) {
         let count = if outcome.is_ok() {
-            &self.taken
+            &self.emits_accepted
         } else {
-            &self.refused
+            &self.emits_rejected
         };
         count.fetch_add(1, Relaxed);
     }
@@ -81,34 +81,37 @@ impl Counts {
     }
 
     /// Emits that were refused or failed.
-    pub(super) fn refused(&self) -> u64 {
-        self.refused.load(Relaxed)
+    pub(super) fn emits_rejected(&self) -> u64 {
+        self.emits_rejected.load(Relaxed)
     }
 
-    fn expose(&self, page: &mut Page) {
+    fn write_metrics(&self, page: &mut MetricsPage) {
         let help = "Answered requests of the private API, by the class of their status.";
         let requests = self.requests().into_iter().enumerate().skip(2);
         let requests = requests.map(|(class, count)| ([format!("{class}xx")], count as f64));
         page.family("api_requests_total", help, ["status"], requests);
         let help = "Emits of the private API, repeats included.";
-        let emits = [("accepted", &self.taken), ("refused", &self.refused)];
+        let emits = [
+            ("accepted", &self.emits_accepted),
+            ("refused", &self.emits_rejected),
+        ];
         let emits = emits.map(|(outcome, count)| ([outcome], count.load(Relaxed) as f64));
         page.family("api_emits_total", help, ["outcome"], emits);
     }
 }
 
 /// Everything about the node.
-pub(super) async fn detailed(api: &Api) -> Outcome {
-    let (view, status) = view(api).await;
+pub(super) async fn get_detailed(api: &Api) -> ApiResult {
+    let (view, status) = detailed_json(api).await;
     let code = match status {
         health::Status::Ok | health::Status::Degraded => StatusCode::OK,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
-    Ok(JsonAnswer::of(code, &view))
+    Ok(JsonResponse::with_status(code, &view))
 }
 
 /// Everything about the node, and how it is in one word.
-pub(in crate::http) async fn view(api: &Api) -> (Value, health::Status) {
+pub(in crate::http) async fn detailed_json(api: &Api) -> (Value, health::Status) {
     let node = &api.node;
     let health::Report { status, reasons } = health::report(node);
     let join_problems = node.relay().cluster().map(|it| it.join_problems());
@@ -116,9 +119,9 @@ pub(in crate::http) async fn view(api: &Api) -> (Value, health::Status) {
     let shards: Vec<Value> = node
         .shards
         .iter()
-        .map(|shard| shard_view(&shard.load))
+        .map(|shard| shard_json(&shard.metrics))
         .collect();
-    let (entries, bytes) = super::slots::held(node).await;
+    let (entries, bytes) = super::slots::history_usage(node).await;
     let body = json!({
         "status": status,
         "reasons": reasons,
@@ -126,28 +129,28 @@ pub(in crate::http) async fn view(api: &Api) -> (Value, health::Status) {
         "node": node.name(),
         "version": env!("CARGO_PKG_VERSION"),
         "uptimeSeconds": node.uptime().as_secs(),
-        "storage": storage_view(&store.health()),
-        "connections": { "open": node.connections(), "limit": api.access.now().connections },
-        "rooms": node.board.registry.len(),
+        "storage": storage_json(&store.health()),
+        "connections": { "open": node.connections(), "limit": api.access.load().max_connections },
+        "rooms": node.room_index.registry.len(),
         "shards": shards,
         "recovery": {
-            "enabled": node.recovery.is_on(),
+            "enabled": node.recovery.is_enabled(),
             "entries": entries,
             "bytes": bytes,
-            "limit": node.recovery.memory(),
+            "limit": node.recovery.memory_limit(),
         },
-        "certificate": super::certificate::view(node),
-        "mongodb": super::mongo::view(node),
-        "backends": super::linked_servers::view(api),
-        "hooks": super::hooks::view(api),
+        "certificate": super::certificate::to_json(node),
+        "mongodb": super::mongo::status_json(node),
+        "backends": super::linked_servers::to_json(api),
+        "hooks": super::hooks::to_json(api),
         "openFiles": open_files().await,
     });
     (body, status)
 }
 
 /// The node's figures for Prometheus.
-pub(super) async fn metrics(api: &Arc<Api>) -> JsonAnswer {
-    let held = super::slots::held(&api.node).await;
+pub(super) async fn get_metrics(api: &Arc<Api>) -> JsonResponse {
+    let usage = super::slots::history_usage(&api.node).await;
     let cluster = match api.node.relay().cluster() {
         Some(cluster) => Some(cluster.status().await),
         None => None,
@@ -155,28 +158,28 @@ pub(super) async fn metrics(api: &Arc<Api>) -> JsonAnswer {
     let api = api.clone();
     let text = prometheus::page("tidings_", move |page| {
         let node = &api.node;
-        expose_shards(node, page);
-        expose_clients(node, page);
-        expose_node(node, page);
-        expose_storage(node.recovery.store(), page);
-        api.counts.expose(page);
-        super::certificate::expose(node, page);
-        super::slots::expose(node, held, page);
+        write_shard_metrics(node, page);
+        write_client_metrics(node, page);
+        write_node_metrics(node, page);
+        write_storage_metrics(node.recovery.store(), page);
+        api.metrics.write_metrics(page);
+        super::certificate::write_metrics(node, page);
+        super::slots::write_metrics(node, usage, page);
         if let Some(status) = cluster {
-            super::cluster::expose(node, &status, page);
+            super::cluster::write_metrics(node, &status, page);
         }
-        super::mongo::expose(node, page);
-        super::linked_servers::expose(&api, page);
-        super::hooks::expose(&api, page);
+        super::mongo::write_metrics(node, page);
+        super::linked_servers::write_metrics(&api, page);
+        super::hooks::write_metrics(&api, page);
     });
-    JsonAnswer::new(StatusCode::OK, text.await)
+    JsonResponse::new(StatusCode::OK, text.await)
 }
 
 /// What each shard has and does.
-fn expose_shards(node: &Node, page: &mut Page) {
+fn write_shard_metrics(node: &Node, page: &mut MetricsPage) {
     let shards = || node.shards.iter().enumerate();
-    for (name, help, value) in FIGURES {
-        let samples = shards().map(|(index, shard)| ([index], value(&shard.load) as f64));
+    for (name, help, value) in SHARD_METRICS {
+        let samples = shards().map(|(index, shard)| ([index], value(&shard.metrics) as f64));
         page.family(name, help, ["shard"], samples);
     }
     let help = "Commands that wait for a shard, at most 1024. Near that, it does not keep up.";
@@ -188,13 +191,13 @@ fn expose_shards(node: &Node, page: &mut Page) {
 }
 
 /// How clients came and went, and what held them back.
-fn expose_clients(node: &Node, page: &mut Page) {
-    let sum = |count: &dyn Fn(&Load) -> u64| -> f64 {
-        let counts = node.shards.iter().map(|shard| count(&shard.load));
+fn write_client_metrics(node: &Node, page: &mut MetricsPage) {
+    let sum = |count: &dyn Fn(&ShardMetrics) -> u64| -> f64 {
+        let counts = node.shards.iter().map(|shard| count(&shard.metrics));
         counts.sum::<u64>() as f64
     };
     let help = "Requests of clients for a namespace. Those put off were told to try again.";
-    let connects = Connected::ALL.map(|it| ([it.name()], sum(&|load| load.connects(it))));
+    let connects = ConnectOutcome::ALL.map(|it| ([it.name()], sum(&|load| load.connects(it))));
     page.family("connects_total", help, ["outcome"], connects);
     let closes = Reason::ALL.into_iter().map(|reason| {
         let name = reason.name().replace(' ', "_");
@@ -204,80 +207,81 @@ fn expose_clients(node: &Node, page: &mut Page) {
     page.family("closes_total", help, ["reason"], closes);
     let help = "What a limit held back, by the limit's key in [limits].";
     let limits = LimitKind::ALL.into_iter();
-    let limits = limits.map(|limit| ([limit.key()], node.limits.held(limit) as f64));
+    let limits = limits.map(|limit| ([limit.key()], node.limits.rejection_count(limit) as f64));
     page.family("limited_total", help, ["limit"], limits);
 }
 
 /// Emits, and the node as a whole.
-fn expose_node(node: &Node, page: &mut Page) {
+fn write_node_metrics(node: &Node, page: &mut MetricsPage) {
     let emits = node.hub().emits.load(Relaxed);
     let help = "Emits accepted by this node, without those of peers.";
-    page.one("emits_total", help, emits as f64);
-    let written = Counted::of(node.shards.iter().map(|shard| &shard.load.written));
+    page.metric("emits_total", help, emits as f64);
+    let written =
+        HistogramSnapshot::merge(node.shards.iter().map(|shard| &shard.metrics.write_latency));
     let help = "From when the node began to send an event until it was written to its clients. It \
                 begins at the commit of a recoverable event and the arrival of a peer's; the \
                 interval of conflated rooms is left out.";
     page.histogram("emit_write_seconds", help, &written);
-    let kept = Counted::of([&*node.hub().keeping]);
+    let commit_latency = HistogramSnapshot::merge([&*node.hub().commit_latency]);
     let help = "From when an emit to recoverable rooms was accepted until the history had it.";
-    page.histogram("emit_keep_seconds", help, &kept);
+    page.histogram("emit_keep_seconds", help, &commit_latency);
     let jobs = node.jobs.max_capacity() - node.jobs.capacity();
     let help = "Jobs of shards that wait for the control plane, at most 4096.";
-    page.one("jobs", help, jobs as f64);
+    page.metric("jobs", help, jobs as f64);
     let reasons = health::report(node).reasons;
     let samples = health::all_reasons().map(|it| ([it], f64::from(reasons.contains(&it))));
     let help = "1 for each reason why the node is degraded or not ready, as in /health, else 0.";
     page.family("health_reason", help, ["reason"], samples);
     let uptime = node.uptime().as_secs();
-    page.one("uptime_seconds", "Seconds since the start.", uptime as f64);
-    let rooms = node.board.registry.len();
-    page.one("rooms", "Rooms with members.", rooms as f64);
+    page.metric("uptime_seconds", "Seconds since the start.", uptime as f64);
+    let rooms = node.room_index.registry.len();
+    page.metric("rooms", "Rooms with members.", rooms as f64);
 }
 
-fn expose_storage(store: &Store, page: &mut Page) {
+fn write_storage_metrics(store: &Store, page: &mut MetricsPage) {
     let health = match store.health() {
         Health::Ok => 2.0,
         Health::Degraded(_) => 1.0,
-        Health::Stuck(_) | Health::Failed(_) => 0.0,
+        Health::Stalled(_) | Health::Failed(_) => 0.0,
     };
     let help = "2 if storage is well, 1 if it is degraded, 0 if it failed or is stuck.";
-    page.one("storage_health", help, health);
+    page.metric("storage_health", help, health);
     let stats = store.stats();
     let help = "Calls to storage in progress, at most 1024.";
-    page.one("storage_calls", help, stats.under_way as f64);
+    page.metric("storage_calls", help, stats.in_flight as f64);
     let help = "Calls that storage has begun.";
-    page.one("storage_calls_total", help, stats.calls as f64);
+    page.metric("storage_calls_total", help, stats.calls as f64);
     let help = "Flushes to the disk. Calls that must last share them.";
-    page.one("storage_flushes_total", help, stats.flushes as f64);
+    page.metric("storage_flushes_total", help, stats.flushes as f64);
     let help = "Free bytes on the disk of the data folder.";
-    page.one("storage_free_bytes", help, stats.free_bytes as f64);
+    page.metric("storage_free_bytes", help, stats.free_bytes as f64);
 }
 
-fn shard_view(load: &Load) -> Value {
-    let figures = FIGURES.iter().map(|(name, _, value)| {
+fn shard_json(load: &ShardMetrics) -> Value {
+    let fields = SHARD_METRICS.iter().map(|(name, _, value)| {
         let name = name.trim_end_matches("_total");
-        (camel(name), json!(value(load)))
+        (camel_case(name), json!(value(load)))
     });
-    Value::Object(figures.collect())
+    Value::Object(fields.collect())
 }
 
 /// `outbox_bytes` → `outboxBytes`.
-pub(super) fn camel(name: &str) -> String {
+pub(super) fn camel_case(name: &str) -> String {
     let mut words = name.split('_');
-    let mut camel = words.next().unwrap_or_default().to_owned();
+    let mut camel_case = words.next().unwrap_or_default().to_owned();
     for word in words {
         let (first, rest) = word.split_at(1);
-        camel.extend([first.to_uppercase().as_str(), rest]);
+        camel_case.extend([first.to_uppercase().as_str(), rest]);
     }
-    camel
+    camel_case
 }
 
-pub(super) fn storage_view(health: &Health) -> Value {
+pub(super) fn storage_json(health: &Health) -> Value {
     match health {
         Health::Ok => json!({ "status": "ok" }),
-        Health::Degraded(why) => json!({ "status": "degraded", "message": why }),
-        Health::Stuck(why) => json!({ "status": "stuck", "message": why }),
-        Health::Failed(why) => json!({ "status": "failed", "message": why }),
+        Health::Degraded(reason) => json!({ "status": "degraded", "message": reason }),
+        Health::Stalled(reason) => json!({ "status": "stuck", "message": reason }),
+        Health::Failed(reason) => json!({ "status": "failed", "message": reason }),
     }
 }
 
@@ -298,11 +302,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_have_names_for_json() {
-        let load = Load::default();
+    fn shard_metrics_have_camel_case_json_names() {
+        let load = ShardMetrics::default();
         load.slow_readers.store(3, Relaxed);
-        let view = shard_view(&load);
+        let view = shard_json(&load);
         assert_eq!(view["slowReaders"], 3);
-        assert_eq!(view.as_object().unwrap().len(), FIGURES.len());
+        assert_eq!(view.as_object().unwrap().len(), SHARD_METRICS.len());
     }
 }

@@ -18,32 +18,32 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Api,
-    emit::{self, Outcome},
-    error::ApiRefusal,
+    emit::{self, ApiResult},
+    error::ApiError,
     lines::{Line, LineReader},
 };
-use crate::{app::keys::Scope, handler::BoxFuture, hub::order::Order};
+use crate::{app::keys::Scope, handler::BoxFuture, hub::order::EmitOrder};
 
 /// Lines that were taken in and are not answered. When there are so many, no more are read.
-const WINDOW: usize = 256;
+const MAX_IN_FLIGHT_LINES: usize = 256;
 
 /// Pieces of the answer that wait for the connection. When it is full, answers wait.
-pub(super) const PIECES: usize = 4;
+pub(super) const MAX_BUFFERED_CHUNKS: usize = 4;
 
 /// Bytes after which answers are handed on rather than gathered.
-const GATHERED: usize = 64 << 10;
+const MAX_CHUNK_BYTES: usize = 64 << 10;
 
 /// How soon a stream ends after its key was revoked.
-const CHECK_EVERY: Duration = Duration::from_secs(2);
+const KEY_RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What happens next in a stream.
-enum Next {
-    Answered(Outcome),
+enum StreamEvent {
+    Completed(ApiResult),
     Line(Line),
     /// The caller has said everything, or is gone.
-    Over,
+    Eof,
     /// It is time to look whether the key still holds.
-    Check,
+    RecheckKey,
     Draining,
 }
 
@@ -59,94 +59,101 @@ pub(super) async fn run<B>(
     B: Body<Data = Bytes> + Unpin,
 {
     let mut lines = LineReader::new(body, api.body_limit);
-    let mut waiting: FuturesOrdered<BoxFuture<Outcome>> = FuturesOrdered::new();
-    let mut order = Order::default();
-    let mut checks = tokio::time::interval(CHECK_EVERY);
+    let mut in_flight: FuturesOrdered<BoxFuture<ApiResult>> = FuturesOrdered::new();
+    let mut order = EmitOrder::default();
+    let mut checks = tokio::time::interval(KEY_RECHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut is_open, mut count) = (true, 0);
-    while is_open || !waiting.is_empty() {
-        match next(&mut lines, &mut waiting, &mut checks, is_open, &shutdown).await {
-            Next::Answered(outcome) => {
-                if out.send(gather(outcome, &mut waiting)).await.is_err() {
+    while is_open || !in_flight.is_empty() {
+        match next_event(&mut lines, &mut in_flight, &mut checks, is_open, &shutdown).await {
+            StreamEvent::Completed(outcome) => {
+                if out
+                    .send(encode_ready_results(outcome, &mut in_flight))
+                    .await
+                    .is_err()
+                {
                     // Nobody reads on. What was taken in takes place, and is remembered, all the
                     // same.
-                    while waiting.next().await.is_some() {}
+                    while in_flight.next().await.is_some() {}
                     return;
                 }
             }
-            Next::Line(Line::Text(line)) => {
-                let key = emit::item_key(key.as_deref(), count);
+            StreamEvent::Line(Line::Text(line)) => {
+                let key = emit::item_idempotency_key(key.as_deref(), count);
                 count += 1;
-                waiting.push_back(emit::begin(&api, &mut order, key, &line).await);
+                in_flight.push_back(emit::begin(&api, &mut order, key, &line).await);
             }
-            Next::Line(Line::TooLong) => {
+            StreamEvent::Line(Line::TooLong) => {
                 count += 1;
-                let refusal = ApiRefusal::too_large("the line", api.body_limit);
-                waiting.push_back(refused(refusal));
+                let error = ApiError::too_large("the line", api.body_limit);
+                in_flight.push_back(ready_error(error));
             }
-            Next::Over => is_open = false,
-            Next::Check => {
-                if let Err(refusal) = super::authorize(&api, Scope::Emit, &headers).await {
+            StreamEvent::Eof => is_open = false,
+            StreamEvent::RecheckKey => {
+                if let Err(error) = super::authorize(&api, Scope::Emit, &headers).await {
                     is_open = false;
-                    waiting.push_back(refused(refusal));
+                    in_flight.push_back(ready_error(error));
                 }
             }
-            Next::Draining => {
+            StreamEvent::Draining => {
                 is_open = false;
-                waiting.push_back(refused(ApiRefusal::draining()));
+                in_flight.push_back(ready_error(ApiError::draining()));
             }
         }
     }
 }
 
-async fn next<B>(
+async fn next_event<B>(
     lines: &mut LineReader<B>,
-    waiting: &mut FuturesOrdered<BoxFuture<Outcome>>,
+    in_flight: &mut FuturesOrdered<BoxFuture<ApiResult>>,
     checks: &mut Interval,
     is_open: bool,
     shutdown: &CancellationToken,
-) -> Next
+) -> StreamEvent
 where
     B: Body<Data = Bytes> + Unpin,
 {
-    let has_room = waiting.len() < WINDOW;
+    let has_capacity = in_flight.len() < MAX_IN_FLIGHT_LINES;
     // What has been read is taken in first, so that its answers leave together.
     if is_open
-        && has_room
-        && let Some(line) = lines.buffered()
+        && has_capacity
+        && let Some(line) = lines.next_buffered()
     {
-        return Next::Line(line);
+        return StreamEvent::Line(line);
     }
     // All of them are cancel-safe.
     tokio::select! {
         biased;
-        Some(outcome) = waiting.next() => Next::Answered(outcome),
-        () = shutdown.cancelled(), if is_open => Next::Draining,
-        _ = checks.tick(), if is_open => Next::Check,
-        line = lines.next(), if is_open && has_room => match line {
-            Ok(Some(line)) => Next::Line(line),
-            Ok(None) | Err(_) => Next::Over,
+        Some(outcome) = in_flight.next() => StreamEvent::Completed(outcome),
+        () = shutdown.cancelled(), if is_open => StreamEvent::Draining,
+        _ = checks.tick(), if is_open => StreamEvent::RecheckKey,
+        line = lines.next(), if is_open && has_capacity => match line {
+            Ok(Some(line)) => StreamEvent::Line(line),
+            Ok(None) | Err(_) => StreamEvent::Eof,
         },
-        else => Next::Over,
+        else => StreamEvent::Eof,
     }
 }
 
-fn refused(refusal: ApiRefusal) -> BoxFuture<Outcome> {
-    Box::pin(std::future::ready(Err(refusal)))
+fn ready_error(error: ApiError) -> BoxFuture<ApiResult> {
+    Box::pin(std::future::ready(Err(error)))
 }
 
 /// An answer, and those after it that are there already.
-fn gather(first: Outcome, waiting: &mut FuturesOrdered<BoxFuture<Outcome>>) -> Bytes {
+fn encode_ready_results(
+    first: ApiResult,
+    in_flight: &mut FuturesOrdered<BoxFuture<ApiResult>>,
+) -> Bytes {
     let mut lines = BytesMut::new();
     let mut next = Some(first);
     while let Some(outcome) = next {
-        lines.extend_from_slice(&emit::line(outcome));
+        lines.extend_from_slice(&emit::result_json(outcome));
         lines.extend_from_slice(b"\n");
-        let is_full = lines.len() >= GATHERED;
+        let is_full = lines.len() >= MAX_CHUNK_BYTES;
         next = if is_full {
             None
         } else {
-            waiting.next().now_or_never().flatten()
+            in_flight.next().now_or_never().flatten()
         };
     }
     lines.freeze()

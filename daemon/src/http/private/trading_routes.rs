@@ -6,11 +6,11 @@ use serde_json::value::RawValue;
 
 use super::{
     Api,
-    emit::{self, Outcome},
-    emit_command::{Command, user_room},
-    error::ApiRefusal,
+    emit::{self, ApiResult},
+    emit_command::{EmitCommand, user_room},
+    error::ApiError,
     fields::{self, Fields},
-    routes::{self, Call, Params},
+    routes::{self, Operation, PathParams},
 };
 use crate::{
     config::{Channel, Param},
@@ -18,121 +18,136 @@ use crate::{
 };
 
 /// The name of an instrument.
-const SYMBOL: &str = "symbol";
+const SYMBOL_PARAM: &str = "symbol";
 
 /// The channel of quotes.
-const WATCHLIST: &str = "watchlist";
+const WATCHLIST_CHANNEL: &str = "watchlist";
 
 /// The event that carries a quote.
-const QUOTE: &str = "watchlist:quote";
+const QUOTE_EVENT: &str = "watchlist:quote";
 
 /// Answers a call at its own route. It may carry an idempotency key.
-pub(super) async fn answer(
+pub(super) async fn handle(
     api: &Arc<Api>,
-    call: Call,
-    params: &Params,
+    operation: Operation,
+    params: &PathParams,
     id: Option<String>,
     body: &[u8],
-) -> Outcome {
-    let mut command = read(api, call, params, body)?;
+) -> ApiResult {
+    let mut command = parse_command(api, operation, params, body)?;
     command.request.id = id;
-    emit::perform(api, command).await
+    emit::execute(api, command).await
 }
 
 /// A call that stands among emits: its path, and its body.
-pub(super) fn by_path(api: &Api, path: &str, body: &[u8]) -> Result<Command, ApiRefusal> {
+pub(super) fn parse_by_path(api: &Api, path: &str, body: &[u8]) -> Result<EmitCommand, ApiError> {
     let (route, params) = routes::find("POST", path)?;
-    read(api, route.call, &params, body)
+    parse_command(api, route.operation, &params, body)
 }
 
-fn read(api: &Api, call: Call, params: &Params, body: &[u8]) -> Result<Command, ApiRefusal> {
+fn parse_command(
+    api: &Api,
+    operation: Operation,
+    params: &PathParams,
+    body: &[u8],
+) -> Result<EmitCommand, ApiError> {
     let param = |index: usize| params.get(index).map(String::as_str).unwrap_or_default();
-    match call {
-        Call::Portfolio => to_user(api, "portfolio", "portfolio:updated", param(0), body),
-        Call::TradeExecuted => to_user(api, "trades", "trade:executed", param(0), body),
-        Call::TradeFailed => to_user(api, "trades", "trade:failed", param(0), body),
-        Call::Notice => to_user(api, "trades", "account:notice", param(0), body),
-        Call::Quote => quote(api, None, param(0), body),
-        Call::UserQuote => quote(api, Some(param(0)), param(1), body),
-        _ => Err(ApiRefusal::params(
+    match operation {
+        Operation::Portfolio => user_emit(api, "portfolio", "portfolio:updated", param(0), body),
+        Operation::TradeExecuted => user_emit(api, "trades", "trade:executed", param(0), body),
+        Operation::TradeFailed => user_emit(api, "trades", "trade:failed", param(0), body),
+        Operation::Notice => user_emit(api, "trades", "account:notice", param(0), body),
+        Operation::Quote => quote_emit(api, None, param(0), body),
+        Operation::UserQuote => quote_emit(api, Some(param(0)), param(1), body),
+        _ => Err(ApiError::invalid_params(
             "`path` is none of the trading profile's; emits stand here as they are",
         )),
     }
 }
 
 /// An event for the rooms of one of a user's channels.
-fn to_user(
+fn user_emit(
     api: &Api,
     channel: &str,
     event: &str,
     user: &str,
     body: &[u8],
-) -> Result<Command, ApiRefusal> {
+) -> Result<EmitCommand, ApiError> {
     user_room("id", user)?;
-    let argument = argument(body)?;
-    let found = self::channel(api, channel)?;
+    let argument = parse_argument(body)?;
+    let found = self::find_channel(api, channel)?;
     let mut rooms = found.rooms.iter();
     let own = rooms.find(|room| room.is_per_user() && room.client_variables().next().is_none());
     let room = own.map(|room| room.expand(|_| user));
-    let room = there(room, channel, "a user")?;
-    Ok(command(&found.namespace, room, event, argument))
+    let room = require_room(room, channel, "a user")?;
+    Ok(build_command(&found.namespace, room, event, argument))
 }
 
 /// A quote for one user, or for all who watch the symbol.
-fn quote(api: &Api, user: Option<&str>, symbol: &str, body: &[u8]) -> Result<Command, ApiRefusal> {
+fn quote_emit(
+    api: &Api,
+    user: Option<&str>,
+    symbol: &str,
+    body: &[u8],
+) -> Result<EmitCommand, ApiError> {
     let own = user.map(|user| user_room("id", user)).transpose()?;
-    let found = channel(api, WATCHLIST)?;
-    let symbol = accepted(found.params.get(SYMBOL), symbol)?;
+    let found = find_channel(api, WATCHLIST_CHANNEL)?;
+    let symbol = valid_symbol(found.params.get(SYMBOL_PARAM), symbol)?;
     let argument = with_symbol(body, &symbol)?;
     let mut rooms = found.rooms.iter();
-    let of_symbol = rooms.find(|room| room.variables().eq([SYMBOL]));
+    let of_symbol = rooms.find(|room| room.variables().eq([SYMBOL_PARAM]));
     let room = own.or_else(|| Some(of_symbol?.expand(|_| &symbol)));
-    let room = there(room, WATCHLIST, "a symbol")?;
-    Ok(command(&found.namespace, room, QUOTE, argument))
+    let room = require_room(room, WATCHLIST_CHANNEL, "a symbol")?;
+    Ok(build_command(&found.namespace, room, QUOTE_EVENT, argument))
 }
 
-fn there(room: Option<String>, channel: &str, whose: &str) -> Result<String, ApiRefusal> {
-    let why = || format!("the channel {channel:?} has no room of {whose} alone");
-    room.ok_or_else(|| ApiRefusal::not_found(why()))
+fn require_room(room: Option<String>, channel: &str, owner: &str) -> Result<String, ApiError> {
+    let message = || format!("the channel {channel:?} has no room of {owner} alone");
+    room.ok_or_else(|| ApiError::not_found(message()))
 }
 
-fn channel(api: &Api, name: &str) -> Result<Channel, ApiRefusal> {
+fn find_channel(api: &Api, name: &str) -> Result<Channel, ApiError> {
     let missing = || {
-        ApiRefusal::not_found(format!(
+        ApiError::not_found(format!(
             "the configuration has no channel {name:?}; use /api/v1/emit"
         ))
     };
-    api.channels.now().get(name).cloned().ok_or_else(missing)
+    api.channels.load().get(name).cloned().ok_or_else(missing)
 }
 
-fn accepted(rule: Option<&Param>, symbol: &str) -> Result<String, ApiRefusal> {
-    let accepted = match rule {
+fn valid_symbol(rule: Option<&Param>, symbol: &str) -> Result<String, ApiError> {
+    let is_valid = match rule {
         Some(rule) => rule.accept(symbol),
         None => Some(symbol.to_owned()),
     };
-    accepted.ok_or_else(|| {
-        ApiRefusal::params("`symbol` is not what the channel's parameter `symbol` allows")
+    is_valid.ok_or_else(|| {
+        ApiError::invalid_params("`symbol` is not what the channel's parameter `symbol` allows")
     })
 }
 
-fn argument(body: &[u8]) -> Result<Box<RawValue>, ApiRefusal> {
-    let text = fields::text(body)?;
-    serde_json::from_str(text).map_err(|error| fields::not_json(&error))
+fn parse_argument(body: &[u8]) -> Result<Box<RawValue>, ApiError> {
+    let text = fields::body_as_str(body)?;
+    serde_json::from_str(text).map_err(|error| fields::invalid_json(&error))
 }
 
 /// A quote with its symbol first; one that it brought gives way.
-fn with_symbol(body: &[u8], symbol: &str) -> Result<Box<RawValue>, ApiRefusal> {
-    let fields = Fields::any(body)?;
+fn with_symbol(body: &[u8], symbol: &str) -> Result<Box<RawValue>, ApiError> {
+    let fields = Fields::parse_any(body)?;
     let text = |text: &str| serde_json::to_string(text).expect("texts are JSON");
-    let mut quote = format!("{{\"{SYMBOL}\":{}", text(symbol));
-    for (name, value) in fields.iter().filter(|(name, _)| *name != SYMBOL) {
+    let mut quote = format!("{{\"{SYMBOL_PARAM}\":{}", text(symbol));
+    for (name, value) in fields.iter().filter(|(name, _)| *name != SYMBOL_PARAM) {
         quote.extend([",", &text(name), ":", value.get()]);
     }
     quote.push('}');
     Ok(RawValue::from_string(quote).expect("it is put together from JSON"))
 }
 
-fn command(namespace: &str, room: String, event: &str, argument: Box<RawValue>) -> Command {
+fn build_command(
+    namespace: &str,
+    room: String,
+    event: &str,
+    argument: Box<RawValue>,
+) -> EmitCommand {
     let request = EmitRequest {
         namespace: namespace.to_owned(),
         rooms: vec![room],
@@ -146,7 +161,10 @@ fn command(namespace: &str, room: String, event: &str, argument: Box<RawValue>) 
         id: None,
         local: false,
     };
-    Command { request, ack: None }
+    EmitCommand {
+        request,
+        ack_timeout: None,
+    }
 }
 
 #[cfg(test)]
@@ -154,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quote_gets_its_symbol() {
+    fn symbol_is_inserted_into_quote() {
         for (body, quote) in [
             ("{}", r#"{"symbol":"A"}"#),
             (r#" { "bid" : 1.50 } "#, r#"{"symbol":"A","bid":1.50}"#),
@@ -166,9 +184,9 @@ mod tests {
         ] {
             assert_eq!(with_symbol(body.as_bytes(), "A").unwrap().get(), quote);
         }
-        let refusal = with_symbol(b"7", "A").unwrap_err();
+        let error = with_symbol(b"7", "A").unwrap_err();
         assert_eq!(
-            refusal.to_string(),
+            error.to_string(),
             "the body is a number; it must be an object"
         );
     }

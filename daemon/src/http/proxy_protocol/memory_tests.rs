@@ -1,31 +1,32 @@
 //! What a proxy may say costs little, whatever it is.
 
 use proptest::prelude::{Just, prop_oneof, proptest};
-use tidings_bounds::{spoilt, within};
+use tidings_bounds::{assert_memory_bound, mutated};
 
-use super::header::{missing, parse};
+use super::header::{bytes_needed, parse};
 
-const LINE: &[u8] = b"PROXY TCP6 2001:db8::1 ::1 49152 80\r\nGET / HTTP/1.1\r\n";
+const V1_HEADER: &[u8] = b"PROXY TCP6 2001:db8::1 ::1 49152 80\r\nGET / HTTP/1.1\r\n";
 
 /// An address, then a field of each kind that proxies add.
-const BINARY: &[u8] = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x1a\xc0\0\x02\x07\x0a\0\0\x01\xc0\0\0\x50\
+const V2_HEADER: &[u8] =
+    b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x1a\xc0\0\x02\x07\x0a\0\0\x01\xc0\0\0\x50\
     \x02\0\x01a\x20\0\x07\x01\0\0\0\0\0\0";
 
 proptest! {
     #[test]
-    fn whatever_comes_takes_little_memory(
-        bytes in spoilt(prop_oneof![Just(LINE.to_vec()), Just(BINARY.to_vec())]),
+    fn memory_is_bounded_for_any_input(
+        bytes in mutated(prop_oneof![Just(V1_HEADER.to_vec()), Just(V2_HEADER.to_vec())]),
     ) {
-        within(20, &bytes, || {
+        assert_memory_bound(20, &bytes, || {
             // As it is taken off a stream.
-            let mut taken = 0;
-            while let Ok(more @ 1..) = missing(&bytes[..taken]) {
-                if taken + more > bytes.len() {
+            let mut consumed = 0;
+            while let Ok(more @ 1..) = bytes_needed(&bytes[..consumed]) {
+                if consumed + more > bytes.len() {
                     return;
                 }
-                taken += more;
+                consumed += more;
             }
-            let _ = parse(&bytes[..taken]);
+            let _ = parse(&bytes[..consumed]);
         });
     }
 }

@@ -4,25 +4,25 @@
 use serde::Deserialize;
 
 /// Of a WebSocket: a whole message, of text or of bytes, or the last.
-const TEXT: u8 = 0x81;
-const BINARY: u8 = 0x82;
-const CLOSE: u8 = 0x88;
+const WS_TEXT: u8 = 0x81;
+const WS_BINARY: u8 = 0x82;
+const WS_CLOSE: u8 = 0x88;
 /// Clients of a WebSocket mask what they send, here with zeros.
-const MASKED: u8 = 0x80;
-const MASK: [u8; 4] = [0; 4];
+const WS_MASK_BIT: u8 = 0x80;
+const ZERO_MASK: [u8; 4] = [0; 4];
 /// Of Engine.IO: a packet of bytes.
-const BYTES: u8 = 0x80;
+const BINARY_FLAG: u8 = 0x80;
 
 /// Bytes in a client's first packet at most: it names a connection, or nothing.
-const FIRST: u64 = 1024;
+const MAX_OPEN_PACKET_BYTES: u64 = 1024;
 
 /// What a client sends is not Engine.IO.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("it is not what Engine.IO speaks")]
-pub(super) struct Malformed;
+pub(super) struct MalformedPacket;
 
 /// A length that begins with these seven bits, and how many of `more` belong to it; nothing before they are there.
-fn length(first: u8, more: &[u8]) -> Option<(u64, usize)> {
+fn parse_length(first: u8, more: &[u8]) -> Option<(u64, usize)> {
     match first & 0x7f {
         126 => Some((u16::from_be_bytes(*more.first_chunk()?).into(), 2)),
         127 => Some((u64::from_be_bytes(*more.first_chunk()?), 8)),
@@ -32,29 +32,29 @@ fn length(first: u8, more: &[u8]) -> Option<(u64, usize)> {
 
 /// What a client asks for first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-pub(super) struct Opening {
+pub(super) struct OpenPacket {
     /// The connection that is to change over to this transport; none if it is new.
     pub(super) sid: Option<String>,
 }
 
-impl Opening {
+impl OpenPacket {
     /// Reads a client's first packet, and says how long it was; nothing before it is whole.
-    pub(super) fn read(bytes: &[u8]) -> Result<Option<(Self, usize)>, Malformed> {
+    pub(super) fn parse(bytes: &[u8]) -> Result<Option<(Self, usize)>, MalformedPacket> {
         let Some((first, rest)) = bytes.split_first() else {
             return Ok(None);
         };
-        let Some((len, more)) = length(*first, rest) else {
+        let Some((len, more)) = parse_length(*first, rest) else {
             return Ok(None);
         };
-        if first & BYTES != 0 || len == 0 || len > FIRST {
-            return Err(Malformed);
+        if first & BINARY_FLAG != 0 || len == 0 || len > MAX_OPEN_PACKET_BYTES {
+            return Err(MalformedPacket);
         }
         let Some(packet) = rest[more..].get(..len as usize) else {
             return Ok(None);
         };
-        let opening = match packet.strip_prefix(b"0").ok_or(Malformed)? {
+        let opening = match packet.strip_prefix(b"0").ok_or(MalformedPacket)? {
             [] => Self::default(),
-            data => serde_json::from_slice(data).map_err(|_| Malformed)?,
+            data => serde_json::from_slice(data).map_err(|_| MalformedPacket)?,
         };
         Ok(Some((opening, 1 + more + packet.len())))
     }
@@ -62,59 +62,67 @@ impl Opening {
 
 /// Packets of a client on their way into a WebSocket.
 #[derive(Debug, Default)]
-pub(super) struct Inward {
+pub(super) struct InboundTranscoder {
     /// What has come of a frame's head.
     head: Vec<u8>,
     /// Bytes of the packet that have yet to come.
-    left: u64,
+    remaining: u64,
 }
 
-impl Inward {
+impl InboundTranscoder {
     /// Takes what has come, and adds to what goes on.
-    pub(super) fn push(&mut self, mut bytes: &[u8], out: &mut Vec<u8>) -> Result<(), Malformed> {
+    pub(super) fn push(
+        &mut self,
+        mut bytes: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Result<(), MalformedPacket> {
         loop {
-            out.extend_from_slice(taken(&mut self.left, &mut bytes));
+            out.extend_from_slice(take_payload(&mut self.remaining, &mut bytes));
             let Some((next, rest)) = bytes.split_first() else {
                 return Ok(());
             };
             bytes = rest;
             self.head.push(*next);
             let first = self.head[0];
-            let Some((len, _)) = length(first, &self.head[1..]) else {
+            let Some((len, _)) = parse_length(first, &self.head[1..]) else {
                 continue;
             };
             if len == 0 {
-                return Err(Malformed);
+                return Err(MalformedPacket);
             }
-            out.push(if first & BYTES == 0 { TEXT } else { BINARY });
-            out.push(MASKED | first & 0x7f);
+            out.push(if first & BINARY_FLAG == 0 {
+                WS_TEXT
+            } else {
+                WS_BINARY
+            });
+            out.push(WS_MASK_BIT | first & 0x7f);
             out.extend_from_slice(&self.head[1..]);
-            out.extend_from_slice(&MASK);
+            out.extend_from_slice(&ZERO_MASK);
             self.head.clear();
-            self.left = len;
+            self.remaining = len;
         }
     }
 }
 
 /// Messages of a WebSocket on their way to a client.
 #[derive(Debug, Default)]
-pub(super) struct Outward {
+pub(super) struct OutboundTranscoder {
     head: Vec<u8>,
-    left: u64,
+    remaining: u64,
     /// What the last frame says, once it has begun: a code of two bytes, and why.
-    last: Option<Vec<u8>>,
+    close_payload: Option<Vec<u8>>,
 }
 
-impl Outward {
+impl OutboundTranscoder {
     /// Takes what has come, and adds to what goes on. What follows the last frame is nothing.
     pub(super) fn push(&mut self, mut bytes: &[u8], out: &mut Vec<u8>) {
         loop {
-            let payload = taken(&mut self.left, &mut bytes);
-            match &mut self.last {
-                Some(last) => last.extend_from_slice(payload),
+            let payload = take_payload(&mut self.remaining, &mut bytes);
+            match &mut self.close_payload {
+                Some(close_payload) => close_payload.extend_from_slice(payload),
                 None => out.extend_from_slice(payload),
             }
-            let Some((next, rest)) = bytes.split_first().filter(|_| !self.is_over()) else {
+            let Some((next, rest)) = bytes.split_first().filter(|_| !self.is_closed()) else {
                 return;
             };
             bytes = rest;
@@ -122,54 +130,54 @@ impl Outward {
             let [kind, first, more @ ..] = &self.head[..] else {
                 continue;
             };
-            let Some((len, _)) = length(*first, more) else {
+            let Some((len, _)) = parse_length(*first, more) else {
                 continue;
             };
             match *kind {
-                CLOSE => self.last = Some(Vec::new()),
+                WS_CLOSE => self.close_payload = Some(Vec::new()),
                 kind => {
-                    let bytes = if kind == BINARY { BYTES } else { 0 };
+                    let bytes = if kind == WS_BINARY { BINARY_FLAG } else { 0 };
                     out.push(bytes | first);
                     out.extend_from_slice(more);
                 }
             }
             self.head.clear();
-            self.left = len;
+            self.remaining = len;
         }
     }
 
     /// Whether the last frame is there.
-    pub(super) fn is_over(&self) -> bool {
-        self.last.is_some() && self.left == 0
+    pub(super) fn is_closed(&self) -> bool {
+        self.close_payload.is_some() && self.remaining == 0
     }
 
     /// With which code it ended, and why.
-    pub(super) fn end(&self) -> (u16, &[u8]) {
+    pub(super) fn close_status(&self) -> (u16, &[u8]) {
         /// RFC 6455, 7.4.1: it ended without a word.
-        const ABNORMAL: u16 = 1006;
-        let last = self.last.as_deref().unwrap_or_default();
-        match last.split_first_chunk() {
+        const ABNORMAL_CLOSURE: u16 = 1006;
+        let close_payload = self.close_payload.as_deref().unwrap_or_default();
+        match close_payload.split_first_chunk() {
             Some((code, reason)) => (u16::from_be_bytes(*code), reason),
-            None => (ABNORMAL, &[]),
+            None => (ABNORMAL_CLOSURE, &[]),
         }
     }
 }
 
 /// Takes what belongs to a payload of which so many bytes are left.
-fn taken<'b>(left: &mut u64, bytes: &mut &'b [u8]) -> &'b [u8] {
+fn take_payload<'b>(remaining: &mut u64, bytes: &mut &'b [u8]) -> &'b [u8] {
     let len = bytes
         .len()
-        .min(usize::try_from(*left).unwrap_or(usize::MAX));
+        .min(usize::try_from(*remaining).unwrap_or(usize::MAX));
     let (payload, rest) = bytes.split_at(len);
     *bytes = rest;
-    *left -= len as u64;
+    *remaining -= len as u64;
     payload
 }
 
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{any, prop_assert_eq, proptest};
-    use tidings_bounds::within;
+    use tidings_bounds::assert_memory_bound;
 
     use super::*;
 
@@ -186,55 +194,61 @@ mod tests {
     }
 
     /// Gives bytes in pieces of this length.
-    fn in_pieces(bytes: &[u8], len: usize, mut take: impl FnMut(&[u8])) {
+    fn for_each_chunk(bytes: &[u8], len: usize, mut take: impl FnMut(&[u8])) {
         bytes.chunks(len).for_each(&mut take);
     }
 
     #[test]
-    fn a_client_says_first_which_connection_it_has() {
+    fn parses_open_packet() {
         let new = [packet(false, b"0"), b"more".to_vec()].concat();
-        assert_eq!(Opening::read(&new), Ok(Some((Opening::default(), 2))));
+        assert_eq!(
+            OpenPacket::parse(&new),
+            Ok(Some((OpenPacket::default(), 2)))
+        );
         let known = packet(false, br#"0{"sid":"abc"}"#);
         let sid = Some("abc".to_owned());
         assert_eq!(
-            Opening::read(&known),
-            Ok(Some((Opening { sid }, known.len())))
+            OpenPacket::parse(&known),
+            Ok(Some((OpenPacket { sid }, known.len())))
         );
         for part in 0..known.len() {
-            assert_eq!(Opening::read(&known[..part]), Ok(None));
+            assert_eq!(OpenPacket::parse(&known[..part]), Ok(None));
         }
-        for wrong in [
+        for invalid in [
             packet(true, b"0"),
             packet(false, b""),
             packet(false, b"2"),
             packet(false, b"0{"),
             packet(false, &[b'0'; 1025]),
         ] {
-            assert_eq!(Opening::read(&wrong), Err(Malformed));
+            assert_eq!(OpenPacket::parse(&invalid), Err(MalformedPacket));
         }
     }
 
     #[test]
-    fn the_last_frame_says_why() {
+    fn close_frame_yields_code_and_reason() {
         let mut out = Vec::new();
-        let mut outward = Outward::default();
-        outward.push(b"\x81\x012\x88\x05\x03\xe9bye\x81\x013", &mut out);
-        assert_eq!((&out[..], outward.is_over()), (&b"\x012"[..], true));
-        assert_eq!(outward.end(), (1001, &b"bye"[..]));
-        assert_eq!(Outward::default().end(), (1006, &b""[..]));
+        let mut outbound = OutboundTranscoder::default();
+        outbound.push(b"\x81\x012\x88\x05\x03\xe9bye\x81\x013", &mut out);
+        assert_eq!((&out[..], outbound.is_closed()), (&b"\x012"[..], true));
+        assert_eq!(outbound.close_status(), (1001, &b"bye"[..]));
+        assert_eq!(
+            OutboundTranscoder::default().close_status(),
+            (1006, &b""[..])
+        );
     }
 
     #[test]
-    fn an_empty_packet_is_refused() {
+    fn rejects_empty_packet() {
         assert_eq!(
-            Inward::default().push(&[0], &mut Vec::new()),
-            Err(Malformed)
+            InboundTranscoder::default().push(&[0], &mut Vec::new()),
+            Err(MalformedPacket)
         );
     }
 
     proptest! {
         #[test]
-        fn packets_come_through_whole(
+        fn packets_round_trip_in_any_chunking(
             packets in proptest::collection::vec((any::<bool>(), 1usize..70_000), 1..5),
             len in 1usize..5_000,
         ) {
@@ -242,31 +256,31 @@ mod tests {
                 .iter()
                 .flat_map(|(is_binary, size)| packet(*is_binary, &vec![7; *size]))
                 .collect();
-            let (mut inward, mut masked) = (Inward::default(), Vec::new());
-            in_pieces(&sent, len, |piece| inward.push(piece, &mut masked).unwrap());
+            let (mut inbound, mut masked) = (InboundTranscoder::default(), Vec::new());
+            for_each_chunk(&sent, len, |chunk| inbound.push(chunk, &mut masked).unwrap());
             // A server's own frames have no mask.
             let mut plain = Vec::new();
             let mut rest = &masked[..];
             while let [kind, first, more @ ..] = rest {
-                let (size, more_len) = length(*first, more).unwrap();
-                assert_eq!(more[more_len..][..4], MASK);
+                let (size, more_len) = parse_length(*first, more).unwrap();
+                assert_eq!(more[more_len..][..4], ZERO_MASK);
                 plain.extend([&[*kind, first & 0x7f], &more[..more_len]].concat());
                 let (payload, after) = more[more_len + 4..].split_at(size as usize);
                 plain.extend_from_slice(payload);
                 rest = after;
             }
-            let (mut outward, mut back) = (Outward::default(), Vec::new());
-            in_pieces(&plain, len, |piece| outward.push(piece, &mut back));
+            let (mut outbound, mut back) = (OutboundTranscoder::default(), Vec::new());
+            for_each_chunk(&plain, len, |chunk| outbound.push(chunk, &mut back));
             prop_assert_eq!(back, sent);
         }
 
         #[test]
-        fn whatever_comes_takes_little_memory(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
-            within(20, &bytes, || {
+        fn memory_is_bounded_for_any_input(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+            assert_memory_bound(20, &bytes, || {
                 let mut out = Vec::new();
-                let opened = Opening::read(&bytes).is_ok();
-                let passed = Inward::default().push(&bytes, &mut out).is_ok();
-                Outward::default().push(&bytes, &mut out);
+                let opened = OpenPacket::parse(&bytes).is_ok();
+                let passed = InboundTranscoder::default().push(&bytes, &mut out).is_ok();
+                OutboundTranscoder::default().push(&bytes, &mut out);
                 opened && passed
             });
         }

@@ -12,11 +12,11 @@ use serde_json::json;
 use super::Extension;
 
 /// Rooms of an event.
-const MOST: usize = 100_000;
+const MAX_ROOMS: usize = 100_000;
 
 /// A value that is no list and no map.
 #[derive(Debug, PartialEq)]
-pub(in crate::redis) enum Word {
+pub(in crate::redis) enum Scalar {
     Text(String),
     Number(String),
     Bool(bool),
@@ -27,7 +27,7 @@ pub(in crate::redis) enum Word {
     Other(&'static str),
 }
 
-impl Word {
+impl Scalar {
     pub(in crate::redis) fn text(self) -> Option<String> {
         match self {
             Self::Text(text) => Some(text),
@@ -36,7 +36,7 @@ impl Word {
     }
 
     /// As JavaScript names the member of an object.
-    pub(super) fn key<E: Error>(self) -> Result<String, E> {
+    pub(super) fn into_key<E: Error>(self) -> Result<String, E> {
         match self {
             Self::Text(text) | Self::Number(text) => Ok(text),
             Self::Bool(value) => Ok(value.to_string()),
@@ -47,7 +47,7 @@ impl Word {
     }
 
     /// As the name of a room.
-    fn name<E: Error>(self) -> Result<String, E> {
+    fn into_room_name<E: Error>(self) -> Result<String, E> {
         match self {
             Self::Text(text) | Self::Number(text) => Ok(text),
             // To leave it out could mean everybody.
@@ -57,82 +57,82 @@ impl Word {
     }
 }
 
-impl<'de> Deserialize<'de> for Word {
+impl<'de> Deserialize<'de> for Scalar {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Any;
+        struct ScalarVisitor;
 
-        impl<'de> Visitor<'de> for Any {
-            type Value = Word;
+        impl<'de> Visitor<'de> for ScalarVisitor {
+            type Value = Scalar;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("a value")
             }
 
-            fn visit_unit<E>(self) -> Result<Word, E> {
-                Ok(Word::Null)
+            fn visit_unit<E>(self) -> Result<Scalar, E> {
+                Ok(Scalar::Null)
             }
 
-            fn visit_bool<E>(self, value: bool) -> Result<Word, E> {
-                Ok(Word::Bool(value))
+            fn visit_bool<E>(self, value: bool) -> Result<Scalar, E> {
+                Ok(Scalar::Bool(value))
             }
 
-            fn visit_i64<E>(self, value: i64) -> Result<Word, E> {
-                Ok(Word::Number(value.to_string()))
+            fn visit_i64<E>(self, value: i64) -> Result<Scalar, E> {
+                Ok(Scalar::Number(value.to_string()))
             }
 
-            fn visit_u64<E>(self, value: u64) -> Result<Word, E> {
-                Ok(Word::Number(value.to_string()))
+            fn visit_u64<E>(self, value: u64) -> Result<Scalar, E> {
+                Ok(Scalar::Number(value.to_string()))
             }
 
-            fn visit_f64<E>(self, value: f64) -> Result<Word, E> {
-                Ok(Word::Number(json!(value).to_string()))
+            fn visit_f64<E>(self, value: f64) -> Result<Scalar, E> {
+                Ok(Scalar::Number(json!(value).to_string()))
             }
 
-            fn visit_str<E>(self, value: &str) -> Result<Word, E> {
-                Ok(Word::Text(value.to_owned()))
+            fn visit_str<E>(self, value: &str) -> Result<Scalar, E> {
+                Ok(Scalar::Text(value.to_owned()))
             }
 
             /// Before MessagePack told texts from bytes, all were this.
-            fn visit_bytes<E>(self, value: &[u8]) -> Result<Word, E> {
+            fn visit_bytes<E>(self, value: &[u8]) -> Result<Scalar, E> {
                 Ok(match std::str::from_utf8(value) {
-                    Ok(text) => Word::Text(text.to_owned()),
-                    Err(_) => Word::Other("bytes"),
+                    Ok(text) => Scalar::Text(text.to_owned()),
+                    Err(_) => Scalar::Other("bytes"),
                 })
             }
 
-            fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Word, A::Error> {
+            fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Scalar, A::Error> {
                 while items.next_element::<IgnoredAny>()?.is_some() {}
-                Ok(Word::Other("a list"))
+                Ok(Scalar::Other("a list"))
             }
 
-            fn visit_map<A: MapAccess<'de>>(self, mut pairs: A) -> Result<Word, A::Error> {
+            fn visit_map<A: MapAccess<'de>>(self, mut pairs: A) -> Result<Scalar, A::Error> {
                 while pairs.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {}
-                Ok(Word::Other("a map"))
+                Ok(Scalar::Other("a map"))
             }
 
-            fn visit_newtype_struct<D: Deserializer<'de>>(self, it: D) -> Result<Word, D::Error> {
+            fn visit_newtype_struct<D: Deserializer<'de>>(self, it: D) -> Result<Scalar, D::Error> {
                 Ok(match Extension::deserialize(it)? {
-                    Extension::Undefined => Word::Undefined,
-                    Extension::Time(text) => Word::Text(text),
-                    Extension::Unknown => Word::Null,
+                    Extension::Undefined => Scalar::Undefined,
+                    Extension::Time(text) => Scalar::Text(text),
+                    Extension::Unknown => Scalar::Null,
                 })
             }
         }
 
-        deserializer.deserialize_any(Any)
+        deserializer.deserialize_any(ScalarVisitor)
     }
 }
 
 /// The names in a list, of which some are numbers. A single one may stand alone, and some emitters write an
 /// empty text for no names.
 #[derive(Debug, Default, PartialEq)]
-pub(in crate::redis) struct Names(pub(in crate::redis) Vec<String>);
+pub(in crate::redis) struct RoomNames(pub(in crate::redis) Vec<String>);
 
-impl<'de> Deserialize<'de> for Names {
+impl<'de> Deserialize<'de> for RoomNames {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct List;
+        struct RoomNamesVisitor;
 
-        impl<'de> Visitor<'de> for List {
+        impl<'de> Visitor<'de> for RoomNamesVisitor {
             type Value = Vec<String>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -165,12 +165,12 @@ impl<'de> Deserialize<'de> for Names {
 
             fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Vec<String>, A::Error> {
                 let mut names = Vec::new();
-                while let Some(word) = items.next_element::<Word>()? {
-                    if names.len() == MOST {
-                        let why = format!("it is for more than {MOST} rooms");
-                        return Err(A::Error::custom(why));
+                while let Some(scalar) = items.next_element::<Scalar>()? {
+                    if names.len() == MAX_ROOMS {
+                        let message = format!("it is for more than {MAX_ROOMS} rooms");
+                        return Err(A::Error::custom(message));
                     }
-                    names.push(word.name()?);
+                    names.push(scalar.into_room_name()?);
                 }
                 Ok(names)
             }
@@ -186,24 +186,30 @@ impl<'de> Deserialize<'de> for Names {
             }
         }
 
-        deserializer.deserialize_any(List).map(Names)
+        deserializer
+            .deserialize_any(RoomNamesVisitor)
+            .map(RoomNames)
     }
 }
 
 /// A map of which some members are known.
-pub(in crate::redis) trait Members: Default {
+pub(in crate::redis) trait KnownFields: Default {
     /// Takes the value of a member; false if it is not known, and its value is still there.
-    fn take<'de, A: MapAccess<'de>>(&mut self, name: &str, map: &mut A) -> Result<bool, A::Error>;
+    fn read_field<'de, A: MapAccess<'de>>(
+        &mut self,
+        name: &str,
+        map: &mut A,
+    ) -> Result<bool, A::Error>;
 }
 
 /// Such a map; what is no map has no members, as PHP's empty ones, which are lists.
-pub(in crate::redis) struct Map<T>(pub(in crate::redis) T);
+pub(in crate::redis) struct LenientMap<T>(pub(in crate::redis) T);
 
-impl<'de, T: Members> Deserialize<'de> for Map<T> {
+impl<'de, T: KnownFields> Deserialize<'de> for LenientMap<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Pairs<T>(PhantomData<T>);
+        struct MapVisitor<T>(PhantomData<T>);
 
-        macro_rules! without_members {
+        macro_rules! visit_as_empty {
             ($($visit:ident: $value:ty),*) => {
                 $(fn $visit<E>(self, _value: $value) -> Result<T, E> {
                     Ok(T::default())
@@ -211,7 +217,7 @@ impl<'de, T: Members> Deserialize<'de> for Map<T> {
             };
         }
 
-        impl<'de, T: Members> Visitor<'de> for Pairs<T> {
+        impl<'de, T: KnownFields> Visitor<'de> for MapVisitor<T> {
             type Value = T;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -219,14 +225,14 @@ impl<'de, T: Members> Deserialize<'de> for Map<T> {
             }
 
             fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<T, A::Error> {
-                let mut members = T::default();
-                while let Some(name) = map.next_key::<Word>()? {
-                    let name = name.key::<A::Error>()?;
-                    if !members.take(&name, &mut map)? {
+                let mut fields = T::default();
+                while let Some(name) = map.next_key::<Scalar>()? {
+                    let name = name.into_key::<A::Error>()?;
+                    if !fields.read_field(&name, &mut map)? {
                         map.next_value::<IgnoredAny>()?;
                     }
                 }
-                Ok(members)
+                Ok(fields)
             }
 
             fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<T, A::Error> {
@@ -242,12 +248,14 @@ impl<'de, T: Members> Deserialize<'de> for Map<T> {
                 Ok(T::default())
             }
 
-            without_members! {
+            visit_as_empty! {
                 visit_bool: bool, visit_i64: i64, visit_u64: u64, visit_f64: f64, visit_str: &str,
                 visit_bytes: &[u8]
             }
         }
 
-        deserializer.deserialize_any(Pairs(PhantomData)).map(Self)
+        deserializer
+            .deserialize_any(MapVisitor(PhantomData))
+            .map(Self)
     }
 }

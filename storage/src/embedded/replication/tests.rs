@@ -4,25 +4,25 @@ use proptest::collection::vec;
 use proptest::prelude::{Strategy, any, prop_oneof, proptest};
 use proptest::test_runner::{Config, RngSeed};
 use tempfile::TempDir;
-use tidings_bounds::{json, within};
+use tidings_bounds::{assert_memory_bound, json};
 
 use super::*;
 use crate::embedded::{
     digests::{Digests, group_of},
     expiry,
-    tests::new,
+    tests::new_store,
     users::{self, User},
 };
 
 /// A store and its folder.
 struct Replica {
     trees: Trees,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 #[derive(Clone, Debug)]
 enum Step {
-    Make(Session),
+    CreateSession(Session),
     Revoke(Revocation),
     PutUser(User),
     /// As a release without replication wrote it.
@@ -33,12 +33,12 @@ enum Step {
 
 impl Replica {
     fn new() -> Self {
-        let (_folder, _, trees) = new();
-        Self { trees, _folder }
+        let (_dir, _, trees) = new_store();
+        Self { trees, _dir }
     }
 
-    fn scan(&self, table: ReplicatedTable, windows: Option<Vec<u64>>) -> Vec<Record> {
-        let mut request = Scan {
+    fn scan(&self, table: ReplicatedTable, windows: Option<Vec<u64>>) -> Vec<ReplicatedRecord> {
+        let mut request = ScanRequest {
             table,
             windows,
             after: None,
@@ -54,32 +54,32 @@ impl Replica {
         }
     }
 
-    fn records(&self) -> Vec<Record> {
+    fn records(&self) -> Vec<ReplicatedRecord> {
         let tables = ReplicatedTable::ALL.into_iter();
         tables.flat_map(|table| self.scan(table, None)).collect()
     }
 
     /// Merges records that have been encoded and decoded, in the smallest steps.
-    fn merge(&mut self, records: &[Record]) -> Merged {
+    fn merge(&mut self, records: &[ReplicatedRecord]) -> MergeOutcome {
         let encoded = serde_json::to_vec(records).unwrap();
         let mut merge = Merge::new(serde_json::from_slice(&encoded).unwrap());
         while !merge.is_done() {
             merge.step(&mut self.trees, 0, 1, &|_, _| {}).unwrap();
         }
-        merge.merged
+        merge.outcome
     }
 
     fn put_user(&mut self, user: &User, now_ms: u64) {
         let (trees, table) = (&mut self.trees, AccountTable::Users);
-        accounts::change(trees, table, &user.name, now_ms, |trees| {
-            users::put(trees, Kind::User, user);
+        accounts::write_versioned(trees, table, &user.name, now_ms, |trees| {
+            users::put(trees, TableKind::User, user);
         });
     }
 
     fn delete_user(&mut self, name: &str, now_ms: u64) {
         let (trees, table) = (&mut self.trees, AccountTable::Users);
-        accounts::change(trees, table, name, now_ms, |trees| {
-            trees.take(Kind::User, name.as_bytes());
+        accounts::write_versioned(trees, table, name, now_ms, |trees| {
+            trees.remove(TableKind::User, name.as_bytes());
         });
     }
 
@@ -88,19 +88,19 @@ impl Replica {
     }
 
     fn password(&self) -> Option<String> {
-        let user = self.trees.one::<User>(Kind::User, "ann").unwrap();
+        let user = self.trees.get::<User>(TableKind::User, "ann").unwrap();
         user.map(|user| user.password_hash)
     }
 
     fn session(&self) -> Option<Session> {
-        self.trees.one(Kind::Session, "s").unwrap()
+        self.trees.get(TableKind::Session, "s").unwrap()
     }
 
     /// Checks that the digests describe the rows, and that windows hold all of them.
     fn check_digests(&self) {
         let mut fresh = Digests::default();
-        for kind in Kind::ALL {
-            let rows = self.trees.table(kind).after(None);
+        for kind in TableKind::ALL {
+            let rows = self.trees.table(kind).range_after(None);
             rows.for_each(|(key, value)| fresh.add(kind, key, value));
         }
         let digests = self.trees.persisted.digests();
@@ -135,7 +135,7 @@ fn version(created_ms: u64, expires_ms: u64) -> Session {
     Session {
         created_ms,
         expires_ms,
-        ..Session::of("s", "ann")
+        ..Session::for_test("s", "ann")
     }
 }
 
@@ -154,7 +154,7 @@ fn step() -> impl Strategy<Value = Step> {
     let revocation = (proptest::option::of(name()), name(), time(), expiry());
     prop_oneof![
         3 => session.prop_map(|(id, user, created_ms, expires_ms)| {
-            Step::Make(Session { id, user, created_ms, expires_ms })
+            Step::CreateSession(Session { id, user, created_ms, expires_ms })
         }),
         1 => revocation.prop_map(|(session, user, revoked_ms, expires_ms)| {
             Step::Revoke(Revocation { session, user, revoked_ms, expires_ms })
@@ -176,12 +176,12 @@ proptest! {
         for (index, step) in steps {
             let replica = &mut replicas[index];
             match step {
-                Step::Make(session) => drop(sessions::make(&mut replica.trees, session).unwrap()),
+                Step::CreateSession(session) => drop(sessions::create(&mut replica.trees, session).unwrap()),
                 Step::Revoke(revocation) => replica.revoke(&revocation, index as u64),
                 Step::PutUser(user) => replica.put_user(&user, user.created_ms),
                 Step::PutUnversioned(user) => {
                     if accounts::record(&replica.trees, AccountTable::Users, &user.name).is_none() {
-                        users::put(&mut replica.trees, Kind::User, &user);
+                        users::put(&mut replica.trees, TableKind::User, &user);
                     }
                 }
                 Step::DeleteUser(name, now_ms) => replica.delete_user(&name, now_ms),
@@ -207,26 +207,26 @@ proptest! {
     }
 
     #[test]
-    fn any_text_is_decoded_in_little_memory(
+    fn decoding_uses_bounded_memory(
         fields in json(&["table", "key", "changed_ms", "row", "id", "user", "session"]),
         kind in "(Account|Revocation|Session)",
     ) {
         let text = format!("{{\"{kind}\":{fields}}}");
-        within(60, text.as_bytes(), || serde_json::from_str::<Record>(&text).is_ok());
+        assert_memory_bound(60, text.as_bytes(), || serde_json::from_str::<ReplicatedRecord>(&text).is_ok());
     }
 
     #[test]
-    fn a_row_that_cannot_be_read_is_not_stored(row in vec(any::<u8>(), 0..9)) {
+    fn corrupt_row_is_not_merged(row in vec(any::<u8>(), 0..9)) {
         let record = serde_json::json!({"Account": {"table": "Users", "key": "ann", "row": row}});
         assert!(Merge::new(vec![serde_json::from_value(record).unwrap()]).is_done());
     }
 }
 
 #[test]
-fn of_unversioned_rows_the_later_created_wins_and_any_change_wins_over_both() {
+fn later_unversioned_row_wins_until_a_versioned_change() {
     let (mut first, mut second) = (Replica::new(), Replica::new());
-    users::put(&mut first.trees, Kind::User, &ann("z", 10));
-    users::put(&mut second.trees, Kind::User, &ann("a", 20));
+    users::put(&mut first.trees, TableKind::User, &ann("z", 10));
+    users::put(&mut second.trees, TableKind::User, &ann("a", 20));
     assert_eq!(second.merge(&first.records()).changed, 0);
     let merged = first.merge(&second.records());
     assert_eq!(first.password().as_deref(), Some("a"));
@@ -239,7 +239,7 @@ fn of_unversioned_rows_the_later_created_wins_and_any_change_wins_over_both() {
 }
 
 #[test]
-fn a_deleted_user_stays_deleted_and_can_be_added_again_by_a_slow_clock() {
+fn deleted_user_stays_deleted_and_can_be_recreated_despite_clock_skew() {
     let (mut here, mut away) = (Replica::new(), Replica::new());
     away.put_user(&ann("old", 100), 100);
     here.merge(&away.records());
@@ -257,20 +257,20 @@ fn a_deleted_user_stays_deleted_and_can_be_added_again_by_a_slow_clock() {
 }
 
 #[test]
-fn a_longer_version_of_a_session_does_not_return_when_the_shorter_one_is_swept() {
+fn superseded_session_is_not_resurrected_after_sweep() {
     let (long, short) = (version(1, 1 << 40), version(2, 10));
     for order in [[&long, &short], [&short, &long]] {
         let mut replica = Replica::new();
-        replica.merge(&order.map(|session| Record::Session(session.clone())));
+        replica.merge(&order.map(|session| ReplicatedRecord::Session(session.clone())));
         assert_eq!(replica.session(), Some(short.clone()));
         expiry::sweep(&mut replica.trees, 1 << 39, usize::MAX);
-        replica.merge(&[Record::Session(long.clone())]);
+        replica.merge(&[ReplicatedRecord::Session(long.clone())]);
         assert_eq!(replica.session(), None);
     }
 }
 
 #[test]
-fn a_tombstone_outlasts_every_version_that_it_meets() {
+fn tombstone_outlives_every_merged_version() {
     let mut replica = Replica::new();
     let revocation = Revocation {
         session: Some("s".to_owned()),
@@ -279,18 +279,21 @@ fn a_tombstone_outlasts_every_version_that_it_meets() {
         expires_ms: 10,
     };
     replica.revoke(&revocation, 5);
-    let extended = [Record::Session(version(4, 1 << 40))];
-    assert_eq!(replica.merge(&extended).missed[0].expires_ms, 1 << 40);
+    let extended = [ReplicatedRecord::Session(version(4, 1 << 40))];
+    assert_eq!(
+        replica.merge(&extended).missed_revocations[0].expires_ms,
+        1 << 40
+    );
     expiry::sweep(&mut replica.trees, 1 << 39, usize::MAX);
     replica.merge(&extended);
     assert_eq!(replica.session(), None);
 }
 
 #[test]
-fn a_step_ends_a_bounded_number_of_sessions() {
+fn merge_step_revokes_a_bounded_number_of_sessions() {
     let mut replica = Replica::new();
-    (0..25).for_each(|id| sessions::put(&mut replica.trees, &Session::of(id, "ann")));
-    let mut merge = Merge::new(vec![Record::Revocation(Revocation {
+    (0..25).for_each(|id| sessions::put(&mut replica.trees, &Session::for_test(id, "ann")));
+    let mut merge = Merge::new(vec![ReplicatedRecord::Revocation(Revocation {
         session: None,
         user: "ann".to_owned(),
         revoked_ms: 5,
@@ -298,7 +301,7 @@ fn a_step_ends_a_bounded_number_of_sessions() {
     })]);
     for ended in [10, 20, 25] {
         merge.step(&mut replica.trees, 0, 10, &|_, _| {}).unwrap();
-        assert_eq!(merge.merged.ended.len(), ended);
+        assert_eq!(merge.outcome.ended.len(), ended);
     }
     assert!(merge.is_done());
 }

@@ -7,10 +7,10 @@ use sha2::{Digest, Sha256};
 use super::Cipher;
 
 /// Stands for the session id in a [`DocumentId`].
-const SID: &str = "{sid}";
+const SID_PLACEHOLDER: &str = "{sid}";
 
 /// Stands for its SHA-256 in lower-case hexadecimal.
-const SHA256: &str = "{sha256}";
+const SHA256_PLACEHOLDER: &str = "{sha256}";
 
 /// How an application's sessions are stored.
 #[derive(Clone, Debug)]
@@ -18,7 +18,7 @@ pub struct SessionFormat {
     /// Where the user's id stands in a session.
     pub user_field: FieldPath,
     /// What the `_id` of a session's document is made of.
-    pub document_id: DocumentId,
+    pub document_id: DocumentIdTemplate,
     /// What sessions are encrypted with, if they are.
     pub cipher: Option<Cipher>,
 }
@@ -31,22 +31,22 @@ pub struct StoredSession {
     /// From when on it is no longer valid, unix milliseconds; never, if it says nothing.
     pub expires_ms: u64,
     /// Tells one content from another, as in a [`Glimpse`].
-    pub content: u64,
+    pub content_hash: u64,
 }
 
 /// What is seen of a session's document without taking it apart: deciphering may take tens of
 /// milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Glimpse {
+pub struct SessionSummary {
     /// Tells one content from another; nothing if it cannot be read.
-    pub content: Option<u64>,
+    pub content_hash: Option<u64>,
     /// From when on it is no longer valid, as in a [`StoredSession`]; nothing if it cannot be read.
     pub expires_ms: Option<u64>,
 }
 
 /// Why a session's document cannot be read. Quotes nothing of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Malformed {
+pub enum MalformedSession {
     /// It is no BSON, or has a part that is none.
     #[error("it is not BSON")]
     Bson,
@@ -72,12 +72,12 @@ pub enum Malformed {
 
 /// Why a text is no [`FieldPath`] or no [`DocumentId`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum FormError {
+pub enum FormatError {
     /// A path has names between single dots.
     #[error("a path is one or more names with dots between, such as passport.user")]
     Path,
     /// An `_id` is made of the session id once.
-    #[error("needs {SID} or {SHA256} once, and no other braces")]
+    #[error("needs {SID_PLACEHOLDER} or {SHA256_PLACEHOLDER} once, and no other braces")]
     DocumentId,
 }
 
@@ -87,10 +87,10 @@ pub struct FieldPath(pub(super) Vec<String>);
 
 impl FieldPath {
     /// Reads names with dots between: `userId`, `passport.user`.
-    pub fn parse(text: &str) -> Result<Self, FormError> {
+    pub fn parse(text: &str) -> Result<Self, FormatError> {
         let names: Vec<_> = text.split('.').map(str::to_owned).collect();
         match names.iter().any(String::is_empty) {
-            true => Err(FormError::Path),
+            true => Err(FormatError::Path),
             false => Ok(Self(names)),
         }
     }
@@ -104,30 +104,30 @@ impl fmt::Display for FieldPath {
 
 /// What the `_id` of a session's document is made of: connect-mongo's `transformId`, as a template.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DocumentId {
-    before: String,
+pub struct DocumentIdTemplate {
+    prefix: String,
     hashed: bool,
-    after: String,
+    suffix: String,
 }
 
-impl DocumentId {
+impl DocumentIdTemplate {
     /// Reads `{sid}`, `sess:{sid}`, `{sha256}`.
-    pub fn parse(text: &str) -> Result<Self, FormError> {
-        let split = text.split_once(SID).map(|it| (it, false));
-        let split = split.or_else(|| text.split_once(SHA256).map(|it| (it, true)));
-        let ((before, after), hashed) = split.ok_or(FormError::DocumentId)?;
-        if before.contains(['{', '}']) || after.contains(['{', '}']) {
-            return Err(FormError::DocumentId);
+    pub fn parse(text: &str) -> Result<Self, FormatError> {
+        let split = text.split_once(SID_PLACEHOLDER).map(|it| (it, false));
+        let split = split.or_else(|| text.split_once(SHA256_PLACEHOLDER).map(|it| (it, true)));
+        let ((prefix, suffix), hashed) = split.ok_or(FormatError::DocumentId)?;
+        if prefix.contains(['{', '}']) || suffix.contains(['{', '}']) {
+            return Err(FormatError::DocumentId);
         }
         Ok(Self {
-            before: before.to_owned(),
+            prefix: prefix.to_owned(),
             hashed,
-            after: after.to_owned(),
+            suffix: suffix.to_owned(),
         })
     }
 
     /// The `_id` of a session.
-    pub fn of(&self, sid: &str) -> String {
+    pub fn id_for(&self, sid: &str) -> String {
         let hash = |sid| {
             Sha256::digest(sid)
                 .iter()
@@ -138,19 +138,25 @@ impl DocumentId {
             true => hash(sid),
             false => sid.to_owned(),
         };
-        format!("{}{middle}{}", self.before, self.after)
+        format!("{}{middle}{}", self.prefix, self.suffix)
     }
 
     /// The session of an `_id`, if it can be told: a digest tells nothing.
     pub fn sid_of<'a>(&self, id: &'a str) -> Option<&'a str> {
-        let plain = id.strip_prefix(&*self.before)?.strip_suffix(&*self.after)?;
+        let plain = id
+            .strip_prefix(&*self.prefix)?
+            .strip_suffix(&*self.suffix)?;
         (!self.hashed).then_some(plain)
     }
 }
 
-impl fmt::Display for DocumentId {
+impl fmt::Display for DocumentIdTemplate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let middle = if self.hashed { SHA256 } else { SID };
-        write!(f, "{}{middle}{}", self.before, self.after)
+        let middle = if self.hashed {
+            SHA256_PLACEHOLDER
+        } else {
+            SID_PLACEHOLDER
+        };
+        write!(f, "{}{middle}{}", self.prefix, self.suffix)
     }
 }

@@ -8,35 +8,42 @@ use std::process::Command;
 use std::sync::Arc;
 
 use super::sync_sled;
-use crate::embedded::{kinds::Kind, tables::TableName};
-use crate::files::{Files, State};
-use crate::journal::{Journal, Place, Rows, Write, index::ENTRIES, syncer::Syncer};
-use crate::open::{StoreConfig, open, settings};
-use crate::health::Pulse;
+use crate::embedded::{kinds::TableKind, tables::TableName};
+use crate::files::{RunState, StorePaths};
+use crate::health::StorageHealth;
+use crate::journal::{
+    Journal, JournalIndex, Position, RowWrite, index::ENTRIES_TABLE, syncer::Syncer,
+};
+use crate::open::{StoreConfig, open, sled_config};
 
 /// What a store holds, by table and key.
-type All = BTreeMap<(TableName, Vec<u8>), Vec<u8>>;
+type AllRows = BTreeMap<(TableName, Vec<u8>), Vec<u8>>;
 
-const ROWS: u32 = 300;
+const ROWS_PER_TABLE: u32 = 300;
 
 /// Of each table many rows, some of them long. Only keys of the history are not free.
-fn all() -> All {
+fn all() -> AllRows {
     let tables = TableName::ALL
         .into_iter()
         .filter(|table| *table != TableName::Format)
         // Earlier formats did not have these.
-        .filter(|table| !matches!(table, TableName::Persisted(Kind::Secret | Kind::Version)));
+        .filter(|table| {
+            !matches!(
+                table,
+                TableName::Persisted(TableKind::Secret | TableKind::Version)
+            )
+        });
     let rows = tables.flat_map(|table| {
-        (0..ROWS).map(move |number| {
+        (0..ROWS_PER_TABLE).map(move |number| {
             let key = match table {
-                TableName::History(ENTRIES) => {
+                TableName::History(ENTRIES_TABLE) => {
                     [&[7][..], &u64::from(number).to_be_bytes()].concat()
                 }
                 _ => format!("{:x}", number.wrapping_mul(0x9e37_79b9)).into_bytes(),
             };
             // A version, and when it ends.
             let mut value = [&[1][..], &[0xff; 16], &[1]].concat();
-            value.extend(table.text().bytes());
+            value.extend(table.name().bytes());
             value.resize(18 + number as usize % 90, 0);
             if number == 5 {
                 value.resize(200_000, 5);
@@ -49,43 +56,43 @@ fn all() -> All {
 
 fn number(table: TableName) -> Option<(&'static str, u8)> {
     match table {
-        TableName::Persisted(Kind::Session) => Some(("sessions", 1)),
-        TableName::Persisted(Kind::Counter) => Some(("counters", 3)),
-        TableName::Persisted(Kind::Revocation) => Some(("sessions", 4)),
-        TableName::Persisted(Kind::Shared) => Some(("sessions", 5)),
-        TableName::Persisted(Kind::Stay) => Some(("sessions", 6)),
+        TableName::Persisted(TableKind::Session) => Some(("sessions", 1)),
+        TableName::Persisted(TableKind::Counter) => Some(("counters", 3)),
+        TableName::Persisted(TableKind::Revocation) => Some(("sessions", 4)),
+        TableName::Persisted(TableKind::MongoSession) => Some(("sessions", 5)),
+        TableName::Persisted(TableKind::Connection) => Some(("sessions", 6)),
         TableName::History(table) => Some(("history", table)),
         _ => None,
     }
 }
 
 /// A journal that is only written.
-struct Unread;
+struct NoopIndex;
 
-impl Rows for Unread {
-    fn apply(&mut self, _: Write<'_>, _: Place) -> Option<usize> {
+impl JournalIndex for NoopIndex {
+    fn apply(&mut self, _: RowWrite<'_>, _: Position) -> Option<usize> {
         None
     }
 
-    fn counts(&self, _: Write<'_>, _: Place) -> bool {
+    fn is_live(&self, _: RowWrite<'_>, _: Position) -> bool {
         false
     }
 
-    fn moved(&mut self, _: Write<'_>, _: Place) {}
+    fn relocate(&mut self, _: RowWrite<'_>, _: Position) {}
 }
 
 /// Writes a store as programs of this format did.
-fn write(files: &Files, format: u8, all: &All) {
+fn write_old_store(files: &StorePaths, format: u8, all: &AllRows) {
     fs::create_dir_all(&files.root).unwrap();
-    let db = settings(files).open().unwrap();
-    let (syncer, syncing) = Syncer::start(Arc::new(Pulse::new(0))).unwrap();
+    let db = sled_config(files).open().unwrap();
+    let (syncer, sync_thread) = Syncer::start(Arc::new(StorageHealth::new(0))).unwrap();
     let mut journals = BTreeMap::new();
     for name in ["sessions", "counters", "history"]
         .iter()
         .filter(|_| format == 2)
     {
-        let folder = files.root.join(name);
-        let journal = Journal::create(&folder, Unread, syncer.clone()).unwrap();
+        let dir = files.root.join(name);
+        let journal = Journal::create(&dir, NoopIndex, syncer.clone()).unwrap();
         journals.insert(*name, journal);
     }
     for (count, ((table, key), value)) in all.iter().enumerate() {
@@ -93,17 +100,17 @@ fn write(files: &Files, format: u8, all: &All) {
             Some((name, table)) => {
                 let journal = journals.get_mut(name).unwrap();
                 // Of several the last one counts, and some are gone again.
-                let write = |value| Write { table, key, value };
+                let write = |value| RowWrite { table, key, value };
                 journal.commit(&[write(Some(b"earlier"))]).unwrap();
                 journal.commit(&[write(Some(value))]).unwrap();
                 if table != 6 || name != "history" {
                     let key = &[key, &b"gone"[..]].concat()[..];
-                    let write = |value| Write { table, key, value };
+                    let write = |value| RowWrite { table, key, value };
                     journal.commit(&[write(Some(value)), write(None)]).unwrap();
                 }
             }
             None => {
-                let tree = db.open_tree(table.text()).unwrap();
+                let tree = db.open_tree(table.name()).unwrap();
                 tree.insert(key, &value[..]).unwrap();
             }
         }
@@ -121,27 +128,30 @@ fn write(files: &Files, format: u8, all: &All) {
         journal.flush().unwrap();
     }
     drop((journals, syncer));
-    syncing.end().unwrap();
+    sync_thread.join().unwrap();
     sync_sled(files).unwrap();
-    State::write(files, true).unwrap();
+    RunState::write(files, true).unwrap();
 }
 
 /// Opens a store, which must hold just this, and closes it.
-fn check(root: &Path, all: &All) {
+fn assert_store_contains(root: &Path, all: &AllRows) {
     let (opened, report) = open(StoreConfig::for_any_disk(root)).unwrap();
     assert!(!report.fresh && report.rebuilt.is_none(), "{report:?}");
-    let mut found = All::new();
+    let mut found = AllRows::new();
     for table in TableName::ALL
         .into_iter()
         .filter(|table| *table != TableName::Format)
     {
-        for row in opened.trees.after(table, None) {
+        for row in opened.trees.rows_after(table, None) {
             let (key, value) = row.unwrap();
             found.insert((table, key), value);
         }
     }
     assert!(found == *all, "{} of {} rows", found.len(), all.len());
-    assert_eq!(opened.trees.table(Kind::User).len(), ROWS as usize);
+    assert_eq!(
+        opened.trees.table(TableKind::User).len(),
+        ROWS_PER_TABLE as usize
+    );
     opened.trees.close(true).unwrap();
     let mut parts: Vec<_> = fs::read_dir(root)
         .unwrap()
@@ -157,36 +167,36 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_store_of_an_earlier_format_is_whole_wherever_its_upgrade_is_cut_short() {
+fn upgrade_survives_interruption_at_every_step() {
     let all = all();
     for format in [1, 2] {
         let dir = tempfile::tempdir().unwrap();
-        let files = |name: &str| Files::new(&dir.path().join(name)).unwrap();
+        let files = |name: &str| StorePaths::new(&dir.path().join(name)).unwrap();
         let (old, new) = (files("old"), files("new"));
-        write(&old, format, &all);
+        write_old_store(&old, format, &all);
         copy(&old.root, &new.root);
-        check(&new.root, &all);
+        assert_store_contains(&new.root, &all);
         // A second start finds it as it left it.
-        check(&new.root, &all);
+        assert_store_contains(&new.root, &all);
         let parts = match format {
             1 => &["sled", "history"][..],
             _ => &["sled"],
         };
-        type Cut<'a> = &'a dyn Fn(&Files);
-        let written = |at: &Files| {
+        type Interruption<'a> = &'a dyn Fn(&StorePaths);
+        let written = |at: &StorePaths| {
             fs::create_dir(at.upgraded()).unwrap();
             for part in parts {
                 copy(&new.root.join(part), &at.upgraded().join(part));
             }
         };
-        let moved = |at: &Files, most: usize| {
+        let moved = |at: &StorePaths, count: usize| {
             written(at);
-            for part in parts.iter().take(most) {
+            for part in parts.iter().take(count) {
                 let _ = fs::remove_dir_all(at.root.join(part));
                 fs::rename(at.upgraded().join(part), at.root.join(part)).unwrap();
             }
         };
-        let cuts: [(&str, Cut<'_>); 6] = [
+        let interruptions: [(&str, Interruption<'_>); 6] = [
             ("while it is written", &|at| {
                 fs::create_dir(at.upgrading()).unwrap();
                 copy(&new.sled(), &at.upgrading().join("sled"));
@@ -208,12 +218,12 @@ fn a_store_of_an_earlier_format_is_whole_wherever_its_upgrade_is_cut_short() {
                 let _ = fs::remove_file(at.root.join("sessions/0000000001"));
             }),
         ];
-        for (number, (when, cut)) in cuts.iter().enumerate() {
+        for (number, (when, interrupt)) in interruptions.iter().enumerate() {
             println!("format {format}, {when}");
             let at = files(&number.to_string());
             copy(&old.root, &at.root);
-            cut(&at);
-            check(&at.root, &all);
+            interrupt(&at);
+            assert_store_contains(&at.root, &all);
             fs::remove_dir_all(&at.root).unwrap();
         }
     }
@@ -221,17 +231,17 @@ fn a_store_of_an_earlier_format_is_whole_wherever_its_upgrade_is_cut_short() {
 
 /// What is wrong with an old journal is told, and what can be read of it is taken over.
 #[test]
-fn an_old_store_with_damage_is_kept_aside_and_taken_over() {
+fn corrupt_old_store_is_copied_and_salvaged() {
     let mut all = all();
     let dir = tempfile::tempdir().unwrap();
-    let files = Files::new(&dir.path().join("store")).unwrap();
-    write(&files, 2, &all);
+    let files = StorePaths::new(&dir.path().join("store")).unwrap();
+    write_old_store(&files, 2, &all);
     fs::remove_dir_all(files.root.join("counters")).unwrap();
     let (opened, report) = open(StoreConfig::for_any_disk(&files.root)).unwrap();
     assert!(report.rebuilt.unwrap().join("sessions").exists());
     opened.trees.close(true).unwrap();
     drop(opened.lock);
-    fs::remove_file(files.unproved()).unwrap();
-    all.retain(|(table, _), _| *table != TableName::Persisted(Kind::Counter));
-    check(&files.root, &all);
+    fs::remove_file(files.possible_loss_marker()).unwrap();
+    all.retain(|(table, _), _| *table != TableName::Persisted(TableKind::Counter));
+    assert_store_contains(&files.root, &all);
 }

@@ -3,43 +3,43 @@
 use std::fs;
 use std::io;
 
-use super::{Failed, GROWTH, Migration};
-use crate::embedded::{persisted::flaw, tables::TableName};
-use crate::open::begin_store;
+use super::{Migration, SPACE_AMPLIFICATION, UpgradeError};
+use crate::embedded::{persisted::classify_sled_error, tables::TableName};
+use crate::open::create_store;
 
 /// Bytes that are copied before they are taken to the disk, and the room that is left is looked at.
-const PORTION: usize = 16 << 20;
+const BATCH_BYTES: usize = 16 << 20;
 
 /// Files of the history that such a portion may be in.
-const LATEST: usize = 6;
+const MAX_SEGMENTS_PER_BATCH: usize = 6;
 
-pub(super) fn copy(migration: &Migration<'_>) -> Result<(), Failed> {
-    let old = |error| Failed::Old(flaw(error));
-    let mut new = begin_store(migration.to)?;
-    let (mut copied, mut all) = (PORTION, 0);
+pub(super) fn migrate(migration: &Migration<'_>) -> Result<(), UpgradeError> {
+    let old = |error| UpgradeError::ReadOld(classify_sled_error(error));
+    let mut new = create_store(migration.to)?;
+    let (mut copied, mut all) = (BATCH_BYTES, 0);
     for table in TableName::ALL
         .into_iter()
         .filter(|table| *table != TableName::Format)
     {
-        for row in &migration.old.open_tree(table.text()).map_err(old)? {
+        for row in &migration.old.open_tree(table.name()).map_err(old)? {
             let (key, value) = row.map_err(old)?;
-            if copied >= PORTION {
+            if copied >= BATCH_BYTES {
                 copied = 0;
                 new.flush()?;
                 sync_history(migration)?;
                 // The history takes no more than its length.
-                migration.check_room(PORTION / GROWTH as usize)?;
+                migration.check_free_space(BATCH_BYTES / SPACE_AMPLIFICATION as usize)?;
             }
-            new.set(table, &key, Some(&value))?;
-            (migration.moves)();
+            new.set_row(table, &key, Some(&value))?;
+            (migration.on_progress)();
             copied += key.len() + value.len();
             if !matches!(table, TableName::History(_)) {
                 all += key.len() + value.len();
             }
         }
     }
-    migration.check_room(all)?;
-    new.put_format(migration.moves)?;
+    migration.check_free_space(all)?;
+    new.put_format(migration.on_progress)?;
     sync_history(migration)?;
     Ok(new.close(true)?)
 }
@@ -51,9 +51,9 @@ fn sync_history(migration: &Migration<'_>) -> io::Result<()> {
         .map(|entry| Ok(entry?.path()))
         .collect::<io::Result<Vec<_>>>()?;
     paths.sort_unstable();
-    for path in paths.iter().rev().take(LATEST) {
+    for path in paths.iter().rev().take(MAX_SEGMENTS_PER_BATCH) {
         fs::File::open(path)?.sync_data()?;
-        (migration.moves)();
+        (migration.on_progress)();
     }
     Ok(())
 }

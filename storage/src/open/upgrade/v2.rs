@@ -6,86 +6,91 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::{Failed, Migration};
-use crate::embedded::kinds::Kind;
-use crate::embedded::persisted::{PersistedTables, flaw};
-use crate::files::{Files, remove_folder, sync_folder_of};
-use crate::journal::{Journal, Place, Rows, Write, syncer::Syncer};
-use crate::open::settings;
-use crate::health::Pulse;
+use super::{Migration, UpgradeError};
+use crate::embedded::kinds::TableKind;
+use crate::embedded::persisted::{PersistedTables, classify_sled_error};
+use crate::files::{StorePaths, remove_dir_if_exists, sync_parent_dir};
+use crate::health::StorageHealth;
+use crate::journal::{Journal, JournalIndex, Position, RowWrite, syncer::Syncer};
+use crate::open::sled_config;
 
 /// What was in sled.
-const TREES: [Kind; 4] = [Kind::User, Kind::Admin, Kind::Key, Kind::Meta];
-
-/// The numbers of the tables in the journals.
-const TABLES: [(u8, Kind); 5] = [
-    (1, Kind::Session),
-    (3, Kind::Counter),
-    (4, Kind::Revocation),
-    (5, Kind::Shared),
-    (6, Kind::Stay),
+const SLED_TABLES: [TableKind; 4] = [
+    TableKind::User,
+    TableKind::Admin,
+    TableKind::ApiKey,
+    TableKind::Meta,
 ];
 
-fn journals(files: &Files) -> [PathBuf; 2] {
+/// The numbers of the tables in the journals.
+const JOURNAL_TABLES: [(u8, TableKind); 5] = [
+    (1, TableKind::Session),
+    (3, TableKind::Counter),
+    (4, TableKind::Revocation),
+    (5, TableKind::MongoSession),
+    (6, TableKind::Connection),
+];
+
+fn journals(files: &StorePaths) -> [PathBuf; 2] {
     ["sessions", "counters"].map(|name| files.root.join(name))
 }
 
-pub(super) fn copy(migration: &Migration<'_>) -> Result<(), Failed> {
-    let old = |error| Failed::Old(flaw(error));
-    let pulse = Arc::new(Pulse::new(0));
-    let (syncer, syncing) = Syncer::start(pulse.clone())?;
-    let new = settings(migration.to)
+pub(super) fn migrate(migration: &Migration<'_>) -> Result<(), UpgradeError> {
+    let old = |error| UpgradeError::ReadOld(classify_sled_error(error));
+    let health = Arc::new(StorageHealth::new(0));
+    let (syncer, sync_thread) = Syncer::start(health.clone())?;
+    let new = sled_config(migration.to)
         .open()
         .map_err(crate::StoreError::from)?;
     let log = File::open(migration.to.sled_log())?;
-    let persisted = PersistedTables::open(new, log, pulse, syncer.clone(), migration.moves);
-    let mut taken = Taken {
+    let persisted = PersistedTables::open(new, log, health, syncer.clone(), migration.on_progress);
+    let mut migrated = MigratedRows {
         persisted: persisted.map_err(crate::StoreError::from)?,
         bytes: 0,
     };
-    for kind in TREES {
+    for kind in SLED_TABLES {
         for row in &migration.old.open_tree(kind.name()).map_err(old)? {
             let (key, value) = row.map_err(old)?;
-            taken.put(kind, &key, Some(&value));
-            (migration.moves)();
+            migrated.put(kind, &key, Some(&value));
+            (migration.on_progress)();
         }
     }
     for journal in journals(migration.from) {
         let rows = Journal::open(
             &journal,
-            &mut taken,
-            migration.leniency,
+            &mut migrated,
+            migration.recovery_mode,
             syncer.clone(),
-            migration.moves,
+            migration.on_progress,
         );
-        drop(rows.map_err(Failed::Old)?);
+        drop(rows.map_err(UpgradeError::ReadOld)?);
     }
-    migration.check_room(taken.bytes)?;
-    taken.persisted.put_format(migration.moves)?;
-    taken.persisted.close(true)?;
+    migration.check_free_space(migrated.bytes)?;
+    migrated.persisted.put_format(migration.on_progress)?;
+    migrated.persisted.close(true)?;
     drop(syncer);
-    Ok(syncing.end()?)
+    Ok(sync_thread.join()?)
 }
 
 /// Removes the journals whose rows a store of today's format has in sled.
-pub(in crate::open) fn clear(files: &Files) -> io::Result<()> {
+pub(in crate::open) fn remove_old_journals(files: &StorePaths) -> io::Result<()> {
     for journal in journals(files) {
         if journal.exists() {
-            remove_folder(&journal)?;
-            sync_folder_of(&journal)?;
+            remove_dir_if_exists(&journal)?;
+            sync_parent_dir(&journal)?;
         }
     }
     Ok(())
 }
 
 /// Rows that go over as they are read: of several changes of one the last counts.
-struct Taken {
+struct MigratedRows {
     persisted: PersistedTables,
     bytes: usize,
 }
 
-impl Taken {
-    fn put(&mut self, kind: Kind, key: &[u8], value: Option<&[u8]>) -> Option<usize> {
+impl MigratedRows {
+    fn put(&mut self, kind: TableKind, key: &[u8], value: Option<&[u8]>) -> Option<usize> {
         let before = self.persisted.table(kind).get(key).map(<[u8]>::len);
         self.persisted.write(kind, key, value);
         self.bytes -= before.map_or(0, |before| key.len() + before);
@@ -94,21 +99,23 @@ impl Taken {
     }
 }
 
-fn kind(write: Write<'_>) -> Option<Kind> {
-    let found = TABLES.iter().find(|(number, _)| *number == write.table);
+fn kind(write: RowWrite<'_>) -> Option<TableKind> {
+    let found = JOURNAL_TABLES
+        .iter()
+        .find(|(number, _)| *number == write.table);
     found.map(|(_, kind)| *kind)
 }
 
-impl Rows for &mut Taken {
+impl JournalIndex for &mut MigratedRows {
     /// Rows of a table that is not known count as removed.
-    fn apply(&mut self, write: Write<'_>, _: Place) -> Option<usize> {
+    fn apply(&mut self, write: RowWrite<'_>, _: Position) -> Option<usize> {
         self.put(kind(write)?, write.key, write.value)
     }
 
-    fn counts(&self, write: Write<'_>, _: Place) -> bool {
+    fn is_live(&self, write: RowWrite<'_>, _: Position) -> bool {
         let value = kind(write).and_then(|kind| self.persisted.table(kind).get(write.key));
         write.value.is_some() && value == write.value
     }
 
-    fn moved(&mut self, _: Write<'_>, _: Place) {}
+    fn relocate(&mut self, _: RowWrite<'_>, _: Position) {}
 }

@@ -15,50 +15,51 @@ use serde_json::{Map, Value, json, value::RawValue};
 use tidings::{
     event::{EmitRequest, Event, RoomClass},
     handler::{
-        Admission, BoxFuture, ClientEvent, ConnectRequest, Effect, Handler, NamespaceRules,
-        Refusal, SocketContext, SocketView,
+        Admission, BoxFuture, ClientEvent, ConnectError, ConnectRequest, Effect, Handler,
+        NamespaceRules, SocketContext, SocketView,
     },
-    http::public::{PublicRequest, Routes},
+    http::public::{AppRoutes, PublicRequest},
     hub::{
-        order::Order,
-        query::{Act, SocketInfo, Target},
+        order::EmitOrder,
+        query::{SocketAction, SocketInfo, Target},
     },
     node::Node,
     shard::state_machine::Reason,
 };
 
-const CONTROL: &str = "/__kit/";
+const CONTROL_PATH_PREFIX: &str = "/__kit/";
 
 /// Sockets that are gone and remembered.
-const MAX_GONE: usize = 10_000;
+const MAX_RECORDED_ENTRIES: usize = 10_000;
 
 /// How long `ask` waits unless told otherwise.
-const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+const DEFAULT_ACK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The test handler and its control API.
 #[derive(Default)]
 pub(crate) struct Kit {
-    heard: Arc<Heard>,
+    recordings: Arc<Recordings>,
 }
 
 /// What this node was told and is asked for later.
 #[derive(Default)]
-struct Heard {
+struct Recordings {
     /// Sockets that are gone.
-    gone: Mutex<Vec<Value>>,
+    disconnects: Mutex<Vec<Value>>,
     /// Events from the handlers of other nodes that want no answer.
-    events: Mutex<Vec<Value>>,
+    server_events: Mutex<Vec<Value>>,
 }
 
 impl Handler for Kit {
     fn namespace(&self, name: &str) -> Option<NamespaceRules> {
-        let word = |rest: &str| {
+        let is_identifier = |rest: &str| {
             !rest.is_empty() && rest.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_')
         };
-        let known = matches!(name, "/" | "/kit") || name.strip_prefix("/dyn-").is_some_and(word);
+        let known =
+            matches!(name, "/" | "/kit") || name.strip_prefix("/dyn-").is_some_and(is_identifier);
         known.then_some(NamespaceRules {
             recoverable: true,
-            lasts: true,
+            is_static: true,
         })
     }
 
@@ -66,15 +67,15 @@ impl Handler for Kit {
         RoomClass::Recoverable
     }
 
-    fn connect(&self, request: ConnectRequest) -> BoxFuture<Result<Admission, Refusal>> {
+    fn connect(&self, request: ConnectRequest) -> BoxFuture<Result<Admission, ConnectError>> {
         Box::pin(async move {
             let auth: Option<Value> = request
                 .auth
                 .and_then(|auth| serde_json::from_str(auth.get()).ok());
             let token = auth.as_ref().and_then(|auth| auth.get("token"));
             if &*request.namespace == "/kit" && token != Some(&json!("secret")) {
-                let data = raw(&json!({ "code": 401, "content": "bad token" }));
-                return Err(Refusal::Final {
+                let data = to_raw_json(&json!({ "code": 401, "content": "bad token" }));
+                return Err(ConnectError::Permanent {
                     message: "not authorized".to_owned(),
                     data: Some(data),
                 });
@@ -92,7 +93,7 @@ impl Handler for Kit {
             .collect();
         let attachments = event.attachments.to_vec();
         match (&*event.event.name, event.ack) {
-            ("echo", Some(id)) => context.ask(Effect::Ack {
+            ("echo", Some(id)) => context.push_effect(Effect::Ack {
                 id,
                 args,
                 attachments,
@@ -111,7 +112,7 @@ impl Handler for Kit {
                     id: None,
                     local: false,
                 };
-                context.ask(Effect::Broadcast(request));
+                context.push_effect(Effect::Broadcast(request));
             }
             _ => {}
         }
@@ -123,10 +124,12 @@ impl Handler for Kit {
             .filter_map(|arg| serde_json::from_str(arg.get()).ok())
             .collect();
         if event == "hello-cluster" {
-            return Some(raw(&json!({ "server": std::process::id(), "got": args })));
+            return Some(to_raw_json(
+                &json!({ "server": std::process::id(), "got": args }),
+            ));
         }
-        let mut events = lock(&self.heard.events);
-        if events.len() < MAX_GONE {
+        let mut events = lock(&self.recordings.server_events);
+        if events.len() < MAX_RECORDED_ENTRIES {
             events.push(json!({ "event": event, "args": args }));
         }
         None
@@ -136,9 +139,9 @@ impl Handler for Kit {
         let at = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
-        let mut gone = lock(&self.heard.gone);
-        if gone.len() < MAX_GONE {
-            gone.push(json!({
+        let mut disconnects = lock(&self.recordings.disconnects);
+        if disconnects.len() < MAX_RECORDED_ENTRIES {
+            disconnects.push(json!({
                 "nsp": &**socket.namespace,
                 "id": &**socket.id,
                 "reason": reason.name(),
@@ -152,26 +155,26 @@ impl Handler for Kit {
     }
 }
 
-impl Routes for Kit {
-    fn has(&self, path: &str) -> bool {
-        path.starts_with(CONTROL)
+impl AppRoutes for Kit {
+    fn has_path(&self, path: &str) -> bool {
+        path.starts_with(CONTROL_PATH_PREFIX)
     }
 
-    fn answer(&self, node: Arc<Node>, request: PublicRequest) -> BoxFuture<Response<Full<Bytes>>> {
-        let heard = self.heard.clone();
+    fn reply(&self, node: Arc<Node>, request: PublicRequest) -> BoxFuture<Response<Full<Bytes>>> {
+        let recordings = self.recordings.clone();
         Box::pin(async move {
-            let operation = request.path.trim_start_matches(CONTROL);
+            let operation = request.path.trim_start_matches(CONTROL_PATH_PREFIX);
             let body = match request.body.is_empty() {
                 true => Ok(json!({})),
                 false => serde_json::from_slice(&request.body).map_err(|error| error.to_string()),
             };
             let outcome = match body {
-                Ok(Value::Object(body)) => control(&node, &heard, operation, &body).await,
+                Ok(Value::Object(body)) => control(&node, &recordings, operation, &body).await,
                 Ok(_) => Err("the body must be an object".to_owned()),
                 Err(error) => Err(error),
             };
-            let (status, answer) = match outcome {
-                Ok(answer) => (StatusCode::OK, answer),
+            let (status, reply) = match outcome {
+                Ok(reply) => (StatusCode::OK, reply),
                 Err(message) => {
                     let error = json!({ "code": "invalid_request", "message": message });
                     (StatusCode::BAD_REQUEST, json!({ "error": error }))
@@ -180,7 +183,7 @@ impl Routes for Kit {
             Response::builder()
                 .status(status)
                 .header(CONTENT_TYPE, "application/json")
-                .body(Full::from(answer.to_string()))
+                .body(Full::from(reply.to_string()))
                 .expect("status and header are legal")
         })
     }
@@ -188,7 +191,7 @@ impl Routes for Kit {
 
 async fn control(
     node: &Node,
-    heard: &Heard,
+    recordings: &Recordings,
     operation: &str,
     body: &Map<String, Value>,
 ) -> Result<Value, String> {
@@ -199,30 +202,35 @@ async fn control(
     let target = target(&namespace, body)?;
     let (hub, relay) = (node.hub(), node.relay());
     let act = async |act| {
-        relay.act(node, target.clone(), act).await;
+        relay.socket_action(node, target.clone(), act).await;
         Ok(json!({ "ok": true }))
     };
     match operation {
         "emit" => {
-            hub.emit(node, emit(&namespace, body)?)
+            hub.emit(node, parse_emit(&namespace, body)?)
                 .await
                 .map_err(|error| error.to_string())?;
             Ok(json!({ "ok": true }))
         }
-        "ask" => ask(node, &namespace, body).await,
-        "join" => act(Act::Join(texts(body, "join")?)).await,
-        "leave" => act(Act::Leave(texts(body, "leave")?)).await,
+        "ask" => emit_with_ack(node, &namespace, body).await,
+        "join" => act(SocketAction::Join(string_list(body, "join")?)).await,
+        "leave" => act(SocketAction::Leave(string_list(body, "leave")?)).await,
         "kick" => match body.get("mode").and_then(Value::as_str) {
-            Some("namespace") => act(Act::Disconnect { close: false }).await,
-            Some("close") => act(Act::Disconnect { close: true }).await,
-            Some("engine") => act(Act::CloseTransport).await,
+            Some("namespace") => act(SocketAction::Disconnect { close: false }).await,
+            Some("close") => act(SocketAction::Disconnect { close: true }).await,
+            Some("engine") => act(SocketAction::CloseTransport).await,
             _ => Err("mode must be namespace, close or engine".to_owned()),
         },
         "sockets" => {
             let found = relay.sockets(node, target).await;
             Ok(found.value.iter().map(socket).collect())
         }
-        "local" => Ok(hub.sockets(target).await.iter().map(local).collect()),
+        "local" => Ok(hub
+            .sockets(target)
+            .await
+            .iter()
+            .map(local_socket_json)
+            .collect()),
         "rooms" => {
             let rooms = relay.rooms(node, &namespace).await.value;
             let sockets = relay.sockets(node, target).await.value;
@@ -237,9 +245,9 @@ async fn control(
             let peers = relay.cluster().map_or(0, |cluster| cluster.peers().len());
             Ok(json!(1 + peers))
         }
-        "gone" => Ok(Value::Array(lock(&heard.gone).clone())),
+        "gone" => Ok(Value::Array(lock(&recordings.disconnects).clone())),
         "server-side-emit" => server_event(node, body).await,
-        "server-side-got" => Ok(Value::Array(lock(&heard.events).clone())),
+        "server-side-got" => Ok(Value::Array(lock(&recordings.server_events).clone())),
         other => Err(format!("unknown operation {other}")),
     }
 }
@@ -249,12 +257,12 @@ async fn server_event(node: &Node, body: &Map<String, Value>) -> Result<Value, S
     let event = body.get("event").and_then(Value::as_str);
     let event = event.ok_or("event must be a string")?;
     let args = body.get("args").and_then(Value::as_array);
-    let args = args.into_iter().flatten().map(raw).collect();
+    let args = args.into_iter().flatten().map(to_raw_json).collect();
     let found = node.relay().server_event(event, args).await;
     if body.get("ack") != Some(&json!(true)) {
         return Ok(json!({ "ok": true }));
     }
-    let err = (!found.silent.is_empty()).then_some("operation has timed out");
+    let err = (!found.unresponsive.is_empty()).then_some("operation has timed out");
     Ok(json!({ "err": err, "responses": found.value }))
 }
 
@@ -262,25 +270,31 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-async fn ask(node: &Node, namespace: &str, body: &Map<String, Value>) -> Result<Value, String> {
+async fn emit_with_ack(
+    node: &Node,
+    namespace: &str,
+    body: &Map<String, Value>,
+) -> Result<Value, String> {
     let timeout = body
         .get("timeout")
         .and_then(Value::as_u64)
         .map(Duration::from_millis);
-    let request = emit(namespace, body)?;
-    let timeout = timeout.unwrap_or(ASK_TIMEOUT);
-    let mut order = Order::default();
-    let asked = node.relay().ask(node, &mut order, request, timeout);
-    let asked = asked.await.map_err(|error| error.to_string())?;
-    let (collected, silent) = asked.answered().await;
-    let err =
-        (!collected.missing.is_empty() || !silent.is_empty()).then_some("operation has timed out");
+    let request = parse_emit(namespace, body)?;
+    let timeout = timeout.unwrap_or(DEFAULT_ACK_TIMEOUT);
+    let mut order = EmitOrder::default();
+    let pending = node
+        .relay()
+        .emit_with_ack(node, &mut order, request, timeout);
+    let pending = pending.await.map_err(|error| error.to_string())?;
+    let (collected, unreachable) = pending.collect().await;
+    let err = (!collected.missing.is_empty() || !unreachable.is_empty())
+        .then_some("operation has timed out");
     let responses: Vec<Value> = collected
         .responses
         .iter()
         .filter_map(|(_, data, attachments)| {
             let args: Vec<Value> = serde_json::from_str(data).ok()?;
-            Some(with_bytes(
+            Some(inline_attachments(
                 args.into_iter().next().unwrap_or_default(),
                 attachments,
             ))
@@ -290,17 +304,17 @@ async fn ask(node: &Node, namespace: &str, body: &Map<String, Value>) -> Result<
 }
 
 fn target(namespace: &str, body: &Map<String, Value>) -> Result<Target, String> {
-    let rooms = texts(body, "rooms")?;
+    let rooms = string_list(body, "rooms")?;
     Ok(Target {
         namespace: Some(namespace.to_owned()),
         everybody: rooms.is_empty(),
         rooms,
-        except: texts(body, "except")?,
+        except: string_list(body, "except")?,
         users: Vec::new(),
     })
 }
 
-fn emit(namespace: &str, body: &Map<String, Value>) -> Result<EmitRequest, String> {
+fn parse_emit(namespace: &str, body: &Map<String, Value>) -> Result<EmitRequest, String> {
     let flag = |name: &str| {
         body.get("flags")
             .and_then(|flags| flags.get(name))
@@ -318,12 +332,12 @@ fn emit(namespace: &str, body: &Map<String, Value>) -> Result<EmitRequest, Strin
     let mut attachments = Vec::new();
     let args = args
         .iter()
-        .map(|arg| raw(&without_bytes(arg, &mut attachments)))
+        .map(|arg| to_raw_json(&extract_attachments(arg, &mut attachments)))
         .collect();
     Ok(EmitRequest {
         namespace: namespace.to_owned(),
-        rooms: texts(body, "rooms")?,
-        except: texts(body, "except")?,
+        rooms: string_list(body, "rooms")?,
+        except: string_list(body, "except")?,
         event: Event {
             name: name.to_owned(),
             args,
@@ -335,20 +349,20 @@ fn emit(namespace: &str, body: &Map<String, Value>) -> Result<EmitRequest, Strin
     })
 }
 
-fn texts(body: &Map<String, Value>, name: &str) -> Result<Vec<String>, String> {
-    let wrong = || format!("{name} must be a string or a list of strings");
+fn string_list(body: &Map<String, Value>, name: &str) -> Result<Vec<String>, String> {
+    let type_error = || format!("{name} must be a string or a list of strings");
     match body.get(name) {
         None | Some(Value::Null) => Ok(Vec::new()),
         Some(Value::String(text)) => Ok(vec![text.clone()]),
-        Some(Value::Array(texts)) => texts
+        Some(Value::Array(string_list)) => string_list
             .iter()
-            .map(|text| text.as_str().map(str::to_owned).ok_or_else(wrong))
+            .map(|text| text.as_str().map(str::to_owned).ok_or_else(type_error))
             .collect(),
-        Some(_) => Err(wrong()),
+        Some(_) => Err(type_error()),
     }
 }
 
-fn local(socket: &SocketInfo) -> Value {
+fn local_socket_json(socket: &SocketInfo) -> Value {
     json!({
         "id": &*socket.id,
         "recovered": socket.recovered,
@@ -395,7 +409,7 @@ fn rooms(socket: &SocketInfo) -> Vec<&str> {
 }
 
 /// Takes `{"$b64": …}` out of a value, leaving placeholders.
-fn without_bytes(value: &Value, attachments: &mut Vec<Bytes>) -> Value {
+fn extract_attachments(value: &Value, attachments: &mut Vec<Bytes>) -> Value {
     match value {
         Value::Object(object) => {
             if let Some(Value::String(text)) = object.get("$b64")
@@ -405,20 +419,20 @@ fn without_bytes(value: &Value, attachments: &mut Vec<Bytes>) -> Value {
                 return json!({ "_placeholder": true, "num": attachments.len() - 1 });
             }
             let item = |(name, value): (&String, &Value)| {
-                (name.clone(), without_bytes(value, attachments))
+                (name.clone(), extract_attachments(value, attachments))
             };
             Value::Object(object.iter().map(item).collect())
         }
         Value::Array(items) => items
             .iter()
-            .map(|item| without_bytes(item, attachments))
+            .map(|item| extract_attachments(item, attachments))
             .collect(),
         other => other.clone(),
     }
 }
 
 /// Puts the bytes back in, as `{"$b64": …}`.
-fn with_bytes(value: Value, attachments: &[Bytes]) -> Value {
+fn inline_attachments(value: Value, attachments: &[Bytes]) -> Value {
     match value {
         Value::Object(object) if object.get("_placeholder") == Some(&Value::Bool(true)) => {
             let num = object
@@ -431,17 +445,17 @@ fn with_bytes(value: Value, attachments: &[Bytes]) -> Value {
         Value::Object(object) => Value::Object(
             object
                 .into_iter()
-                .map(|(name, item)| (name, with_bytes(item, attachments)))
+                .map(|(name, item)| (name, inline_attachments(item, attachments)))
                 .collect(),
         ),
         Value::Array(items) => items
             .into_iter()
-            .map(|item| with_bytes(item, attachments))
+            .map(|item| inline_attachments(item, attachments))
             .collect(),
         other => other,
     }
 }
 
-fn raw(value: &Value) -> Box<RawValue> {
+fn to_raw_json(value: &Value) -> Box<RawValue> {
     serde_json::value::to_raw_value(value).expect("a JSON value is plain JSON")
 }

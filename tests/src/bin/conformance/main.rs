@@ -17,9 +17,9 @@ use http_body_util::Full;
 use hyper::Response;
 use tidings::{
     config::Config,
-    gateway::{self, Application, Extras, Gateway},
+    gateway::{self, Application, Gateway, TestOptions},
     handler::BoxFuture,
-    http::public::{PublicRequest, Routes},
+    http::public::{AppRoutes, PublicRequest},
     node::Node,
 };
 
@@ -74,8 +74,8 @@ async fn run(arguments: Arguments) -> Result<(), Box<dyn std::error::Error>> {
     let gateway = build(&config, arguments.profile).await?;
     let listener = gateway::bind("--listen", arguments.listen).await?;
     let address = listener.local_addr()?;
-    gateway.joined().await;
-    gateway.ready();
+    gateway.wait_until_joined().await;
+    gateway.mark_ready();
     gateway.accept(listener)?;
     let mut stdout = std::io::stdout();
     if let Some(cluster) = gateway.node().relay().cluster() {
@@ -128,14 +128,14 @@ fn configure(
 }
 
 async fn build(config: &Config, profile: Profile) -> Result<Gateway, tidings::gateway::StartError> {
-    let extras = Extras {
+    let extras = TestOptions {
         raw_path: Some("/engine.io/".to_owned()),
     };
-    gateway::build(config, extras, async |_ground| {
+    gateway::build(config, extras, async |_services| {
         Ok(match profile {
             Profile::Suite | Profile::Patient | Profile::Lenient => Application {
-                handler: Arc::new(suite::Suite),
-                routes: Arc::new(Nothing),
+                handler: Arc::new(suite::SuiteHandler),
+                routes: Arc::new(NoRoutes),
                 admin_ui: None,
                 hooks: Default::default(),
             },
@@ -154,14 +154,14 @@ async fn build(config: &Config, profile: Profile) -> Result<Gateway, tidings::ga
 }
 
 /// No public routes.
-struct Nothing;
+struct NoRoutes;
 
-impl Routes for Nothing {
-    fn has(&self, _path: &str) -> bool {
+impl AppRoutes for NoRoutes {
+    fn has_path(&self, _path: &str) -> bool {
         false
     }
 
-    fn answer(
+    fn reply(
         &self,
         _node: Arc<Node>,
         _request: PublicRequest,

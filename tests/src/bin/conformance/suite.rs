@@ -4,20 +4,20 @@ use serde_json::value::RawValue;
 use tidings::{
     event::{Event, RoomClass},
     handler::{
-        Admission, BoxFuture, ClientEvent, ConnectRequest, Effect, Handler, NamespaceRules,
-        Refusal, SocketContext,
+        Admission, BoxFuture, ClientEvent, ConnectError, ConnectRequest, Effect, Handler,
+        NamespaceRules, SocketContext,
     },
-    shard::state_machine::Raw,
+    shard::state_machine::RawMessage,
 };
 
 /// The test handler.
-pub(crate) struct Suite;
+pub(crate) struct SuiteHandler;
 
-impl Handler for Suite {
+impl Handler for SuiteHandler {
     fn namespace(&self, name: &str) -> Option<NamespaceRules> {
         matches!(name, "/" | "/custom").then_some(NamespaceRules {
             recoverable: false,
-            lasts: true,
+            is_static: true,
         })
     }
 
@@ -25,7 +25,7 @@ impl Handler for Suite {
         RoomClass::Live
     }
 
-    fn connect(&self, _request: ConnectRequest) -> BoxFuture<Result<Admission, Refusal>> {
+    fn connect(&self, _request: ConnectRequest) -> BoxFuture<Result<Admission, ConnectError>> {
         Box::pin(async { Ok(Admission::default()) })
     }
 
@@ -57,7 +57,7 @@ impl Handler for Suite {
                     attachments,
                 });
             }
-            ("message-with-ack", Some(id)) => context.ask(Effect::Ack {
+            ("message-with-ack", Some(id)) => context.push_effect(Effect::Ack {
                 id,
                 args,
                 attachments,
@@ -66,7 +66,7 @@ impl Handler for Suite {
         }
     }
 
-    fn raw(&self, message: Raw) -> Option<Raw> {
+    fn raw(&self, message: RawMessage) -> Option<RawMessage> {
         Some(message)
     }
 

@@ -4,16 +4,16 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use serde_json::json;
-use tidings_tests::express::SECRETS;
-use tidings_tests::sio::End;
-use tidings_tests::{Cluster, Express, Mongod, RunningNode, eventually};
+use tidings_tests::express::COOKIE_SECRETS;
+use tidings_tests::sio::SocketEnd;
+use tidings_tests::{Cluster, ExpressApp, Mongod, RunningNode, eventually};
 
 /// What is promised for the end of a session.
-const WITHIN: Duration = Duration::from_secs(2);
+const LOGOUT_PROPAGATION_LIMIT: Duration = Duration::from_secs(2);
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
-async fn follows_changes(node: &RunningNode) {
+async fn wait_for_change_stream(node: &RunningNode) {
     eventually("changes are told", async || {
         let health = node.health().await;
         health["mongodb"]["logout"]["by"] == "changeStream"
@@ -22,32 +22,35 @@ async fn follows_changes(node: &RunningNode) {
 }
 
 #[tokio::test]
-async fn a_login_counts_on_every_node_and_its_end_closes_its_sockets_on_all() {
+async fn login_and_logout_apply_on_all_nodes() {
     let mongo = Mongod::shared().await;
     let cluster = Cluster::of(NAMES)
         .config("auth.mode", "session")
-        .config("auth.secrets", json!(SECRETS))
+        .config("auth.secrets", json!(COOKIE_SECRETS))
         .config("mongodb.uri", mongo.uri())
         .start();
-    let (cluster, express) = tokio::join!(cluster, Express::start(mongo.uri(), &[]));
+    let (cluster, express) = tokio::join!(cluster, ExpressApp::start(mongo.uri(), &[]));
     for name in NAMES {
-        follows_changes(&cluster[name]).await;
+        wait_for_change_stream(&cluster[name]).await;
     }
     let (alice, other) = (express.login("alice").await, express.login("alice").await);
-    let mut by_auth = join_all(NAMES.map(|name| cluster[name].connected(&alice.session))).await;
+    let mut by_auth = join_all(NAMES.map(|name| cluster[name].connect(&alice.session))).await;
     let by_cookie = NAMES.map(|name| {
         let client = cluster[name].client().header("Cookie", &alice.cookie);
         async move { client.connect().await.expect("the cookie is enough") }
     });
     by_auth.extend(join_all(by_cookie).await);
-    let mut others = join_all(NAMES.map(|name| cluster[name].connected(&other.session))).await;
+    let mut others = join_all(NAMES.map(|name| cluster[name].connect(&other.session))).await;
     express.logout(&alice).await;
-    let begun = Instant::now();
+    let started_at = Instant::now();
     for client in &mut by_auth {
-        assert_eq!(client.end().await, End::Disconnected);
+        assert_eq!(client.wait_for_end().await, SocketEnd::Disconnected);
     }
-    let took = begun.elapsed();
-    assert!(took < WITHIN, "the last socket ended after {took:?}");
+    let elapsed = started_at.elapsed();
+    assert!(
+        elapsed < LOGOUT_PROPAGATION_LIMIT,
+        "the last socket ended after {elapsed:?}"
+    );
     for name in NAMES {
         let client = cluster[name].client().auth(alice.session.auth());
         let error = client.connect_error().await;

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use mongodb::bson::{Document, doc};
 use serde_json::{Value, json};
-use tidings_tests::{Cluster, Mongod, RunningCluster, SILENCE, eventually};
+use tidings_tests::{Cluster, Mongod, RunningCluster, SILENCE_PERIOD, eventually};
 
-const STREAM: &str = "[[mongodb.streams]]\nname = \"trades\"\ncollection = \"trades\"\n\
+const STREAM_CONFIG: &str = "[[mongodb.streams]]\nname = \"trades\"\ncollection = \"trades\"\n\
                       event = \"trade:executed\"\nroom = \"trades:{userId}\"\n";
 
 /// A recoverable room and a live one, both with a snapshot.
-const CHANNELS: &str = r#"
+const CHANNELS_CONFIG: &str = r#"
 [channels.trades]
 rooms = ["trades:{user}"]
 class = "recoverable"
@@ -20,11 +20,11 @@ rooms = ["ticks:{user}"]
 snapshot = { collection = "ticks", filter = ["userId={user}"], sort = ["-_id"], limit = 1 }
 "#;
 
-async fn three(uri: &str) -> RunningCluster {
+async fn three_nodes(uri: &str) -> RunningCluster {
     Cluster::of(["a", "b", "c"])
         .config("mongodb.uri", uri)
-        .tables(CHANNELS)
-        .tables(STREAM)
+        .tables(CHANNELS_CONFIG)
+        .tables(STREAM_CONFIG)
         .start()
         .await
 }
@@ -43,7 +43,7 @@ async fn readers(cluster: &RunningCluster, among: &[&'static str]) -> Vec<&'stat
 }
 
 /// The node that reads the stream, once there is one.
-async fn reader(cluster: &RunningCluster, among: &[&'static str]) -> &'static str {
+async fn wait_for_reader(cluster: &RunningCluster, among: &[&'static str]) -> &'static str {
     eventually("one node reads", async || {
         readers(cluster, among).await.len() == 1
     })
@@ -52,34 +52,34 @@ async fn reader(cluster: &RunningCluster, among: &[&'static str]) -> &'static st
 }
 
 #[tokio::test]
-async fn a_stream_is_read_on_when_its_reader_is_killed() {
-    read_on(true).await;
+async fn stream_fails_over_when_reader_is_killed() {
+    assert_reader_failover(true).await;
 }
 
 #[tokio::test]
 async fn a_busy_stream_is_released_when_its_reader_drains() {
-    read_on(false).await;
+    assert_reader_failover(false).await;
 }
 
-async fn read_on(is_killed: bool) {
+async fn assert_reader_failover(is_killed: bool) {
     const TRADES: i32 = 150;
     let mongo = Mongod::shared().await;
-    let mut cluster = three(mongo.uri()).await;
-    cluster.owned_by(&["a", "b", "c"]).await;
+    let mut cluster = three_nodes(mongo.uri()).await;
+    cluster.wait_for_slot_owners(&["a", "b", "c"]).await;
     let names = cluster.names();
-    let first = reader(&cluster, &names).await;
+    let first = wait_for_reader(&cluster, &names).await;
     let rows = mongo.database().collection::<Document>("tidings_leases");
     eventually("the stream has begun", async || {
-        let begun = rows.count_documents(doc! { "token": { "$exists": true } });
-        begun.await.is_ok_and(|begun| begun == 1)
+        let count = rows.count_documents(doc! { "token": { "$exists": true } });
+        count.await.is_ok_and(|count| count == 1)
     })
     .await;
     let others: Vec<_> = names.into_iter().filter(|name| *name != first).collect();
     let mut clients = Vec::new();
     for name in &others {
-        let mut client = cluster[*name].guest("alice").await;
-        let answer = client.ask("subscribe:trades", Value::Null).await;
-        assert_eq!(answer["snapshot"], json!([]), "{answer}");
+        let mut client = cluster[*name].connect_as("alice").await;
+        let reply = client.call("subscribe:trades", Value::Null).await;
+        assert_eq!(reply["snapshot"], json!([]), "{reply}");
         clients.push(client);
     }
     let trades = mongo.database().collection("trades");
@@ -114,17 +114,17 @@ async fn read_on(is_killed: bool) {
             let event = client.expect("trade:executed").await;
             assert_eq!(event.args[0]["_id"], n, "{event:?}");
         }
-        client.silent_for(SILENCE).await;
+        client.assert_silent_for(SILENCE_PERIOD).await;
     }
-    assert_ne!(reader(&cluster, &others).await, first);
+    assert_ne!(wait_for_reader(&cluster, &others).await, first);
 }
 
 /// Writes to MongoDB and emits on one node, while clients subscribe on another.
 #[tokio::test]
-async fn a_snapshot_has_no_gap_behind_it_on_any_node() {
+async fn no_gap_between_snapshot_and_live_events_across_nodes() {
     const TICKS: i64 = 150;
     let mongo = Mongod::shared().await;
-    let cluster = three(mongo.uri()).await;
+    let cluster = three_nodes(mongo.uri()).await;
     let ticks = mongo.database().collection("ticks");
     let writing = async {
         for n in 0..TICKS {
@@ -138,15 +138,15 @@ async fn a_snapshot_has_no_gap_behind_it_on_any_node() {
         let mut found = Vec::new();
         for turn in 0..12_u64 {
             tokio::time::sleep(Duration::from_millis(5 * turn)).await;
-            let mut client = cluster["b"].guest("alice").await;
-            let answer = client.subscribe("ticks", Value::Null).await;
-            found.push((client, answer));
+            let mut client = cluster["b"].connect_as("alice").await;
+            let reply = client.subscribe("ticks", Value::Null).await;
+            found.push((client, reply));
         }
         found
     };
     let ((), found) = tokio::join!(writing, reading);
-    for (mut client, answer) in found {
-        let newest = answer["snapshot"][0]["_id"].as_i64();
+    for (mut client, reply) in found {
+        let newest = reply["snapshot"][0]["_id"].as_i64();
         let mut next = newest.map_or(0, |newest| newest + 1);
         while next < TICKS {
             let n = client.expect("tick").await.args[0].as_i64();

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use super::*;
 
 #[tokio::test]
-async fn is_for_its_owner_only_and_goes_with_the_store() {
+async fn admin_socket_is_owner_only() {
     let node = Node::new().start().await;
     let sockets: Vec<_> = std::fs::read_dir(node.data_dir())
         .expect("the folder is there")
@@ -14,7 +14,7 @@ async fn is_for_its_owner_only_and_goes_with_the_store() {
             entry
                 .path()
                 .extension()
-                .is_some_and(|ending| ending == "sock")
+                .is_some_and(|extension| extension == "sock")
         })
         .collect();
     assert_eq!(sockets.len(), 1);
@@ -27,12 +27,12 @@ async fn is_for_its_owner_only_and_goes_with_the_store() {
 }
 
 #[tokio::test]
-async fn ends_the_sockets_of_a_removed_user() {
+async fn removing_user_disconnects_their_sockets() {
     let node = Node::new().start().await;
     let add = ["user", "add", "alice", "--password-stdin"];
-    node.does(&add, "correct horse\n");
-    let mut alice = node.client_of("alice").await;
-    let out = node.does(&["user", "remove", "alice"], "");
+    node.run_ok(&add, "correct horse\n");
+    let mut alice = node.connect_new_session("alice").await;
+    let out = node.run_ok(&["user", "remove", "alice"], "");
     assert!(out.contains("1 session ended"), "{out}");
-    alice.end().await;
+    alice.wait_for_end().await;
 }

@@ -4,7 +4,7 @@ use tokio::io::AsyncReadExt;
 
 use super::*;
 
-const EMIT: &str = r#"{"user":"alice","event":"e"}"#;
+const EMIT_BODY: &str = r#"{"user":"alice","event":"e"}"#;
 
 async fn post(node: &RunningNode, route: &str, header: (&str, &str), body: &str) -> Response {
     let key = format!("Bearer {API_KEY}");
@@ -16,18 +16,18 @@ async fn post(node: &RunningNode, route: &str, header: (&str, &str), body: &str)
 }
 
 #[tokio::test]
-async fn an_idempotency_key_counts_at_every_emit_route() {
+async fn idempotency_key_applies_to_every_emit_route() {
     let node = Node::new().start().await;
-    let mut alice = node.client_of("alice").await;
+    let mut alice = node.connect_new_session("alice").await;
     for (route, body, count) in [
-        ("emit", EMIT.to_owned(), 1),
-        ("emit/batch", format!("[{EMIT},{EMIT}]"), 2),
-        ("emit/stream", format!("{EMIT}\n{EMIT}\n"), 2),
+        ("emit", EMIT_BODY.to_owned(), 1),
+        ("emit/batch", format!("[{EMIT_BODY},{EMIT_BODY}]"), 2),
+        ("emit/stream", format!("{EMIT_BODY}\n{EMIT_BODY}\n"), 2),
     ] {
         let key = format!("{route:x<128}");
         let first = post(&node, route, ("Idempotency-Key", &key), &body).await;
-        let repeat = post(&node, route, ("Idempotency-Key", &key), &body).await;
-        assert_eq!(first.text(), repeat.text());
+        let retry = post(&node, route, ("Idempotency-Key", &key), &body).await;
+        assert_eq!(first.text(), retry.text());
         node.emit(json!({"user": "alice", "event": "end"})).await;
         for _ in 0..count {
             alice.expect("e").await;
@@ -38,7 +38,7 @@ async fn an_idempotency_key_counts_at_every_emit_route() {
 
 /// RFC 9110, section 10.1.1.
 #[tokio::test]
-async fn a_stream_sends_100_continue_and_refuses_gzip() {
+async fn stream_sends_100_continue_and_rejects_gzip() {
     let node = Node::new().start().await;
     let mut http = RawHttp::connect(node.private()).await;
     let head = format!(
@@ -50,15 +50,21 @@ async fn a_stream_sends_100_continue_and_refuses_gzip() {
     let read = http.into_parts().0.read_exact(&mut status).await;
     read.expect("it responds");
     assert_eq!(&status, b"HTTP/1.1 100");
-    let encoded = post(&node, "emit/stream", ("Content-Encoding", "gzip"), EMIT).await;
+    let encoded = post(
+        &node,
+        "emit/stream",
+        ("Content-Encoding", "gzip"),
+        EMIT_BODY,
+    )
+    .await;
     assert_eq!(encoded.status, 400, "{}", encoded.text());
 }
 
 #[tokio::test]
-async fn the_head_of_a_request_is_limited() {
+async fn request_header_size_is_limited() {
     let node = Node::new().config("limits.header", "8KiB").start().await;
     for (length, status) in [(7_000, 202), (9_000, 431), (40_000, 431)] {
-        let response = post(&node, "emit", ("X-Long", &"a".repeat(length)), EMIT).await;
+        let response = post(&node, "emit", ("X-Long", &"a".repeat(length)), EMIT_BODY).await;
         assert_eq!(response.status, status, "{length}");
     }
 }

@@ -3,9 +3,9 @@
 use super::*;
 
 #[tokio::test]
-async fn that_come_together_are_one_emit() {
+async fn concurrent_duplicates_emit_once() {
     let node = Node::new().start().await;
-    let mut alice = node.client_of("alice").await;
+    let mut alice = node.connect_new_session("alice").await;
     let emit = json!({"user": "alice", "event": "e", "id": "same"});
     let (a, b, c) = tokio::join!(
         node.emit(emit.clone()),
@@ -14,20 +14,20 @@ async fn that_come_together_are_one_emit() {
     );
     assert!(a == b && b == c, "{a} {b} {c}");
     let twice = json!([emit, {"user": "alice", "event": "other", "id": "same"}]);
-    let (_, answer) = node.api("POST", "/api/v1/emit/batch", twice).await;
-    assert_eq!(answer["results"], json!([a, a]));
+    let (_, response) = node.api("POST", "/api/v1/emit/batch", twice).await;
+    assert_eq!(response["results"], json!([a, a]));
     alice.expect("e").await;
-    alice.silent_for(SILENCE).await;
+    alice.assert_silent_for(SILENCE_PERIOD).await;
 }
 
 #[tokio::test]
-async fn of_an_emit_with_acknowledgements_wait_for_the_first() {
+async fn duplicate_of_emit_with_ack_waits_for_original() {
     let node = Node::new().start().await;
-    let mut alice = node.client_of("alice").await;
+    let mut alice = node.connect_new_session("alice").await;
     let ask = json!({
         "user": "alice", "event": "ask", "id": "q", "ack": {"timeoutMs": 20_000}
     });
-    let answering = async {
+    let send_ack = async {
         let event = alice.expect("ask").await;
         // Time for the repeat to come.
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -38,15 +38,15 @@ async fn of_an_emit_with_acknowledgements_wait_for_the_first() {
     let (first, second, ()) = tokio::join!(
         node.api("POST", "/api/v1/emit", ask.clone()),
         node.api("POST", "/api/v1/emit", ask.clone()),
-        answering
+        send_ack
     );
     assert_eq!(first, (200, json!({"responses": [7], "missing": []})));
     assert_eq!(first, second);
-    alice.silent_for(SILENCE).await;
+    alice.assert_silent_for(SILENCE_PERIOD).await;
 }
 
 #[tokio::test]
-async fn of_what_failed_are_tried_again() {
+async fn failed_emit_is_not_stored_in_idempotency_cache() {
     let node = Node::new().start().await;
     let emit = |event: &str| json!({"user": "a", "event": event, "id": "x"});
     let (status, _) = node.api("POST", "/api/v1/emit", emit("disconnect")).await;

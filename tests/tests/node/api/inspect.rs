@@ -3,11 +3,11 @@
 use super::*;
 
 #[tokio::test]
-async fn goes_page_by_page() {
+async fn socket_lists_are_paginated() {
     let node = Node::new().start().await;
     let mut clients = Vec::new();
     for _ in 0..5 {
-        clients.push(node.client_of("alice").await);
+        clients.push(node.connect_new_session("alice").await);
     }
     for base in [
         "/api/v1/sockets",
@@ -34,9 +34,9 @@ async fn goes_page_by_page() {
 }
 
 #[tokio::test]
-async fn shows_no_secrets() {
+async fn socket_details_contain_no_secrets() {
     let node = Node::new().start().await;
-    let alice = node.client_of("alice").await;
+    let alice = node.connect_new_session("alice").await;
     let socket = node.get(&format!("/api/v1/sockets/{}", alice.sid())).await;
     let mut fields: Vec<_> = socket.as_object().expect("an object").keys().collect();
     fields.sort();
@@ -55,7 +55,7 @@ async fn shows_no_secrets() {
 }
 
 #[tokio::test]
-async fn is_refused_for_unknown_parameters() {
+async fn invalid_query_parameters_are_rejected() {
     let node = Node::new().start().await;
     for path in [
         "sockets?limit=0",
@@ -63,11 +63,11 @@ async fn is_refused_for_unknown_parameters() {
         "users/a?page=2",
         "sockets/a?x=1",
     ] {
-        let (status, answer) = node
+        let (status, response) = node
             .api("GET", &format!("/api/v1/{path}"), Value::Null)
             .await;
         assert_eq!(status, 400, "{path}");
-        assert_eq!(answer["error"]["code"], "invalid_params", "{path}");
+        assert_eq!(response["error"]["code"], "invalid_params", "{path}");
     }
     let (status, _) = node.api("GET", "/api/v1/sockets/nobody", Value::Null).await;
     assert_eq!(status, 404);

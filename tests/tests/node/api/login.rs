@@ -13,10 +13,10 @@ async fn post(node: &RunningNode, path: &str, headers: &[(&str, &str)], body: &V
     RawHttp::once(node.public(), "POST", path, headers, body.as_bytes()).await
 }
 
-async fn with_alice(node: Node) -> RunningNode {
+async fn start_with_alice(node: Node) -> RunningNode {
     let node = node.start().await;
     let args = ["user", "add", "alice", "--password-stdin"];
-    node.does(&args, "correct horse\n");
+    node.run_ok(&args, "correct horse\n");
     node
 }
 
@@ -25,17 +25,17 @@ fn alice(password: &str) -> Value {
 }
 
 #[tokio::test]
-async fn gives_a_session_and_its_cookie_and_logout_ends_both() {
-    let node = with_alice(Node::new()).await;
-    let answer = post(&node, "/auth/login", &[JSON], &alice("correct horse")).await;
-    assert_eq!(answer.status, 200, "{}", answer.text());
-    let session = answer.json();
+async fn login_creates_session_and_cookie_and_logout_ends_both() {
+    let node = start_with_alice(Node::new()).await;
+    let response = post(&node, "/auth/login", &[JSON], &alice("correct horse")).await;
+    assert_eq!(response.status, 200, "{}", response.text());
+    let session = response.json();
     assert_eq!(session["userId"], "alice");
-    let set = answer.header("set-cookie").expect("a cookie");
+    let set_cookie = response.header("set-cookie").expect("a cookie");
     for part in ["connect.sid=s%3A", "HttpOnly", "SameSite=Lax", "Path=/"] {
-        assert!(set.contains(part), "{set}");
+        assert!(set_cookie.contains(part), "{set_cookie}");
     }
-    let cookie = &*answer.cookie();
+    let cookie = &*response.cookie();
     let mut by_auth = node
         .client()
         .auth(session.clone())
@@ -48,83 +48,86 @@ async fn gives_a_session_and_its_cookie_and_logout_ends_both() {
         .connect()
         .await
         .expect("it is valid");
-    let answer = post(&node, "/auth/logout", &[("Cookie", cookie)], &Value::Null).await;
-    assert_eq!(answer.status, 204);
+    let response = post(&node, "/auth/logout", &[("Cookie", cookie)], &Value::Null).await;
+    assert_eq!(response.status, 204);
     assert!(
-        answer
+        response
             .header("set-cookie")
             .expect("a cookie")
             .contains("Max-Age=0")
     );
-    by_auth.end().await;
-    by_cookie.end().await;
+    by_auth.wait_for_end().await;
+    by_cookie.wait_for_end().await;
     let refused = node.client().auth(session).connect_error().await;
     assert_eq!(refused["data"]["code"], "invalid_session", "{refused}");
 }
 
 #[tokio::test]
-async fn of_somebody_else_is_not_ended() {
+async fn logout_ignores_session_of_another_user() {
     let node = Node::new().start().await;
     let session = node.session("alice").await;
-    let mut alice = node.connected(&session).await;
+    let mut alice = node.connect(&session).await;
     let id = session.session_id.as_str();
     for (body, ends) in [
         (json!({"sessionID": id, "userId": "bob"}), false),
         (json!({"sessionID": "unknown", "userId": "alice"}), false),
         (json!({"sessionID": id, "userId": "alice"}), true),
     ] {
-        let answer = post(&node, "/auth/logout", &[JSON], &body).await;
-        assert_eq!(answer.status, 204, "{body}");
+        let response = post(&node, "/auth/logout", &[JSON], &body).await;
+        assert_eq!(response.status, 204, "{body}");
         if ends {
-            alice.end().await;
+            alice.wait_for_end().await;
         } else {
-            alice.silent_for(SILENCE).await;
+            alice.assert_silent_for(SILENCE_PERIOD).await;
         }
     }
 }
 
 #[tokio::test]
-async fn is_refused_alike_for_a_wrong_name_and_a_wrong_password() {
-    let node = with_alice(Node::new()).await;
+async fn wrong_name_and_wrong_password_get_same_response() {
+    let node = start_with_alice(Node::new()).await;
     let wrong = json!({"username": "nobody", "password": "correct horse"});
-    let mut answers = Vec::new();
+    let mut bodies = Vec::new();
     for body in [alice("wrong"), wrong] {
-        let answer = post(&node, "/auth/login", &[JSON], &body).await;
-        assert_eq!(answer.status, 401);
-        assert_eq!(answer.json()["error"]["code"], "invalid_credentials");
-        answers.push(answer.text().to_owned());
+        let response = post(&node, "/auth/login", &[JSON], &body).await;
+        assert_eq!(response.status, 401);
+        assert_eq!(response.json()["error"]["code"], "invalid_credentials");
+        bodies.push(response.text().to_owned());
     }
-    assert_eq!(answers[0], answers[1]);
+    assert_eq!(bodies[0], bodies[1]);
 }
 
 #[tokio::test]
-async fn is_refused_to_forms_and_to_other_methods() {
-    let node = with_alice(Node::new()).await;
+async fn login_requires_json_post() {
+    let node = start_with_alice(Node::new()).await;
     let form = [("Content-Type", "text/plain")];
-    let answer = post(&node, "/auth/login", &form, &alice("correct horse")).await;
-    assert_eq!(answer.status, 415);
-    assert_eq!(answer.header("set-cookie"), None);
+    let response = post(&node, "/auth/login", &form, &alice("correct horse")).await;
+    assert_eq!(response.status, 415);
+    assert_eq!(response.header("set-cookie"), None);
     for body in [json!({}), json!({"username": 1, "password": 2}), json!([])] {
-        let answer = post(&node, "/auth/login", &[JSON], &body).await;
-        assert_eq!(answer.status, 400, "{body}");
+        let response = post(&node, "/auth/login", &[JSON], &body).await;
+        assert_eq!(response.status, 400, "{body}");
     }
     for path in ["/auth/login", "/auth/logout"] {
-        let answer = RawHttp::get(node.public(), path).await;
-        assert_eq!((answer.status, answer.header("allow")), (405, Some("POST")));
+        let response = RawHttp::get(node.public(), path).await;
+        assert_eq!(
+            (response.status, response.header("allow")),
+            (405, Some("POST"))
+        );
     }
 }
 
 #[tokio::test]
-async fn attempts_are_limited() {
-    let node = with_alice(Node::new().config("limits.logins_per_minute_per_user", 2)).await;
+async fn login_attempts_are_rate_limited() {
+    let node = start_with_alice(Node::new().config("limits.logins_per_minute_per_user", 2)).await;
     for status in [401, 401, 429] {
-        let answer = post(&node, "/auth/login", &[JSON], &alice("wrong")).await;
-        assert_eq!(answer.status, status, "{}", answer.text());
+        let response = post(&node, "/auth/login", &[JSON], &alice("wrong")).await;
+        assert_eq!(response.status, status, "{}", response.text());
         if status == 429 {
-            assert_eq!(answer.json()["error"]["code"], "rate_limited");
-            assert!(answer.header("retry-after").is_some());
+            assert_eq!(response.json()["error"]["code"], "rate_limited");
+            assert!(response.header("retry-after").is_some());
         }
     }
-    let answer = post(&node, "/auth/login", &[JSON], &alice("correct horse")).await;
-    assert_eq!(answer.status, 429);
+    let response = post(&node, "/auth/login", &[JSON], &alice("correct horse")).await;
+    assert_eq!(response.status, 429);
 }

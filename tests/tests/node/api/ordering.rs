@@ -4,9 +4,9 @@ use super::*;
 
 /// Lines to one room and lines to two have one order in the room they share.
 #[tokio::test]
-async fn holds_in_a_stream_whatever_else_a_line_names() {
+async fn stream_keeps_order_across_overlapping_room_sets() {
     let node = Node::new().start().await;
-    let mut alice = node.client_of("alice").await;
+    let mut alice = node.connect_new_session("alice").await;
     alice.subscribe("trades", json!({})).await;
     let mut body = String::new();
     for n in 0..300 {
@@ -18,10 +18,10 @@ async fn holds_in_a_stream_whatever_else_a_line_names() {
         body.push_str(&json!({"rooms": rooms, "event": "e", "data": n}).to_string());
         body.push('\n');
     }
-    let answer = node
-        .with_key(API_KEY, "POST", "/api/v1/emit/stream", &body)
+    let response = node
+        .request_with_key(API_KEY, "POST", "/api/v1/emit/stream", &body)
         .await;
-    assert_eq!(answer.text().lines().count(), 300);
+    assert_eq!(response.text().lines().count(), 300);
     for n in 0..300 {
         assert_eq!(alice.expect("e").await.args[0], n);
     }

@@ -3,15 +3,15 @@
 use super::*;
 
 #[tokio::test]
-async fn are_joined_and_left_by_users_sockets_and_rooms() {
+async fn join_and_leave_select_by_user_socket_or_room() {
     let node = Node::new().start().await;
-    let mut alice = node.client_of("alice").await;
-    let bob = node.client_of("bob").await;
+    let mut alice = node.connect_new_session("alice").await;
+    let bob = node.connect_new_session("bob").await;
     let act = async |verb: &str, body: Value| {
         let path = format!("/api/v1/rooms/news/{verb}");
-        let (status, answer) = node.api("POST", &path, body).await;
-        assert_eq!(status, 202, "{answer}");
-        answer["sockets"].as_u64().expect("a number")
+        let (status, response) = node.api("POST", &path, body).await;
+        assert_eq!(status, 202, "{response}");
+        response["sockets"].as_u64().expect("a number")
     };
     assert_eq!(act("join", json!({"users": ["alice", "nobody"]})).await, 1);
     assert_eq!(act("join", json!({"sockets": [bob.sid()]})).await, 1);
@@ -21,5 +21,5 @@ async fn are_joined_and_left_by_users_sockets_and_rooms() {
     let room = node.get("/api/v1/rooms/news").await;
     assert_eq!(room["count"], 0, "{room}");
     node.emit(json!({"room": "news", "event": "e"})).await;
-    alice.silent_for(SILENCE).await;
+    alice.assert_silent_for(SILENCE_PERIOD).await;
 }

@@ -3,36 +3,40 @@
 use super::*;
 
 #[tokio::test]
-async fn are_made_shown_and_ended() {
+async fn session_can_be_created_read_and_deleted() {
     let node = Node::new().start().await;
     let body = json!({"userId": "alice", "ttl": 60, "sessionID": "a b/c"});
-    let (status, made) = node.api("POST", "/api/v1/sessions", body).await;
-    assert_eq!((status, &made["userId"]), (201, &json!("alice")), "{made}");
+    let (status, created) = node.api("POST", "/api/v1/sessions", body).await;
+    assert_eq!(
+        (status, &created["userId"]),
+        (201, &json!("alice")),
+        "{created}"
+    );
     let path = "/api/v1/sessions/a%20b%2Fc";
-    let (status, shown) = node.api("GET", path, Value::Null).await;
-    assert_eq!((status, &shown), (200, &made));
-    let answer = node.api_response("DELETE", path, &Value::Null).await;
-    assert_eq!((answer.status, answer.text()), (204, ""));
+    let (status, fetched) = node.api("GET", path, Value::Null).await;
+    assert_eq!((status, &fetched), (200, &created));
+    let response = node.api_response("DELETE", path, &Value::Null).await;
+    assert_eq!((response.status, response.text()), (204, ""));
     for method in ["GET", "DELETE"] {
-        let (status, answer) = node.api(method, path, Value::Null).await;
+        let (status, response) = node.api(method, path, Value::Null).await;
         assert_eq!(
-            (status, &answer["error"]["code"]),
+            (status, &response["error"]["code"]),
             (404, &json!("not_found"))
         );
     }
 }
 
 #[tokio::test]
-async fn of_another_user_are_not_taken_over() {
+async fn session_id_of_another_user_conflicts() {
     let node = Node::new().start().await;
     let body = |user: &str| json!({"userId": user, "sessionID": "one"});
     assert_eq!(
         node.api("POST", "/api/v1/sessions", body("alice")).await.0,
         201
     );
-    let (status, answer) = node.api("POST", "/api/v1/sessions", body("bob")).await;
+    let (status, response) = node.api("POST", "/api/v1/sessions", body("bob")).await;
     assert_eq!(
-        (status, &answer["error"]["code"]),
+        (status, &response["error"]["code"]),
         (409, &json!("conflict"))
     );
     assert_eq!(
@@ -42,23 +46,23 @@ async fn of_another_user_are_not_taken_over() {
 }
 
 #[tokio::test]
-async fn end_all_together() {
+async fn all_sessions_of_user_can_be_deleted() {
     let node = Node::new().start().await;
-    let mut one = node.client_of("alice").await;
-    let mut two = node.client_of("alice").await;
-    let mut bob = node.client_of("bob").await;
+    let mut one = node.connect_new_session("alice").await;
+    let mut two = node.connect_new_session("alice").await;
+    let mut bob = node.connect_new_session("bob").await;
     let path = "/api/v1/users/alice/sessions";
-    let answer = node.api_response("DELETE", path, &Value::Null).await;
-    assert_eq!(answer.status, 204);
-    one.end().await;
-    two.end().await;
-    bob.silent_for(SILENCE).await;
-    let answer = node.api_response("DELETE", path, &Value::Null).await;
-    assert_eq!(answer.status, 204);
+    let response = node.api_response("DELETE", path, &Value::Null).await;
+    assert_eq!(response.status, 204);
+    one.wait_for_end().await;
+    two.wait_for_end().await;
+    bob.assert_silent_for(SILENCE_PERIOD).await;
+    let response = node.api_response("DELETE", path, &Value::Null).await;
+    assert_eq!(response.status, 204);
 }
 
 #[tokio::test]
-async fn are_refused_with_the_field_named() {
+async fn validation_error_names_the_field() {
     let node = Node::new().start().await;
     for (body, message) in [
         (json!({}), "`userId` is missing; it must be a string"),
@@ -83,9 +87,9 @@ async fn are_refused_with_the_field_named() {
             "there is no field `user`; known are `userId`, `ttl`, `sessionID`",
         ),
     ] {
-        let (status, answer) = node.api("POST", "/api/v1/sessions", body.clone()).await;
+        let (status, response) = node.api("POST", "/api/v1/sessions", body.clone()).await;
         assert_eq!(status, 400, "{body}");
-        assert_eq!(answer["error"]["code"], "invalid_params", "{body}");
-        assert_eq!(answer["error"]["message"], message, "{body}");
+        assert_eq!(response["error"]["code"], "invalid_params", "{body}");
+        assert_eq!(response["error"]["message"], message, "{body}");
     }
 }

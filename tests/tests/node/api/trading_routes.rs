@@ -3,18 +3,18 @@
 use super::*;
 
 #[tokio::test]
-async fn emits_reach_the_rooms_of_the_profile() {
+async fn trading_routes_emit_to_their_rooms() {
     let node = Node::new().start().await;
-    let mut alice = node.client_of("alice").await;
-    let mut bob = node.client_of("bob").await;
+    let mut alice = node.connect_new_session("alice").await;
+    let mut bob = node.connect_new_session("bob").await;
     for channel in ["portfolio", "trades"] {
-        let answer = alice
+        let response = alice
             .emit_with_ack(&format!("subscribe:{channel}"), json!([]))
             .await;
-        assert_eq!(answer[0]["ok"], true, "{answer:?}");
+        assert_eq!(response[0]["ok"], true, "{response:?}");
     }
-    let wanted = json!({"symbols": ["EUR/USD"]});
-    bob.subscribe("watchlist", wanted).await;
+    let params = json!({"symbols": ["EUR/USD"]});
+    bob.subscribe("watchlist", params).await;
     for (path, body, event, argument, offset) in [
         (
             "users/alice/portfolio",
@@ -46,22 +46,22 @@ async fn emits_reach_the_rooms_of_the_profile() {
         ),
     ] {
         let path = format!("/api/v1/{path}");
-        let answer = node
-            .with_key(API_KEY, "POST", &path, &body.to_string())
+        let response = node
+            .request_with_key(API_KEY, "POST", &path, &body.to_string())
             .await;
-        assert_eq!(answer.status, 202, "{path}: {}", answer.text());
-        assert_eq!(answer.json()["offset"].is_string(), offset, "{path}");
+        assert_eq!(response.status, 202, "{path}: {}", response.text());
+        assert_eq!(response.json()["offset"].is_string(), offset, "{path}");
         assert_eq!(alice.expect(event).await.args[0], argument, "{path}");
     }
-    let quote = node.with_key(API_KEY, "POST", "/api/v1/quotes/eur%2fusd", r#"{"bid":3}"#);
+    let quote = node.request_with_key(API_KEY, "POST", "/api/v1/quotes/eur%2fusd", r#"{"bid":3}"#);
     assert_eq!(quote.await.status, 202);
-    let seen = bob.expect("watchlist:quote").await;
-    assert_eq!(seen.args[0], json!({"symbol": "EUR/USD", "bid": 3}));
-    alice.silent_for(SILENCE).await;
+    let received = bob.expect("watchlist:quote").await;
+    assert_eq!(received.args[0], json!({"symbol": "EUR/USD", "bid": 3}));
+    alice.assert_silent_for(SILENCE_PERIOD).await;
 }
 
 #[tokio::test]
-async fn emits_are_refused_where_they_cannot_go() {
+async fn trading_routes_reject_missing_channels_and_invalid_input() {
     let node = Node::new()
         .tables("[channels.news]\nrooms = [\"news\"]")
         .start()
@@ -72,8 +72,8 @@ async fn emits_are_refused_where_they_cannot_go() {
         ("users/a%0Ab/portfolio", "{}", 400),
     ] {
         let path = format!("/api/v1/{path}");
-        let answer = node.with_key(API_KEY, "POST", &path, body).await;
-        assert_eq!(answer.status, status, "{path}: {}", answer.text());
+        let response = node.request_with_key(API_KEY, "POST", &path, body).await;
+        assert_eq!(response.status, status, "{path}: {}", response.text());
     }
     let node = Node::new().start().await;
     for (path, body) in [
@@ -84,7 +84,7 @@ async fn emits_are_refused_where_they_cannot_go() {
         ("users/alice/portfolio", "nothing"),
     ] {
         let path = format!("/api/v1/{path}");
-        let answer = node.with_key(API_KEY, "POST", &path, body).await;
-        assert_eq!(answer.status, 400, "{path} {body}: {}", answer.text());
+        let response = node.request_with_key(API_KEY, "POST", &path, body).await;
+        assert_eq!(response.status, 400, "{path} {body}: {}", response.text());
     }
 }

@@ -5,283 +5,295 @@ use std::time::{Duration, Instant};
 use mongodb::Database;
 use mongodb::bson::{Document, doc};
 use serde_json::json;
-use tidings_tests::mongod::Fail;
+use tidings_tests::mongod::FailPoint;
 use tidings_tests::node::SessionCreds;
-use tidings_tests::sio::{End, Failure};
-use tidings_tests::{Express, Mongod, RunningNode, SILENCE, SioClient, assert_within, eventually};
+use tidings_tests::sio::{ConnectFailure, SocketEnd};
+use tidings_tests::{
+    ExpressApp, Mongod, RunningNode, SILENCE_PERIOD, SioClient, assert_within, eventually,
+};
 
 use super::support::{
-    alice_and_bob, beside, delete, figure, mongodb, noticed_by, of_its_own, refusal, seen, shared,
-    store, store_for, with_sessions_from_before,
+    connect_error_code, delete_session, log_in_alice_and_bob, metric_value, mongodb_health,
+    node_with_mongodb, start_with_existing_sessions, start_with_own_mongod,
+    start_with_shared_mongod, store_session, store_session_with_ttl, wait_for_logout_detection,
+    wait_for_mongodb_health,
 };
 
 /// What is promised.
-const WITHIN: Duration = Duration::from_secs(2);
+const MAX_LOGOUT_DELAY: Duration = Duration::from_secs(2);
 
 /// The time counts from MongoDB's answer to the change: how long that takes is not the node's doing.
-async fn ends(client: &mut SioClient) {
-    let begun = Instant::now();
-    assert_eq!(client.end().await, End::Disconnected);
-    let took = begun.elapsed();
-    assert!(took < WITHIN, "it took {took:?}");
+async fn expect_disconnect(client: &mut SioClient) {
+    let start = Instant::now();
+    assert_eq!(client.wait_for_end().await, SocketEnd::Disconnected);
+    let took = start.elapsed();
+    assert!(took < MAX_LOGOUT_DELAY, "it took {took:?}");
 }
 
 /// A session is deleted, which ends its client.
-async fn ends_with(client: &mut SioClient, database: &Database, session: &str) {
-    delete(database, session).await;
-    ends(client).await;
+async fn delete_and_expect_disconnect(client: &mut SioClient, database: &Database, session: &str) {
+    delete_session(database, session).await;
+    expect_disconnect(client).await;
 }
 
 #[tokio::test]
-async fn the_applications_logout_closes_its_sockets_and_no_others() {
+async fn express_logout_closes_only_its_sockets() {
     let mongo = Mongod::shared().await;
-    let node = beside(mongo.uri()).start();
-    let (node, express) = tokio::join!(node, Express::start(mongo.uri(), &[]));
-    noticed_by(&node, "changeStream").await;
+    let node = node_with_mongodb(mongo.uri()).start();
+    let (node, express) = tokio::join!(node, ExpressApp::start(mongo.uri(), &[]));
+    wait_for_logout_detection(&node, "changeStream").await;
     let (alice, other) = (express.login("alice").await, express.login("alice").await);
-    let mut client = node.connected(&alice.session).await;
-    let mut others = node.connected(&other.session).await;
+    let mut client = node.connect(&alice.session).await;
+    let mut others = node.connect(&other.session).await;
     // A visit moves the end and closes nothing.
-    express.visit(&alice).await;
-    client.silent_for(SILENCE).await;
+    express.touch_session(&alice).await;
+    client.assert_silent_for(SILENCE_PERIOD).await;
     express.logout(&alice).await;
-    ends(&mut client).await;
-    assert_eq!(refusal(&node, &alice.session).await, "invalid_session");
-    express.leave(&other).await;
-    ends(&mut others).await;
-    assert_eq!(refusal(&node, &other.session).await, "invalid_session");
+    expect_disconnect(&mut client).await;
+    assert_eq!(
+        connect_error_code(&node, &alice.session).await,
+        "invalid_session"
+    );
+    express.clear_session_user(&other).await;
+    expect_disconnect(&mut others).await;
+    assert_eq!(
+        connect_error_code(&node, &other.session).await,
+        "invalid_session"
+    );
 }
 
 #[tokio::test]
-async fn on_a_server_alone_by_looking_again_and_again() {
+async fn standalone_server_detects_logout_by_polling() {
     let mongod = Mongod::standalone().await;
     let database = mongod.database("app").await;
-    let node = beside(&mongod.uri("app")).start().await;
-    let mut embedded = node.client_of("alice").await;
-    let alice = store(&database, "a", "alice").await;
-    let bob = store(&database, "b", "bob").await;
-    let mut client = node.connected(&alice).await;
-    let mut bobs = node.connected(&bob).await;
-    noticed_by(&node, "recheck").await;
-    let message = mongodb(&node).await["logout"]["message"].clone();
+    let node = node_with_mongodb(&mongod.uri("app")).start().await;
+    let mut embedded = node.connect_new_session("alice").await;
+    let alice = store_session(&database, "a", "alice").await;
+    let bob = store_session(&database, "b", "bob").await;
+    let mut client = node.connect(&alice).await;
+    let mut bob_client = node.connect(&bob).await;
+    wait_for_logout_detection(&node, "recheck").await;
+    let message = mongodb_health(&node).await["logout"]["message"].clone();
     assert!(message.to_string().contains("no replica set"), "{message}");
-    ends_with(&mut client, &database, "a").await;
-    assert_eq!(refusal(&node, &alice).await, "invalid_session");
+    delete_and_expect_disconnect(&mut client, &database, "a").await;
+    assert_eq!(connect_error_code(&node, &alice).await, "invalid_session");
     // Another user's login under the same session is not bob's.
-    store(&database, "b", "mallory").await;
-    ends(&mut bobs).await;
-    embedded.silent_for(SILENCE).await;
+    store_session(&database, "b", "mallory").await;
+    expect_disconnect(&mut bob_client).await;
+    embedded.assert_silent_for(SILENCE_PERIOD).await;
 }
 
 #[tokio::test]
-async fn who_logs_in_again_under_the_same_session_is_let_in_at_once() {
-    let (database, node) = shared().await;
-    noticed_by(&node, "changeStream").await;
-    let alice = store(&database, "a", "alice").await;
-    let mut client = node.connected(&alice).await;
-    ends_with(&mut client, &database, "a").await;
-    assert_eq!(refusal(&node, &alice).await, "invalid_session");
-    store(&database, "a", "alice").await;
-    let begun = Instant::now();
+async fn relogin_with_same_session_id_is_accepted_promptly() {
+    let (database, node) = start_with_shared_mongod().await;
+    wait_for_logout_detection(&node, "changeStream").await;
+    let alice = store_session(&database, "a", "alice").await;
+    let mut client = node.connect(&alice).await;
+    delete_and_expect_disconnect(&mut client, &database, "a").await;
+    assert_eq!(connect_error_code(&node, &alice).await, "invalid_session");
+    store_session(&database, "a", "alice").await;
+    let start = Instant::now();
     eventually("the new login counts", async || {
         node.client().auth(alice.auth()).connect().await.is_ok()
     })
     .await;
-    assert_within(WITHIN, begun);
+    assert_within(MAX_LOGOUT_DELAY, start);
 }
 
 #[tokio::test]
-async fn a_session_that_expires_or_is_prolonged_is_followed() {
-    let (database, node) = shared().await;
+async fn session_expiry_and_extension_are_tracked() {
+    let (database, node) = start_with_shared_mongod().await;
     let sessions = database.collection::<Document>("sessions");
-    noticed_by(&node, "changeStream").await;
-    let lasts = Duration::from_secs(6);
-    let longer = store_for(&database, "b", "alice", lasts).await;
-    let mut longer = node.connected(&longer).await;
+    wait_for_logout_detection(&node, "changeStream").await;
+    let ttl = Duration::from_secs(6);
+    let longer = store_session_with_ttl(&database, "b", "alice", ttl).await;
+    let mut longer = node.connect(&longer).await;
     let end = mongodb::bson::DateTime::from_millis(i64::MAX / 1000);
     let touch = doc! { "$set": { "expires": end } };
-    let done = sessions.update_one(doc! { "_id": "b" }, touch).await;
-    done.expect("a session can be touched");
-    let short = store_for(&database, "a", "alice", lasts).await;
-    let begun = Instant::now();
-    let mut short = node.connected(&short).await;
-    assert_eq!(short.end().await, End::Disconnected);
-    let took = begun.elapsed();
-    assert!(took < lasts + WITHIN, "{took:?}");
-    longer.silent_for(Duration::from_secs(1)).await;
+    let result = sessions.update_one(doc! { "_id": "b" }, touch).await;
+    result.expect("a session can be touched");
+    let short = store_session_with_ttl(&database, "a", "alice", ttl).await;
+    let start = Instant::now();
+    let mut short = node.connect(&short).await;
+    assert_eq!(short.wait_for_end().await, SocketEnd::Disconnected);
+    let took = start.elapsed();
+    assert!(took < ttl + MAX_LOGOUT_DELAY, "{took:?}");
+    longer.assert_silent_for(Duration::from_secs(1)).await;
 }
 
 /// Many more changes at once than may wait, and most of sessions that nobody here lives under.
 #[tokio::test]
-async fn logouts_in_a_flood_of_changes_close_their_sockets_and_so_do_later_ones() {
-    let (database, node) = shared().await;
+async fn logouts_are_detected_during_and_after_bulk_update() {
+    let (database, node) = start_with_shared_mongod().await;
     let sessions = database.collection::<Document>("sessions");
-    noticed_by(&node, "changeStream").await;
+    wait_for_logout_detection(&node, "changeStream").await;
     let login = json!({"cookie": {"originalMaxAge": null}, "userId": "alice"}).to_string();
     let end = mongodb::bson::DateTime::from_millis(i64::MAX / 1000);
     let all = (0..3000).map(|n| doc! { "_id": n.to_string(), "session": &login, "expires": end });
-    let done = sessions.insert_many(all).await;
-    done.expect("sessions can be stored");
+    let result = sessions.insert_many(all).await;
+    result.expect("sessions can be stored");
     let mut clients = Vec::new();
     for n in 0..22 {
         let session = SessionCreds {
             session_id: (n * 130).to_string(),
             user_id: "alice".to_owned(),
         };
-        clients.push(node.connected(&session).await);
+        clients.push(node.connect(&session).await);
     }
-    let mut stays = clients.pop().expect("there are 22");
+    let mut unaffected = clients.pop().expect("there are 22");
     let mut later = clients.pop().expect("there are 21");
     let visitor = json!({"cookie": {"originalMaxAge": null}}).to_string();
-    let gone: Vec<_> = (0..20).map(|n| (n * 130).to_string()).collect();
-    let is_gone = doc! { "$in": ["$_id", gone] };
+    let logged_out: Vec<_> = (0..20).map(|n| (n * 130).to_string()).collect();
+    let is_logged_out = doc! { "$in": ["$_id", logged_out] };
     let change = doc! { "$set": {
-        "session": { "$cond": [is_gone, &visitor, "$session"] }, "seen": 1,
+        "session": { "$cond": [is_logged_out, &visitor, "$session"] }, "seen": 1,
     } };
-    let done = sessions.update_many(doc! {}, vec![change]).await;
-    let begun = Instant::now();
+    let result = sessions.update_many(doc! {}, vec![change]).await;
+    let start = Instant::now();
     assert_eq!(
-        done.expect("sessions can be changed").modified_count,
+        result.expect("sessions can be changed").modified_count,
         3000,
         "all of them change"
     );
     for client in &mut clients {
-        assert_eq!(client.end().await, End::Disconnected);
+        assert_eq!(client.wait_for_end().await, SocketEnd::Disconnected);
     }
-    let took = begun.elapsed();
+    let took = start.elapsed();
     assert!(took < Duration::from_secs(10), "it took {took:?}");
     let change = doc! { "$set": { "session": visitor } };
-    let done = sessions.update_one(doc! { "_id": "2600" }, change).await;
+    let result = sessions.update_one(doc! { "_id": "2600" }, change).await;
     assert_eq!(
-        done.expect("a session can be changed").modified_count,
+        result.expect("a session can be changed").modified_count,
         1,
         "one changes"
     );
-    assert_eq!(later.end().await, End::Disconnected);
-    stays.silent_for(SILENCE).await;
+    assert_eq!(later.wait_for_end().await, SocketEnd::Disconnected);
+    unaffected.assert_silent_for(SILENCE_PERIOD).await;
 }
 
 #[tokio::test]
-async fn a_logout_while_sessions_cannot_be_read_is_made_up_for() {
-    let (mongod, database, node) = of_its_own().await;
+async fn logout_during_read_failure_is_applied_later() {
+    let (mongod, database, node) = start_with_own_mongod().await;
     let sessions = database.collection::<Document>("sessions");
-    let (alice, bob, mut client) = alice_and_bob(&node, &database).await;
-    let mut others = node.connected(&bob).await;
+    let (alice, bob, mut client) = log_in_alice_and_bob(&node, &database).await;
+    let mut others = node.connect(&bob).await;
     let failed = "tidings_mongodb_operations_total{outcome=\"failed\"}";
-    let before = figure(&node, failed).await;
-    mongod.fail(Fail::commands(["find"]).with_code(8)).await;
+    let before = metric_value(&node, failed).await;
+    mongod
+        .fail(FailPoint::commands(["find"]).with_code(8))
+        .await;
     let visitor = json!({"cookie": {"originalMaxAge": null}}).to_string();
     let change = doc! { "$set": { "session": visitor } };
-    let done = sessions.update_one(doc! { "_id": "a" }, change).await;
+    let result = sessions.update_one(doc! { "_id": "a" }, change).await;
     assert_eq!(
-        done.expect("a session can be changed").modified_count,
+        result.expect("a session can be changed").modified_count,
         1,
         "one changes"
     );
     eventually("it is read again, which fails", async || {
-        figure(&node, failed).await >= before + 2.0
+        metric_value(&node, failed).await >= before + 2.0
     })
     .await;
-    mongod.heal().await;
-    assert_eq!(client.end().await, End::Disconnected);
-    assert_eq!(refusal(&node, &alice).await, "invalid_session");
-    others.silent_for(SILENCE).await;
+    mongod.clear_fail_point().await;
+    assert_eq!(client.wait_for_end().await, SocketEnd::Disconnected);
+    assert_eq!(connect_error_code(&node, &alice).await, "invalid_session");
+    others.assert_silent_for(SILENCE_PERIOD).await;
 }
 
 #[tokio::test]
-async fn a_stream_that_broke_goes_on_and_misses_no_logout() {
-    let (mongod, database, node, [alice, _]) = with_sessions_from_before().await;
-    let mut client = node.connected(&alice).await;
-    let rounds = figure(&node, "tidings_mongodb_session_rounds_total").await;
+async fn resumed_change_stream_misses_no_logout() {
+    let (mongod, database, node, [alice, _]) = start_with_existing_sessions().await;
+    let mut client = node.connect(&alice).await;
+    let rounds = metric_value(&node, "tidings_mongodb_session_rounds_total").await;
     // The stream can be neither read nor opened while alice logs out.
     mongod
-        .fail(Fail::commands(["getMore", "aggregate"]).by_closing())
+        .fail(FailPoint::commands(["getMore", "aggregate"]).close_connection())
         .await;
-    noticed_by(&node, "nothing").await;
-    delete(&database, "a").await;
-    client.silent_for(SILENCE).await;
-    mongod.heal().await;
-    ends(&mut client).await;
+    wait_for_logout_detection(&node, "nothing").await;
+    delete_session(&database, "a").await;
+    client.assert_silent_for(SILENCE_PERIOD).await;
+    mongod.clear_fail_point().await;
+    expect_disconnect(&mut client).await;
     // It went on from its place: nobody's session was looked at in its stead.
-    let after = figure(&node, "tidings_mongodb_session_rounds_total").await;
+    let after = metric_value(&node, "tidings_mongodb_session_rounds_total").await;
     assert_eq!(after, rounds);
 }
 
 #[tokio::test]
-async fn a_stream_whose_place_is_lost_looks_at_every_session() {
-    let (mongod, database, node) = of_its_own().await;
-    let (_, bob, mut client) = alice_and_bob(&node, &database).await;
-    let mut others = node.connected(&bob).await;
-    let rounds = figure(&node, "tidings_mongodb_session_rounds_total").await;
+async fn lost_resume_token_rechecks_all_sessions() {
+    let (mongod, database, node) = start_with_own_mongod().await;
+    let (_, bob, mut client) = log_in_alice_and_bob(&node, &database).await;
+    let mut others = node.connect(&bob).await;
+    let rounds = metric_value(&node, "tidings_mongodb_session_rounds_total").await;
     // ChangeStreamHistoryLost, whenever the stream is read or opened.
     mongod
-        .fail(Fail::commands(["getMore"]).with_code(286))
+        .fail(FailPoint::commands(["getMore"]).with_code(286))
         .await;
     eventually("a round is made", async || {
-        figure(&node, "tidings_mongodb_session_rounds_total").await > rounds
+        metric_value(&node, "tidings_mongodb_session_rounds_total").await > rounds
     })
     .await;
-    ends_with(&mut client, &database, "a").await;
-    mongod.heal().await;
-    seen(&node, true).await;
-    others.silent_for(SILENCE).await;
+    delete_and_expect_disconnect(&mut client, &database, "a").await;
+    mongod.clear_fail_point().await;
+    wait_for_mongodb_health(&node, true).await;
+    others.assert_silent_for(SILENCE_PERIOD).await;
 }
 
 #[tokio::test]
-async fn a_user_without_the_right_to_change_streams_gets_rechecks() {
+async fn falls_back_to_polling_without_change_stream_privilege() {
     let mongod = Mongod::with_users().await;
-    let right = doc! { "role": "read", "db": "app" };
-    mongod.add_user("app", "tidings", "pw", vec![right]).await;
+    let role = doc! { "role": "read", "db": "app" };
+    mongod.add_user("app", "tidings", "pw", vec![role]).await;
     let database = mongod.database("app").await;
     let uri = format!("mongodb://tidings:pw@{}/app", mongod.address());
-    let node = beside(&uri).start().await;
-    let alice = store(&database, "a", "alice").await;
-    let mut client = node.connected(&alice).await;
-    noticed_by(&node, "recheck").await;
-    ends_with(&mut client, &database, "a").await;
+    let node = node_with_mongodb(&uri).start().await;
+    let alice = store_session(&database, "a", "alice").await;
+    let mut client = node.connect(&alice).await;
+    wait_for_logout_detection(&node, "recheck").await;
+    delete_and_expect_disconnect(&mut client, &database, "a").await;
     node.emit(json!({"broadcast": true, "event": "e"})).await;
 }
 
 #[tokio::test]
-async fn is_noticed_whatever_the_server_has_against_change_streams() {
+async fn falls_back_to_polling_when_change_streams_are_rejected() {
     let mongod = Mongod::replica_set().await;
     let database = mongod.database("app").await;
     // Atlas' small tiers, and a position that is not there any more.
     for code in [8000, 136] {
-        let refused = Fail::commands(["aggregate"]).with_code(code);
+        let refused = FailPoint::commands(["aggregate"]).with_code(code);
         mongod.fail(refused).await;
-        let node = beside(&mongod.uri("app")).start().await;
-        let alice = store(&database, "a", "alice").await;
-        let mut client = node.connected(&alice).await;
-        noticed_by(&node, "recheck").await;
-        ends_with(&mut client, &database, "a").await;
-        mongod.heal().await;
+        let node = node_with_mongodb(&mongod.uri("app")).start().await;
+        let alice = store_session(&database, "a", "alice").await;
+        let mut client = node.connect(&alice).await;
+        wait_for_logout_detection(&node, "recheck").await;
+        delete_and_expect_disconnect(&mut client, &database, "a").await;
+        mongod.clear_fail_point().await;
     }
 }
 
 /// The primary takes writes, and change streams wait for the secondary.
 #[tokio::test]
-async fn is_noticed_while_most_members_of_the_set_lag_behind() {
+async fn logout_is_detected_while_majority_lags() {
     let [mongod, mut secondary, _arbiter] = Mongod::with_arbiter().await;
     let database = mongod.database("app").await;
-    let node = beside(&mongod.uri("app")).start().await;
-    let (_, bob, mut client) = alice_and_bob(&node, &database).await;
-    let mut others = node.connected(&bob).await;
+    let node = node_with_mongodb(&mongod.uri("app")).start().await;
+    let (_, bob, mut client) = log_in_alice_and_bob(&node, &database).await;
+    let mut others = node.connect(&bob).await;
     secondary.kill9();
-    delete(&database, "a").await;
-    assert_eq!(client.end().await, End::Disconnected);
-    seen(&node, false).await;
-    noticed_by(&node, "recheck").await;
-    ends_with(&mut others, &database, "b").await;
+    delete_session(&database, "a").await;
+    assert_eq!(client.wait_for_end().await, SocketEnd::Disconnected);
+    wait_for_mongodb_health(&node, false).await;
+    wait_for_logout_detection(&node, "recheck").await;
+    delete_and_expect_disconnect(&mut others, &database, "b").await;
 }
 
 /// While the shards are being told whose a session is, a client is asked to come again.
-async fn connects_soon(node: &RunningNode, session: &SessionCreds) -> SioClient {
-    let begun = Instant::now();
+async fn connect_with_retry(node: &RunningNode, session: &SessionCreds) -> SioClient {
+    let start = Instant::now();
     loop {
         match node.client().auth(session.auth()).connect().await {
             Ok(client) => return client,
-            Err(Failure::Closed(_)) if begun.elapsed() < WITHIN => {
+            Err(ConnectFailure::Closed(_)) if start.elapsed() < MAX_LOGOUT_DELAY => {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
             Err(failure) => panic!("{failure:?}"),
@@ -290,17 +302,20 @@ async fn connects_soon(node: &RunningNode, session: &SessionCreds) -> SioClient 
 }
 
 #[tokio::test]
-async fn of_one_user_lets_another_in_under_the_same_session() {
+async fn session_id_can_be_reused_by_another_user() {
     for mongod in [Mongod::replica_set().await, Mongod::standalone().await] {
         let database = mongod.database("app").await;
-        let node = beside(&mongod.uri("app")).start().await;
+        let node = node_with_mongodb(&mongod.uri("app")).start().await;
         for round in 0..5 {
             let (before, after) = (format!("admin{round}"), format!("customer{round}"));
-            let admin = store(&database, "a", &before).await;
-            let mut first = connects_soon(&node, &admin).await;
-            let customer = store(&database, "a", &after).await;
-            let (mut second, ()) = tokio::join!(connects_soon(&node, &customer), ends(&mut first));
-            second.silent_for(SILENCE).await;
+            let admin = store_session(&database, "a", &before).await;
+            let mut first = connect_with_retry(&node, &admin).await;
+            let customer = store_session(&database, "a", &after).await;
+            let (mut second, ()) = tokio::join!(
+                connect_with_retry(&node, &customer),
+                expect_disconnect(&mut first)
+            );
+            second.assert_silent_for(SILENCE_PERIOD).await;
         }
     }
 }

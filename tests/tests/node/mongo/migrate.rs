@@ -11,7 +11,7 @@ async fn indexes(database: &Database, collection: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn makes_what_is_missing_and_says_what_is() {
+async fn migrate_creates_missing_indexes_and_reports_existing() {
     let mongo = Mongod::shared().await;
     let database = mongo.database();
     // A busy MongoDB takes long to make a collection.
@@ -19,10 +19,13 @@ async fn makes_what_is_missing_and_says_what_is() {
         .config("mongodb.uri", mongo.uri())
         .config("mongodb.timeout", "15s");
 
-    let (status, said, error) = node.command(&["migrate", "--dry-run"], "");
+    let (status, output, error) = node.command(&["migrate", "--dry-run"], "");
     assert!(status.success(), "{error}");
-    assert!(said.contains("would be made"), "{said}");
-    assert!(said.contains("WARNING: sessions has no index"), "{said}");
+    assert!(output.contains("would be made"), "{output}");
+    assert!(
+        output.contains("WARNING: sessions has no index"),
+        "{output}"
+    );
     assert!(indexes(&database, "trades").await.is_empty());
 
     // Two at once, of which one waits.
@@ -31,8 +34,8 @@ async fn makes_what_is_missing_and_says_what_is() {
         let other = scope.spawn(migrate);
         (migrate(), other.join().expect("it does not panic"))
     });
-    for (status, said, error) in [&first, &second] {
-        assert!(status.success(), "{said}{error}");
+    for (status, output, error) in [&first, &second] {
+        assert!(status.success(), "{output}{error}");
     }
     assert_eq!(
         indexes(&database, "trades").await,
@@ -47,11 +50,11 @@ async fn makes_what_is_missing_and_says_what_is() {
         .keys(doc! { "expires": 1 })
         .options(expire);
     let sessions = database.collection::<Document>("sessions");
-    let made = sessions.create_index(model.build()).await;
-    made.expect("MongoDB makes indexes");
-    let said = node.does(&["migrate"], "");
-    assert!(said.contains("there: userId_1__id_-1"), "{said}");
-    assert!(!said.contains("WARNING"), "{said}");
+    let created = sessions.create_index(model.build()).await;
+    created.expect("MongoDB makes indexes");
+    let output = node.run_ok(&["migrate"], "");
+    assert!(output.contains("there: userId_1__id_-1"), "{output}");
+    assert!(!output.contains("WARNING"), "{output}");
 
     let newer = doc! { "$set": { "version": 99_i64 } };
     let rows = database.collection::<Document>("tidings_migrations");
@@ -63,9 +66,9 @@ async fn makes_what_is_missing_and_says_what_is() {
 }
 
 #[tokio::test]
-async fn says_when_there_is_nothing_to_migrate_or_nobody_there() {
-    let said = Node::new().does(&["migrate"], "");
-    assert!(said.contains("nothing to migrate"), "{said}");
+async fn migrate_reports_unconfigured_or_unreachable_mongodb() {
+    let output = Node::new().run_ok(&["migrate"], "");
+    assert!(output.contains("nothing to migrate"), "{output}");
     let node = Node::new()
         .config("mongodb.uri", "mongodb://127.0.0.1:9/app")
         .config("mongodb.timeout", "300ms");
@@ -76,7 +79,7 @@ async fn says_when_there_is_nothing_to_migrate_or_nobody_there() {
 /// It makes nothing in the collection of sessions, so it needs no right to it; and whose collections a
 /// node may not read is said once.
 #[tokio::test]
-async fn needs_no_right_to_the_sessions() {
+async fn migrate_needs_no_index_privilege_on_sessions() {
     let mongod = Mongod::with_users().await;
     let database = mongod.database("app").await;
     let privilege = |collection: &str, actions: &[&str]| {
@@ -96,8 +99,8 @@ async fn needs_no_right_to_the_sessions() {
             privilege("tidings_migrations", &["find", "insert", "update"]),
         ],
     };
-    let made = database.run_command(role).await;
-    made.expect("a role can be made");
+    let created = database.run_command(role).await;
+    created.expect("a role can be made");
     mongod
         .add_user(
             "app",
@@ -110,16 +113,16 @@ async fn needs_no_right_to_the_sessions() {
     let node = Node::new()
         .config("mongodb.uri", uri)
         .config("mongodb.timeout", "15s");
-    let (status, said, error) = node.command(&["migrate"], "");
+    let (status, output, error) = node.command(&["migrate"], "");
     assert!(status.success(), "{error}");
-    assert!(said.contains("cannot be told"), "{said}");
-    assert!(indexes(&database, "trades").await.len() == 2, "{said}");
+    assert!(output.contains("cannot be told"), "{output}");
+    assert!(indexes(&database, "trades").await.len() == 2, "{output}");
 
     let node = node.start().await;
-    let mut alice = node.client_of("alice").await;
+    let mut alice = node.connect_new_session("alice").await;
     for _ in 0..2 {
-        let answer = alice.ask("subscribe:trades", Value::Null).await;
-        assert_eq!(answer["error"]["code"], "unavailable", "{answer}");
+        let ack = alice.call("subscribe:trades", Value::Null).await;
+        assert_eq!(ack["error"]["code"], "unavailable", "{ack}");
     }
     let log = node.log();
     assert_eq!(

@@ -7,12 +7,12 @@ use futures_util::TryStreamExt;
 use mongodb::Database;
 use mongodb::bson::{Bson, Decimal128, Document, doc};
 use serde_json::Value;
-use tidings_tests::mongod::Fail;
+use tidings_tests::mongod::FailPoint;
 use tidings_tests::{Mongod, Node, RunningNode, eventually_within};
 
-use super::support::{mongodb, write};
+use super::support::{insert_documents, mongodb_health};
 
-const TIMEOUT: Duration = Duration::from_secs(90);
+const STREAM_TIMEOUT: Duration = Duration::from_secs(90);
 
 fn stream(operation: &str, filter: &str) -> String {
     format!(
@@ -25,16 +25,16 @@ async fn start(uri: &str, stream: &str, database: &Database) -> RunningNode {
     let node = Node::new().config("mongodb.uri", uri).tables(stream);
     let node = node.start().await;
     let leases = database.collection::<Document>("tidings_leases");
-    eventually_within(TIMEOUT, "the stream has begun", async || {
-        let begun = leases.find_one(doc! { "token": { "$exists": true } }).await;
-        begun.is_ok_and(|lease| lease.is_some())
+    eventually_within(STREAM_TIMEOUT, "the stream has begun", async || {
+        let started = leases.find_one(doc! { "token": { "$exists": true } }).await;
+        started.is_ok_and(|lease| lease.is_some())
     })
     .await;
     node
 }
 
 /// Waits for the last of these ids; then the room has exactly them, in order.
-async fn has_emitted(node: &RunningNode, expected: &[i64]) {
+async fn expect_emitted_ids(node: &RunningNode, expected: &[i64]) {
     let ids = async || {
         let history = node
             .get("/api/v1/rooms/trades:ann/history?limit=1000")
@@ -43,19 +43,19 @@ async fn has_emitted(node: &RunningNode, expected: &[i64]) {
         let id = |event: &Value| event["args"][0]["_id"].as_i64();
         events.filter_map(id).collect::<Vec<_>>()
     };
-    eventually_within(TIMEOUT, "the last change is emitted", async || {
+    eventually_within(STREAM_TIMEOUT, "the last change is emitted", async || {
         ids().await.last() == expected.last()
     })
     .await;
     assert_eq!(ids().await, expected);
-    assert_eq!(mongodb(node).await["streams"][0]["lost"], 0);
+    assert_eq!(mongodb_health(node).await["streams"][0]["lost"], 0);
 }
 
-async fn set(database: &Database, filter: Document, status: &str) {
+async fn set_status(database: &Database, filter: Document, status: &str) {
     let trades = database.collection::<Document>("trades");
     let change = doc! { "$set": { "status": status } };
     // An election may interrupt it; to repeat it changes nothing.
-    eventually_within(TIMEOUT, "MongoDB writes", async || {
+    eventually_within(STREAM_TIMEOUT, "MongoDB writes", async || {
         let written = trades.update_many(filter.clone(), change.clone()).await;
         written.is_ok()
     })
@@ -64,13 +64,13 @@ async fn set(database: &Database, filter: Document, status: &str) {
 
 /// MongoDB cannot resume after a change that its pipeline no longer passes: SERVER-67677.
 #[tokio::test]
-async fn nothing_is_lost_over_elections_restarts_and_bulk_writes() {
+async fn no_change_is_lost_across_elections_restarts_and_bulk_writes() {
     let members = Mongod::three_members().await;
     let hosts = members.each_ref().map(Mongod::address).join(",");
     let uri = format!("mongodb://{hosts}/app?replicaSet=rs0");
     let client = mongodb::Client::with_uri_str(&uri).await;
     let database = client.expect("a client").database("app");
-    write(&database, "trades", (0..2_000).map(|n| doc! { "_id": n })).await;
+    insert_documents(&database, "trades", (0..2_000).map(|n| doc! { "_id": n })).await;
     // None of an application's options disables a stream.
     let options =
         "compressors=zlib&w=0&readConcernLevel=linearizable&readPreference=secondary&maxPoolSize=1";
@@ -83,16 +83,16 @@ async fn nothing_is_lost_over_elections_restarts_and_bulk_writes() {
             assert!(node.term().await.success(), "{}", node.log());
         }
         let next = executed.len() as i64;
-        set(&database, doc! { "_id": { "$lt": next } }, "settled").await;
+        set_status(&database, doc! { "_id": { "$lt": next } }, "settled").await;
         let writing = async {
-            set(
+            set_status(
                 &database,
                 doc! { "_id": { "$gte": 100 } },
                 &format!("bulk {round}"),
             )
             .await;
             for id in next..next + 10 {
-                set(&database, doc! { "_id": id }, "executed").await;
+                set_status(&database, doc! { "_id": id }, "executed").await;
             }
         };
         tokio::join!(writing, member.step_up());
@@ -100,20 +100,20 @@ async fn nothing_is_lost_over_elections_restarts_and_bulk_writes() {
         if is_restart {
             node.start_again().await;
         }
-        has_emitted(&node, &executed).await;
+        expect_emitted_ids(&node, &executed).await;
     }
 }
 
 #[tokio::test]
-async fn a_stream_resumes_after_a_change_that_it_no_longer_reads() {
+async fn stream_resumes_from_change_excluded_by_new_filter() {
     let mongo = Mongod::shared().await;
     let database = mongo.database();
     let trade = |id: i32| doc! { "_id": id, "status": "executed" };
     let mut node = start(mongo.uri(), &stream("insert", "status=executed"), &database).await;
     let inserts = database.collection::<Document>("trades");
     let mut inserts = inserts.watch().await.expect("a stream");
-    write(&database, "trades", [trade(1)]).await;
-    has_emitted(&node, &[1]).await;
+    insert_documents(&database, "trades", [trade(1)]).await;
+    expect_emitted_ids(&node, &[1]).await;
     assert!(node.term().await.success(), "{}", node.log());
     // As if the node had stopped right after that change.
     let token = inserts
@@ -126,27 +126,30 @@ async fn a_stream_resumes_after_a_change_that_it_no_longer_reads() {
     let leases = database.collection::<Document>("tidings_leases");
     let stored = leases.update_one(doc! {}, doc! { "$set": { "token": token } });
     stored.await.expect("MongoDB writes");
-    write(&database, "trades", [doc! { "_id": 2 }]).await;
-    set(&database, doc! { "_id": 2 }, "executed").await;
+    insert_documents(&database, "trades", [doc! { "_id": 2 }]).await;
+    set_status(&database, doc! { "_id": 2 }, "executed").await;
     node.replace_tables(&stream("update", "status=executed"));
     node.start_again().await;
-    has_emitted(&node, &[1, 2]).await;
+    expect_emitted_ids(&node, &[1, 2]).await;
 }
 
 /// The fail point stands for a long search through other writes: the operation runs, and is silent.
 #[tokio::test]
-async fn a_request_that_outlasts_the_timeout_is_awaited_and_shows_as_lag() {
+async fn slow_get_more_is_awaited_and_reported_as_lag() {
     let mongod = Mongod::replica_set().await;
     let database = mongod.database("app").await;
     let node = start(&mongod.uri("app"), &stream("insert", "n=1"), &database).await;
-    let slow = Fail::commands(["getMore"]).after(Duration::from_secs(8));
+    let slow = FailPoint::commands(["getMore"]).with_delay(Duration::from_secs(8));
     mongod.fail(slow).await;
-    let lag = async || mongodb(&node).await["streams"][0]["lagSeconds"].as_u64();
-    eventually_within(TIMEOUT, "it lags", async || lag().await >= Some(7)).await;
-    write(&database, "trades", [doc! { "_id": 1, "n": 1 }]).await;
-    mongod.heal().await;
-    has_emitted(&node, &[1]).await;
-    eventually_within(TIMEOUT, "it catches up", async || lag().await <= Some(3)).await;
+    let lag = async || mongodb_health(&node).await["streams"][0]["lagSeconds"].as_u64();
+    eventually_within(STREAM_TIMEOUT, "it lags", async || lag().await >= Some(7)).await;
+    insert_documents(&database, "trades", [doc! { "_id": 1, "n": 1 }]).await;
+    mongod.clear_fail_point().await;
+    expect_emitted_ids(&node, &[1]).await;
+    eventually_within(STREAM_TIMEOUT, "it catches up", async || {
+        lag().await <= Some(3)
+    })
+    .await;
     assert!(
         !node.log().contains("the stream broke off"),
         "{}",
@@ -155,7 +158,7 @@ async fn a_request_that_outlasts_the_timeout_is_awaited_and_shows_as_lag() {
 }
 
 #[tokio::test]
-async fn a_filter_matches_what_mongodb_finds() {
+async fn stream_filter_agrees_with_mongodb_find() {
     let mongo = Mongod::shared().await;
     let database = mongo.database();
     let node = start(mongo.uri(), &stream("insert", "a.0.b:int=7"), &database).await;
@@ -170,25 +173,25 @@ async fn a_filter_matches_what_mongodb_finds() {
         Bson::Null,
         true.into(),
     ];
-    let mut random = fastrand::Rng::with_seed(1);
+    let mut rng = fastrand::Rng::with_seed(1);
     let trades = (0..400).map(|id| {
-        let mut value = leaves[random.usize(..leaves.len())].clone();
+        let mut value = leaves[rng.usize(..leaves.len())].clone();
         for name in ["b", "0"] {
-            if random.u8(..3) == 0 {
+            if rng.u8(..3) == 0 {
                 value = vec![Bson::from(1), value].into();
             }
-            value = match name == "0" && random.bool() {
+            value = match name == "0" && rng.bool() {
                 true => vec![value].into(),
                 false => doc! { name: value }.into(),
             };
         }
-        if random.u8(..3) == 0 {
+        if rng.u8(..3) == 0 {
             value = vec![value].into();
         }
         doc! { "_id": id, "a": value }
     });
     let last = doc! { "_id": 400, "a": [{ "b": 7 }] };
-    write(
+    insert_documents(
         &database,
         "trades",
         trades.chain([last]).collect::<Vec<_>>(),
@@ -209,5 +212,5 @@ async fn a_filter_matches_what_mongodb_finds() {
         .map(|it| it.get_i32("_id").expect("an id").into())
         .collect();
     assert!((50..350).contains(&ids.len()), "{}", ids.len());
-    has_emitted(&node, &ids).await;
+    expect_emitted_ids(&node, &ids).await;
 }

@@ -5,10 +5,10 @@ use std::time::Duration;
 use mongodb::bson::oid::ObjectId;
 use mongodb::bson::{DateTime, Decimal128, doc};
 use serde_json::{Value, json};
-use tidings_tests::mongod::Fail;
-use tidings_tests::{EngineWs, Mongod, Node, SILENCE};
+use tidings_tests::mongod::FailPoint;
+use tidings_tests::{EngineWs, Mongod, Node, SILENCE_PERIOD};
 
-use super::support::{seen, write};
+use super::support::{insert_documents, wait_for_mongodb_health};
 
 /// A node that limits nobody.
 fn node(uri: &str) -> Node {
@@ -18,7 +18,7 @@ fn node(uri: &str) -> Node {
 }
 
 #[tokio::test]
-async fn are_what_the_trading_profile_keeps_of_the_user() {
+async fn trading_snapshots_contain_users_documents() {
     let mongo = Mongod::shared().await;
     let database = mongo.database();
     let id = ObjectId::new();
@@ -27,42 +27,42 @@ async fn are_what_the_trading_profile_keeps_of_the_user() {
         "_id": id, "userId": "alice", "cash": cash, "n": 7_i64,
         "at": DateTime::from_millis(1_700_000_000_000),
     };
-    write(&database, "portfolios", [portfolio]).await;
+    insert_documents(&database, "portfolios", [portfolio]).await;
     let trades = (0..60).map(|n| doc! { "_id": n, "userId": if n == 3 { "bob" } else { "alice" } });
-    write(&database, "trades", trades).await;
+    insert_documents(&database, "trades", trades).await;
 
     let node = node(mongo.uri()).start().await;
-    let mut alice = node.client_of("alice").await;
-    let answer = alice.ask("subscribe:portfolio", Value::Null).await;
+    let mut alice = node.connect_new_session("alice").await;
+    let ack = alice.call("subscribe:portfolio", Value::Null).await;
     let expected = json!({
         "_id": id.to_hex(), "userId": "alice", "cash": "1200.50", "n": 7,
         "at": "2023-11-14T22:13:20.000Z",
     });
-    assert_eq!(answer["snapshot"], expected, "{answer}");
-    assert_eq!(answer["joined"], json!(["portfolio:alice"]));
-    let answer = alice.ask("subscribe:trades", Value::Null).await;
-    let trades = answer["snapshot"].as_array().expect("a list");
+    assert_eq!(ack["snapshot"], expected, "{ack}");
+    assert_eq!(ack["joined"], json!(["portfolio:alice"]));
+    let ack = alice.call("subscribe:trades", Value::Null).await;
+    let trades = ack["snapshot"].as_array().expect("a list");
     assert_eq!(trades.len(), 50, "the newest only");
     assert_eq!(trades[0]["_id"], 59, "the newest first");
 
-    node.trade("alice", json!({"n": 60})).await;
+    node.post_trade("alice", json!({"n": 60})).await;
     assert_eq!(alice.expect("trade:executed").await.args[0]["n"], 60);
 
-    let mut carol = node.client_of("carol").await;
-    let answer = carol.ask("subscribe:portfolio", Value::Null).await;
-    assert_eq!(answer["snapshot"], Value::Null, "{answer}");
-    let answer = carol.ask("subscribe:trades", Value::Null).await;
-    assert_eq!(answer["snapshot"], json!([]), "{answer}");
+    let mut carol = node.connect_new_session("carol").await;
+    let ack = carol.call("subscribe:portfolio", Value::Null).await;
+    assert_eq!(ack["snapshot"], Value::Null, "{ack}");
+    let ack = carol.call("subscribe:trades", Value::Null).await;
+    assert_eq!(ack["snapshot"], json!([]), "{ack}");
 }
 
 #[tokio::test]
-async fn are_one_for_each_value_which_is_a_text_whatever_is_in_it() {
+async fn snapshot_parameters_are_matched_as_literal_strings() {
     let mongo = Mongod::shared().await;
     let database = mongo.database();
     let orders = [(1, "x", 1), (2, "x", 2), (3, "y", 3), (4, "$ne", 4)];
     let order =
         |(id, market, size)| doc! { "_id": id, "market": market, "size": size, "open": id != 2 };
-    write(&database, "orders", orders.map(order)).await;
+    insert_documents(&database, "orders", orders.map(order)).await;
     let channel = r#"
 [channels.orders]
 rooms = ["orders:{market}"]
@@ -73,50 +73,52 @@ snapshot.fields = ["size"]
 snapshot.sort = ["-size"]
 "#;
     let node = node(mongo.uri()).tables(channel).start().await;
-    let mut alice = node.client_of("alice").await;
+    let mut alice = node.connect_new_session("alice").await;
     let markets = json!({"markets": ["x", "y", "$ne", "{\"$ne\":\"\"}", "None"]});
-    let answer = alice.ask("subscribe:orders", markets).await;
+    let ack = alice.call("subscribe:orders", markets).await;
     let expected = json!({
         "x": [{"size": 1}], "y": [{"size": 3}], "$ne": [{"size": 4}], "{\"$ne\":\"\"}": [],
     });
-    assert_eq!(answer["snapshots"], expected, "{answer}");
+    assert_eq!(ack["snapshots"], expected, "{ack}");
     let object = json!({"market": {"$ne": ""}});
-    let answer = alice.ask("subscribe:orders", object).await;
-    assert_eq!(answer["error"]["code"], "invalid_params", "{answer}");
+    let ack = alice.call("subscribe:orders", object).await;
+    assert_eq!(ack["error"]["code"], "invalid_params", "{ack}");
 }
 
 /// The whole way is slow here; what happens meanwhile comes after the answer.
 #[tokio::test]
-async fn come_before_what_happens_while_they_are_read() {
+async fn snapshot_precedes_events_emitted_during_read() {
     let mongod = Mongod::replica_set().await;
     let node = node(&mongod.uri("app")).start().await;
     let session = node.session("alice").await;
-    seen(&node, true).await;
+    wait_for_mongodb_health(&node, true).await;
     let (mut client, _) = EngineWs::open(node.public(), "/socket.io/").await;
     client.send(format!("40{}", session.auth())).await;
-    assert!(client.text_past_pings().await.starts_with("40{"));
+    assert!(client.text_skipping_pings().await.starts_with("40{"));
     let slow = Duration::from_millis(700);
-    mongod.fail(Fail::commands(["find"]).after(slow)).await;
+    mongod
+        .fail(FailPoint::commands(["find"]).with_delay(slow))
+        .await;
     client.send("420[\"subscribe:trades\"]".to_owned()).await;
     client.send("421[\"nothing\"]".to_owned()).await;
-    let first = client.text_past_pings().await;
+    let first = client.text_skipping_pings().await;
     assert!(first.starts_with("431["), "others are answered: {first}");
     for n in 0..3 {
-        node.trade("alice", json!({"n": n})).await;
+        node.post_trade("alice", json!({"n": n})).await;
     }
-    let answer = client.text_past_pings().await;
-    assert!(answer.starts_with("430[{\"ok\":true"), "{answer}");
+    let ack = client.text_skipping_pings().await;
+    assert!(ack.starts_with("430[{\"ok\":true"), "{ack}");
     for n in 0..3 {
-        let event = client.text_past_pings().await;
+        let event = client.text_skipping_pings().await;
         let expected = format!("42[\"trade:executed\",{{\"n\":{n}}}");
         assert!(event.starts_with(&expected), "{event}");
     }
-    mongod.heal().await;
+    mongod.clear_fail_point().await;
 }
 
 /// Writes to MongoDB and emits, one after the other, while clients subscribe.
 #[tokio::test]
-async fn and_later_events_have_no_gap_between() {
+async fn no_gap_between_snapshot_and_later_events() {
     const TRADES: i32 = 120;
     let mongo = Mongod::shared().await;
     let node = node(mongo.uri()).start().await;
@@ -126,22 +128,22 @@ async fn and_later_events_have_no_gap_between() {
         for n in 0..TRADES {
             let trade_row = doc! { "_id": n, "userId": "alice" };
             trades.insert_one(trade_row).await.expect("MongoDB writes");
-            node.trade("alice", json!({"n": n})).await;
+            node.post_trade("alice", json!({"n": n})).await;
         }
     };
     let reading = async {
-        let mut found = Vec::new();
+        let mut subscribers = Vec::new();
         for turn in 0..10 {
             tokio::time::sleep(Duration::from_millis(7 * turn)).await;
-            let mut client = node.connected(&session).await;
-            let answer = client.subscribe("trades", Value::Null).await;
-            found.push((client, answer));
+            let mut client = node.connect(&session).await;
+            let ack = client.subscribe("trades", Value::Null).await;
+            subscribers.push((client, ack));
         }
-        found
+        subscribers
     };
-    let ((), found) = tokio::join!(writing, reading);
-    for (mut client, answer) in found {
-        let snapshot = answer["snapshot"].as_array().expect("a list");
+    let ((), subscribers) = tokio::join!(writing, reading);
+    for (mut client, ack) in subscribers {
+        let snapshot = ack["snapshot"].as_array().expect("a list");
         let mut next = snapshot
             .first()
             .map_or(0, |newest| newest["_id"].as_i64().expect("a number") + 1);
@@ -158,31 +160,33 @@ async fn and_later_events_have_no_gap_between() {
 }
 
 #[tokio::test]
-async fn that_cannot_be_read_undo_the_subscription() {
+async fn failed_snapshot_rolls_back_subscription() {
     let mongod = Mongod::replica_set().await;
     let node = node(&mongod.uri("app"))
         .config("limits.subscriptions_per_user", 1)
         .config("mongodb.timeout", "500ms")
         .start()
         .await;
-    let mut alice = node.client_of("alice").await;
-    mongod.fail(Fail::commands(["find"]).with_code(8)).await;
-    let answer = alice.ask("subscribe:trades", Value::Null).await;
-    assert_eq!(answer["error"]["code"], "unavailable", "{answer}");
-    seen(&node, false).await;
-    node.trade("alice", json!({"n": 1})).await;
-    alice.silent_for(SILENCE).await;
-    mongod.heal().await;
+    let mut alice = node.connect_new_session("alice").await;
+    mongod
+        .fail(FailPoint::commands(["find"]).with_code(8))
+        .await;
+    let ack = alice.call("subscribe:trades", Value::Null).await;
+    assert_eq!(ack["error"]["code"], "unavailable", "{ack}");
+    wait_for_mongodb_health(&node, false).await;
+    node.post_trade("alice", json!({"n": 1})).await;
+    alice.assert_silent_for(SILENCE_PERIOD).await;
+    mongod.clear_fail_point().await;
     // The failed one is not counted.
     alice.subscribe("portfolio", Value::Null).await;
-    seen(&node, true).await;
+    wait_for_mongodb_health(&node, true).await;
 
     // A server that hangs costs its deadline, and only those who ask it.
     mongod.freeze();
-    let asking = alice.ask("subscribe:portfolio", Value::Null);
-    let answer = tokio::time::timeout(Duration::from_secs(5), asking).await;
-    let answer = answer.expect("there is a deadline");
-    assert_eq!(answer["error"]["code"], "unavailable", "{answer}");
+    let request = alice.call("subscribe:portfolio", Value::Null);
+    let ack = tokio::time::timeout(Duration::from_secs(5), request).await;
+    let ack = ack.expect("there is a deadline");
+    assert_eq!(ack["error"]["code"], "unavailable", "{ack}");
     mongod.thaw();
     // It had been subscribed to before, and still is.
     let cash = json!({"cash": 1});
@@ -191,21 +195,21 @@ async fn that_cannot_be_read_undo_the_subscription() {
 }
 
 #[tokio::test]
-async fn larger_than_a_client_may_be_sent_are_refused() {
+async fn oversized_snapshot_is_rejected() {
     let mongo = Mongod::shared().await;
     let large = doc! { "userId": "alice", "text": "x".repeat(600_000) };
-    write(&mongo.database(), "trades", [large]).await;
+    insert_documents(&mongo.database(), "trades", [large]).await;
     let node = node(mongo.uri()).start().await;
-    let mut alice = node.client_of("alice").await;
-    let answer = alice.ask("subscribe:trades", Value::Null).await;
-    assert_eq!(answer["error"]["code"], "too_large", "{answer}");
-    let answer = alice.ask("subscribe:portfolio", Value::Null).await;
-    assert_eq!(answer["ok"], true, "it is still there: {answer}");
+    let mut alice = node.connect_new_session("alice").await;
+    let ack = alice.call("subscribe:trades", Value::Null).await;
+    assert_eq!(ack["error"]["code"], "too_large", "{ack}");
+    let ack = alice.call("subscribe:portfolio", Value::Null).await;
+    assert_eq!(ack["ok"], true, "it is still there: {ack}");
 }
 
 /// Mongoose stores a reference to a user as an ObjectId.
 #[tokio::test]
-async fn find_a_user_whose_id_is_an_object_id_or_a_number() {
+async fn snapshot_matches_object_id_and_numeric_user_ids() {
     let mongo = Mongod::shared().await;
     let id = ObjectId::new();
     let trades = [
@@ -213,13 +217,13 @@ async fn find_a_user_whose_id_is_an_object_id_or_a_number() {
         doc! { "userId": id.to_hex() },
         doc! { "userId": 42 },
     ];
-    write(&mongo.database(), "trades", trades).await;
+    insert_documents(&mongo.database(), "trades", trades).await;
     let node = node(mongo.uri()).start().await;
     for (user, count) in [(id.to_hex(), 2), ("42".into(), 1), ("042".into(), 0)] {
-        let mut client = node.client_of(&user).await;
-        let answer = client.ask("subscribe:trades", Value::Null).await;
+        let mut client = node.connect_new_session(&user).await;
+        let ack = client.call("subscribe:trades", Value::Null).await;
         assert_eq!(
-            answer["snapshot"].as_array().map(Vec::len),
+            ack["snapshot"].as_array().map(Vec::len),
             Some(count),
             "{user}"
         );

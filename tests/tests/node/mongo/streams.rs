@@ -5,12 +5,12 @@ use std::time::Duration;
 use mongodb::Database;
 use mongodb::bson::{Document, doc};
 use serde_json::{Value, json};
-use tidings_tests::mongod::Fail;
-use tidings_tests::{Mongod, Node, RunningNode, SILENCE, SioClient, eventually};
+use tidings_tests::mongod::FailPoint;
+use tidings_tests::{Mongod, Node, RunningNode, SILENCE_PERIOD, SioClient, eventually};
 
-use super::support::{mongodb, seen, status, write};
+use super::support::{insert_documents, mongodb_health, node_status, wait_for_mongodb_health};
 
-const STREAMS: &str = r#"
+const STREAMS_CONFIG: &str = r#"
 [[mongodb.streams]]
 name = "executed"
 collection = "trades"
@@ -31,44 +31,46 @@ fn node(uri: &str) -> Node {
     Node::new()
         .config("mongodb.uri", uri)
         .config("mongodb.timeout", "1s")
-        .tables(STREAMS)
+        .tables(STREAMS_CONFIG)
 }
 
 /// Waits until the node reads all streams, each from a place that is written down.
-async fn reading(node: &RunningNode, database: &Database) {
+async fn wait_until_streaming(node: &RunningNode, database: &Database) {
     let rows = database.collection::<Document>("tidings_leases");
     eventually("the streams are read", async || {
-        let view = mongodb(node).await;
+        let view = mongodb_health(node).await;
         let streams = view["streams"].as_array().cloned().unwrap_or_default();
-        let begun = rows.count_documents(doc! { "token": { "$exists": true } });
+        let started = rows.count_documents(doc! { "token": { "$exists": true } });
         streams.len() == 2
             && streams.iter().all(|stream| stream["reading"] == true)
-            && begun.await.is_ok_and(|begun| begun == 2)
+            && started.await.is_ok_and(|started| started == 2)
     })
     .await;
 }
 
-async fn stream(node: &RunningNode, name: &str) -> Value {
-    let view = mongodb(node).await;
+async fn stream_health(node: &RunningNode, name: &str) -> Value {
+    let view = mongodb_health(node).await;
     let streams = view["streams"].as_array().cloned().unwrap_or_default();
-    let found = streams.into_iter().find(|stream| stream["name"] == name);
+    let found = streams
+        .into_iter()
+        .find(|stream_health| stream_health["name"] == name);
     found.unwrap_or_else(|| panic!("no stream {name} in {view}"))
 }
 
-async fn insert(database: &Database, n: i32) {
+async fn insert_trade(database: &Database, n: i32) {
     let trade = doc! { "_id": n, "n": n, "userId": "alice", "status": "executed" };
-    write(database, "trades", [trade]).await;
+    insert_documents(database, "trades", [trade]).await;
 }
 
 async fn alice(node: &RunningNode) -> SioClient {
-    let mut alice = node.client_of("alice").await;
+    let mut alice = node.connect_new_session("alice").await;
     for channel in ["trades", "portfolio"] {
         alice.subscribe(channel, Value::Null).await;
     }
     alice
 }
 
-async fn expect(client: &mut SioClient, numbers: std::ops::Range<i32>) {
+async fn expect_trades(client: &mut SioClient, numbers: std::ops::Range<i32>) {
     for n in numbers {
         let event = client.expect("trade:executed").await;
         assert_eq!(event.args[0], json!({"n": n}));
@@ -76,25 +78,25 @@ async fn expect(client: &mut SioClient, numbers: std::ops::Range<i32>) {
 }
 
 #[tokio::test]
-async fn go_to_the_rooms_that_their_documents_name() {
+async fn changes_are_emitted_to_rooms_named_by_documents() {
     let mongo = Mongod::shared().await;
     let database = mongo.database();
     let node = node(mongo.uri()).start().await;
-    reading(&node, &database).await;
+    wait_until_streaming(&node, &database).await;
     let mut alice = alice(&node).await;
     let others = [
         doc! { "_id": "failed", "n": 0, "userId": "alice", "status": "failed" },
         doc! { "_id": "nobody's", "n": 0, "status": "executed" },
         doc! { "_id": "bob's", "n": 0, "userId": "bob", "status": "executed" },
     ];
-    write(&database, "trades", others).await;
-    insert(&database, 1).await;
-    expect(&mut alice, 1..2).await;
-    assert_eq!(stream(&node, "executed").await["skipped"], 1);
+    insert_documents(&database, "trades", others).await;
+    insert_trade(&database, 1).await;
+    expect_trades(&mut alice, 1..2).await;
+    assert_eq!(stream_health(&node, "executed").await["skipped"], 1);
 
     let portfolios = database.collection::<Document>("portfolios");
     let portfolio = doc! { "_id": 1, "owner": { "id": "alice" }, "cash": 5_i64 };
-    write(&database, "portfolios", [portfolio]).await;
+    insert_documents(&database, "portfolios", [portfolio]).await;
     let event = alice.expect("portfolio:updated").await;
     let expected = json!({"_id": 1, "owner": {"id": "alice"}, "cash": 5});
     assert_eq!(event.args[0], expected);
@@ -104,23 +106,23 @@ async fn go_to_the_rooms_that_their_documents_name() {
     let event = alice.expect("portfolio:updated").await;
     assert_eq!(event.args[0]["cash"], 6.5, "the whole document: {event:?}");
     assert_eq!(event.args[0]["owner"]["id"], "alice");
-    alice.silent_for(SILENCE).await;
+    alice.assert_silent_for(SILENCE_PERIOD).await;
 }
 
 #[tokio::test]
-async fn that_happen_while_the_node_is_away_come_when_it_is_back() {
+async fn changes_during_downtime_are_emitted_after_restart() {
     let mongo = Mongod::shared().await;
     let database = mongo.database();
     let mut node = node(mongo.uri()).start().await;
-    reading(&node, &database).await;
+    wait_until_streaming(&node, &database).await;
     let session = node.session("alice").await;
     let mut client = alice(&node).await;
     let mut next = 0;
     for killed in [true, false] {
         for n in next..next + 10 {
-            insert(&database, n).await;
+            insert_trade(&database, n).await;
         }
-        expect(&mut client, next..next + 10).await;
+        expect_trades(&mut client, next..next + 10).await;
         let recovery = client.recovery();
         drop(client);
         match killed {
@@ -128,70 +130,70 @@ async fn that_happen_while_the_node_is_away_come_when_it_is_back() {
             false => assert!(node.term().await.success(), "{}", node.log()),
         }
         for n in next + 10..next + 20 {
-            insert(&database, n).await;
+            insert_trade(&database, n).await;
         }
         node.start_again().await;
-        client = node.reconnected(&session, &recovery).await;
+        client = node.reconnect(&session, &recovery).await;
         assert!(client.recovered());
-        expect(&mut client, next + 10..next + 20).await;
+        expect_trades(&mut client, next + 10..next + 20).await;
         next += 20;
     }
-    client.silent_for(SILENCE).await;
+    client.assert_silent_for(SILENCE_PERIOD).await;
 }
 
 #[tokio::test]
-async fn go_on_when_mongodb_has_stepped_down_and_when_it_was_killed() {
+async fn stream_survives_mongodb_step_down_and_crash() {
     let mut mongod = Mongod::replica_set().await;
     let database = mongod.database("app").await;
     let node = node(&mongod.uri("app")).start().await;
-    reading(&node, &database).await;
+    wait_until_streaming(&node, &database).await;
     let mut alice = alice(&node).await;
-    insert(&database, 0).await;
-    expect(&mut alice, 0..1).await;
+    insert_trade(&database, 0).await;
+    expect_trades(&mut alice, 0..1).await;
     mongod.step_down(Duration::from_secs(1)).await;
-    insert(&database, 1).await;
-    expect(&mut alice, 1..2).await;
+    insert_trade(&database, 1).await;
+    expect_trades(&mut alice, 1..2).await;
     mongod.kill9();
-    seen(&node, false).await;
+    wait_for_mongodb_health(&node, false).await;
     mongod.start_again().await;
-    insert(&database, 2).await;
-    expect(&mut alice, 2..3).await;
-    seen(&node, true).await;
+    insert_trade(&database, 2).await;
+    expect_trades(&mut alice, 2..3).await;
+    wait_for_mongodb_health(&node, true).await;
 }
 
 #[tokio::test]
-async fn that_mongodb_has_no_more_are_said_to_be_missed() {
+async fn lost_change_history_is_reported() {
     let mongod = Mongod::replica_set().await;
     let database = mongod.database("app").await;
     let mut node = node(&mongod.uri("app")).start().await;
-    reading(&node, &database).await;
-    assert_eq!(status(&node).await, "ok");
+    wait_until_streaming(&node, &database).await;
+    assert_eq!(node_status(&node).await, "ok");
     assert!(node.term().await.success(), "{}", node.log());
     // ChangeStreamHistoryLost
     mongod
-        .fail(Fail::commands(["aggregate"]).with_code(286))
+        .fail(FailPoint::commands(["aggregate"]).with_code(286))
         .await;
     node.start_again().await;
     eventually("it says so", async || {
-        stream(&node, "executed").await["lost"] == 1
+        stream_health(&node, "executed").await["lost"] == 1
     })
     .await;
     assert!(node.log().contains("changes were missed"), "{}", node.log());
-    mongod.heal().await;
+    mongod.clear_fail_point().await;
     let mut alice = alice(&node).await;
     // It goes on from the moment at which it is opened again.
     for n in 0..100 {
-        insert(&database, n).await;
-        if stream(&node, "executed").await["emitted"] != 0 {
+        insert_trade(&database, n).await;
+        if stream_health(&node, "executed").await["emitted"] != 0 {
             break;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     alice.expect("trade:executed").await;
-    let view = stream(&node, "executed").await;
+    let view = stream_health(&node, "executed").await;
     assert_eq!(view["lost"], 1, "{view}");
     assert!(view["lostAt"].is_string(), "{view}");
-    assert_eq!(status(&node).await, "degraded");
+    assert_eq!(node_status(&node).await, "degraded");
     let rows = database.collection::<Document>("tidings_leases");
     let row = rows.find_one(doc! { "_id": "stream:executed", "lost": 1 });
     assert!(row.await.expect("MongoDB reads").is_some());
@@ -199,7 +201,7 @@ async fn that_mongodb_has_no_more_are_said_to_be_missed() {
 
 /// With the document and what was changed of it, an event would be larger than MongoDB can tell.
 #[tokio::test]
-async fn of_large_documents_hold_up_nothing() {
+async fn large_documents_do_not_block_stream() {
     let mongo = Mongod::shared().await;
     let database = mongo.database();
     let node = Node::new().config("mongodb.uri", mongo.uri()).tables(
@@ -214,9 +216,9 @@ fields = ["n"]
 "#,
     );
     let node = node.start().await;
-    insert(&database, 1).await;
+    insert_trade(&database, 1).await;
     eventually("the stream is read", async || {
-        stream(&node, "large").await["reading"] == true
+        stream_health(&node, "large").await["reading"] == true
     })
     .await;
     let mut alice = alice(&node).await;
@@ -229,15 +231,15 @@ fields = ["n"]
         changed.expect("MongoDB writes");
         alice.expect("trade:executed").await;
     }
-    assert_eq!(stream(&node, "large").await["lost"], 0);
+    assert_eq!(stream_health(&node, "large").await["lost"], 0);
 }
 
 #[tokio::test]
-async fn that_a_server_alone_does_not_tell_are_said_to_be_missing_once() {
+async fn standalone_server_is_reported_once_per_stream() {
     let mongod = Mongod::standalone().await;
     let node = node(&mongod.uri("app")).start().await;
     eventually("health says so", async || {
-        let view = mongodb(&node).await;
+        let view = mongodb_health(&node).await;
         view["message"].to_string().contains("no replica set")
     })
     .await;
@@ -248,9 +250,9 @@ async fn that_a_server_alone_does_not_tell_are_said_to_be_missing_once() {
     // Longer than a stream that broke would wait.
     tokio::time::sleep(Duration::from_secs(2)).await;
     for name in ["executed", "portfolios"] {
-        assert_eq!(stream(&node, name).await["reading"], false);
+        assert_eq!(stream_health(&node, name).await["reading"], false);
     }
-    seen(&node, false).await;
+    wait_for_mongodb_health(&node, false).await;
     let log = node.log();
     assert_eq!(log.matches("the stream cannot be read").count(), 2, "{log}");
     assert!(!log.contains("the stream broke off"), "{log}");

@@ -7,38 +7,41 @@ use futures_util::stream::iter;
 use tidings_tests::node::SessionCreds;
 use tidings_tests::{Mongod, RunningNode};
 
-use super::support::{beside, figure, noticed_by, store};
+use super::support::{metric_value, node_with_mongodb, store_session, wait_for_logout_detection};
 
 const USERS: usize = 1000;
 
 /// Connects under way at once.
-const AT_ONCE: usize = 32;
+const CONNECT_CONCURRENCY: usize = 32;
 
 async fn connects_per_second(node: &RunningNode, sessions: &[SessionCreds]) -> f64 {
-    let begun = Instant::now();
-    let connected = iter(sessions).map(|session| node.connected(session));
-    let connected: Vec<_> = connected.buffer_unordered(AT_ONCE).collect().await;
-    sessions.len() as f64 / begun.elapsed().as_secs_f64() * (connected.len() / USERS) as f64
+    let start = Instant::now();
+    let connected = iter(sessions).map(|session| node.connect(session));
+    let connected: Vec<_> = connected
+        .buffer_unordered(CONNECT_CONCURRENCY)
+        .collect()
+        .await;
+    sessions.len() as f64 / start.elapsed().as_secs_f64() * (connected.len() / USERS) as f64
 }
 
 #[tokio::test]
 #[ignore = "a measurement, which needs the machine to itself"]
-async fn of_a_thousand_users_cold_and_warm() {
+async fn measure_connect_rate_with_cold_and_warm_cache() {
     let mongo = Mongod::shared().await;
     let database = mongo.database();
     let mut sessions = Vec::new();
     for number in 0..USERS {
         let user = format!("user-{number}");
-        sessions.push(store(&database, &format!("session-{number}"), &user).await);
+        sessions.push(store_session(&database, &format!("session-{number}"), &user).await);
     }
     // Only now: a session whose change is told after its first read is read again.
-    let node = beside(mongo.uri()).start().await;
-    noticed_by(&node, "changeStream").await;
+    let node = node_with_mongodb(mongo.uri()).start().await;
+    wait_for_logout_detection(&node, "changeStream").await;
     let read = "tidings_mongodb_sessions_total{source=\"read\"}";
     let cold = connects_per_second(&node, &sessions).await;
-    let reads_cold = figure(&node, read).await;
+    let reads_cold = metric_value(&node, read).await;
     let warm = connects_per_second(&node, &sessions).await;
-    let reads_warm = figure(&node, read).await - reads_cold;
+    let reads_warm = metric_value(&node, read).await - reads_cold;
     let users = USERS as f64;
     println!(
         "cold: {cold:.0} connects/s, {} reads each",

@@ -1,22 +1,22 @@
 use fastrand::Rng;
 
 use super::*;
-use crate::order::View;
+use crate::order::OrderReport;
 
 const START_MS: u64 = 1_800_000_000_000;
 
-fn listed(order: &str, filled: u32, filled_at: Option<u64>) -> Listed {
-    Listed {
+fn listed(order: &str, filled: u32, filled_at: Option<u64>) -> ListedOrder {
+    ListedOrder {
         symbol: "AAPL".into(),
         side: "SELL".into(),
-        view: View {
+        report: OrderReport {
             id: order.into(),
             filled: filled.into(),
             cost: (filled * 150).into(),
             filled_at,
-            ..View::default()
+            ..OrderReport::default()
         },
-        ..Listed::default()
+        ..ListedOrder::default()
     }
 }
 
@@ -45,16 +45,17 @@ fn notify_all(log: &mut FillLog) -> Vec<ExternalTrade> {
 /// Fills reach the lists of orders and the record of fills at any delay, and the process crashes at
 /// any point, also between two of its writes.
 #[test]
-fn each_share_is_reported_once_whichever_source_has_it_first() {
+fn each_share_is_reported_once_across_sources() {
     for seed in 0..20 {
-        let mut random = Rng::with_seed(seed);
-        let folder = tempfile::tempdir().unwrap();
-        let paths = Paths::new(folder.path(), "ann");
+        let mut rng = Rng::with_seed(seed);
+        let dir = tempfile::tempdir().unwrap();
+        let paths = FillLogPaths::new(dir.path(), "ann");
         let open = || FillLog::open(paths.clone(), START_MS).unwrap();
         let mut log = open();
         // Two shares were filled before the account was added.
         let mut totals = BTreeMap::from([("a", 2), ("b", 0)]);
-        log.begin(&[listed("a", 2, None)], START_MS).unwrap();
+        log.take_baseline(&[listed("a", 2, None)], START_MS)
+            .unwrap();
         let (mut fills, mut notified) = (Vec::new(), Vec::new());
         let read = |log: &mut FillLog, fills: &[Fill]| {
             let new = fills.iter().filter(|fill| log.is_new(fill));
@@ -62,10 +63,10 @@ fn each_share_is_reported_once_whichever_source_has_it_first() {
             log.add_fills(&new).unwrap();
         };
         for _ in 0..30 {
-            let order = ["a", "b"][random.usize(0..2)];
-            match random.u8(0..7) {
+            let order = ["a", "b"][rng.usize(0..2)];
+            match rng.u8(0..7) {
                 0 | 1 => {
-                    let quantity = random.u32(1..10);
+                    let quantity = rng.u32(1..10);
                     *totals.get_mut(order).unwrap() += quantity;
                     fills.push(fill(fills.len(), order, quantity));
                 }
@@ -73,9 +74,11 @@ fn each_share_is_reported_once_whichever_source_has_it_first() {
                     let orders = [listed(order, totals[order], None)];
                     log.add_orders(&orders, START_MS, true).unwrap();
                 }
-                3 => read(&mut log, &fills[..random.usize(0..=fills.len())]),
+                3 => read(&mut log, &fills[..rng.usize(0..=fills.len())]),
                 4 => {
-                    let before = files::read(&paths.fills).unwrap().unwrap_or_default();
+                    let before = files::read_if_exists(&paths.fills)
+                        .unwrap()
+                        .unwrap_or_default();
                     read(&mut log, &fills);
                     fs::write(&paths.fills, before).unwrap();
                     log = open();
@@ -96,10 +99,10 @@ fn each_share_is_reported_once_whichever_source_has_it_first() {
 }
 
 #[test]
-fn orders_report_trades_by_the_brokers_time_and_spreads_report_none() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut log = FillLog::open(Paths::new(folder.path(), "ann"), START_MS).unwrap();
-    let spread = Listed {
+fn listed_orders_yield_trades_in_broker_time_except_spreads() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut log = FillLog::open(FillLogPaths::new(dir.path(), "ann"), START_MS).unwrap();
+    let spread = ListedOrder {
         is_spread: true,
         ..listed("spread", 1, Some(START_MS + 3))
     };
@@ -109,7 +112,7 @@ fn orders_report_trades_by_the_brokers_time_and_spreads_report_none() {
         listed("before", 1, Some(START_MS - 1)),
         spread,
     ];
-    log.begin(&orders, START_MS).unwrap();
+    log.take_baseline(&orders, START_MS).unwrap();
     log.add_orders(&orders, START_MS + 1_000, true).unwrap();
     let times: Vec<u64> = notify_all(&mut log).iter().map(|it| it.at).collect();
     assert_eq!(times, [START_MS + 1, START_MS + 2]);
@@ -117,9 +120,9 @@ fn orders_report_trades_by_the_brokers_time_and_spreads_report_none() {
 
 /// The two files are as d454573 wrote them after it had reported 4 shares of an order.
 #[test]
-fn trades_that_an_earlier_release_reported_are_not_reported_again() {
-    let folder = tempfile::tempdir().unwrap();
-    let paths = Paths::new(folder.path(), "ann");
+fn upgrade_does_not_repeat_reported_trades() {
+    let dir = tempfile::tempdir().unwrap();
+    let paths = FillLogPaths::new(dir.path(), "ann");
     let now_ms = timestamp::now_ms() + 1_000;
     let baseline = format!(r#"{{"a":{{"at":{now_ms},"filled":"4","cost":"600"}}}}"#);
     let trade = format!(
@@ -138,10 +141,10 @@ fn trades_that_an_earlier_release_reported_are_not_reported_again() {
 }
 
 #[test]
-fn a_total_that_may_be_of_several_days_waits_for_the_fills() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut log = FillLog::open(Paths::new(folder.path(), "ann"), START_MS).unwrap();
-    log.begin(&[], START_MS).unwrap();
+fn multi_day_total_is_deferred_until_fills_are_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut log = FillLog::open(FillLogPaths::new(dir.path(), "ann"), START_MS).unwrap();
+    log.take_baseline(&[], START_MS).unwrap();
     log.add_orders(&[listed("a", 1, None)], START_MS, false)
         .unwrap();
     assert_eq!(notify_all(&mut log).len(), 1);
@@ -154,10 +157,10 @@ fn a_total_that_may_be_of_several_days_waits_for_the_fills() {
 
 /// Schwab's times have whole seconds.
 #[test]
-fn a_fill_in_the_second_of_the_baseline_is_new_unless_the_baseline_has_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut log = FillLog::open(Paths::new(folder.path(), "ann"), START_MS).unwrap();
-    log.begin(&[listed("before", 1, Some(START_MS))], START_MS + 500)
+fn fill_in_baseline_second_is_new_unless_in_baseline() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut log = FillLog::open(FillLogPaths::new(dir.path(), "ann"), START_MS).unwrap();
+    log.take_baseline(&[listed("before", 1, Some(START_MS))], START_MS + 500)
         .unwrap();
     assert!(!log.is_new(&fill(0, "before", 1)));
     assert!(log.is_new(&fill(0, "after", 1)));

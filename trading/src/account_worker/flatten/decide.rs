@@ -2,59 +2,72 @@
 
 use crate::{
     broker::Position,
-    order::{Order, State},
+    order::{Order, OrderState},
 };
 
 /// The broker's positions may be so far behind its fills, in ms.
-const LAG: u64 = 10_000;
+const POSITION_LAG_MS: u64 = 10_000;
 /// An order that the broker has rejected is sent so often in all: shares are free a moment after a cancel.
-const TRIES: u32 = 4;
+const MAX_CLOSE_ATTEMPTS: u32 = 4;
 
 /// What is to be done about a position.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Act {
+pub(super) enum CloseDecision {
     /// Sends the order of this number.
     Close(u32),
     Wait(String),
     /// It stays.
-    Leave(String),
+    KeepOpen(String),
 }
 
 /// The id of an order that closes a position.
-pub(super) fn name(prefix: &str, symbol: &str, number: u32) -> String {
-    match number {
+pub(super) fn closing_order_id(prefix: &str, symbol: &str, attempt: u32) -> String {
+    match attempt {
         1 => format!("{prefix}{symbol}"),
-        number => format!("{prefix}{symbol}-{number}"),
+        attempt => format!("{prefix}{symbol}-{attempt}"),
     }
 }
 
 /// Decides about a position in whose symbol nothing else is open; `orders` are all of that symbol.
-pub(super) fn decide(held: &Position, orders: &[Order], prefix: &str, now: u64) -> Act {
-    let (symbol, quantity) = (&held.symbol, held.quantity.normalize());
-    let its = |number: u32| {
-        let id = name(prefix, symbol, number);
+pub(super) fn decide(
+    position: &Position,
+    orders: &[Order],
+    prefix: &str,
+    now: u64,
+) -> CloseDecision {
+    let (symbol, quantity) = (&position.symbol, position.quantity.normalize());
+    let order_for = |attempt: u32| {
+        let id = closing_order_id(prefix, symbol, attempt);
         orders.iter().find(move |order| order.id == id)
     };
-    let is_new = |order: &&Order| !order.filled.is_zero() && now < order.updated + LAG;
+    let is_new =
+        |order: &&Order| !order.filled.is_zero() && now < order.updated_at + POSITION_LAG_MS;
     if let Some(order) = orders.iter().find(is_new) {
-        return Act::Wait(format!(
+        return CloseDecision::Wait(format!(
             "whether the broker counts the fills of {} in {symbol}",
             order.id
         ));
     }
-    let number = (1..=TRIES)
-        .take_while(|number| its(*number).is_some())
+    let attempt = (1..=MAX_CLOSE_ATTEMPTS)
+        .take_while(|attempt| order_for(*attempt).is_some())
         .last();
-    let Some((number, last)) = number.and_then(|number| Some((number, its(number)?))) else {
-        return Act::Close(1);
+    let Some((attempt, last)) = attempt.and_then(|attempt| Some((attempt, order_for(attempt)?)))
+    else {
+        return CloseDecision::Close(1);
     };
-    let why = last.reason.as_deref().unwrap_or_default();
+    let reason = last.reason.as_deref().unwrap_or_default();
     match last.state {
-        state if !state.is_final() => Act::Wait(format!("order {} is not filled yet", last.id)),
+        state if !state.is_final() => {
+            CloseDecision::Wait(format!("order {} is not filled yet", last.id))
+        }
         // The broker's word that nothing was done.
-        State::Rejected if last.filled.is_zero() && number < TRIES => Act::Close(number + 1),
-        State::Filled => Act::Leave(format!("{quantity} {symbol} are still held")),
-        _ => Act::Leave(format!("{quantity} {symbol} are still held: {why}")),
+        OrderState::Rejected if last.filled.is_zero() && attempt < MAX_CLOSE_ATTEMPTS => {
+            CloseDecision::Close(attempt + 1)
+        }
+        OrderState::Filled => {
+            CloseDecision::KeepOpen(format!("{quantity} {symbol} are still held"))
+        }
+        _ => CloseDecision::KeepOpen(format!("{quantity} {symbol} are still held: {reason}")),
     }
 }
 
@@ -64,8 +77,8 @@ mod tests {
 
     use super::*;
     use crate::{
-        order::{Event, Standing, View, Wish},
-        order_types::{Kind, Side},
+        order::{BrokerStatus, OrderEvent, OrderReport, OrderRequest},
+        order_types::{OrderType, Side},
     };
 
     const PREFIX: &str = "exit-1-";
@@ -81,64 +94,82 @@ mod tests {
     }
 
     /// An order for ten shares that was sent at 0, and what the broker said of it at 1.
-    fn order(id: &str, said: Option<Event>) -> Order {
-        let wish = Wish::new("AAPL", Side::Sell, Kind::Market, 10);
-        let mut order = Order::new(id, wish, 0);
-        order.apply(&Event::Sending, 0);
-        if let Some(said) = said {
-            order.apply(&said, 1);
+    fn order(id: &str, event: Option<OrderEvent>) -> Order {
+        let request = OrderRequest::new("AAPL", Side::Sell, OrderType::Market, 10);
+        let mut order = Order::new(id, request, 0);
+        order.apply(&OrderEvent::Sending, 0);
+        if let Some(event) = event {
+            order.apply(&event, 1);
         }
         order
     }
 
-    fn filled(quantity: i64) -> Option<Event> {
-        Some(Event::Seen(View {
+    fn filled(quantity: i64) -> Option<OrderEvent> {
+        Some(OrderEvent::Reported(OrderReport {
             id: "1".into(),
-            standing: match quantity {
-                10 => Standing::Filled,
-                _ => Standing::Canceled,
+            status: match quantity {
+                10 => BrokerStatus::Filled,
+                _ => BrokerStatus::Canceled,
             },
             filled: quantity.into(),
             cost: quantity.into(),
-            ..View::default()
+            ..OrderReport::default()
         }))
     }
 
-    fn after(orders: &[Order], now: u64) -> Act {
+    fn decide_with(orders: &[Order], now: u64) -> CloseDecision {
         decide(&held(10), orders, PREFIX, now)
     }
 
     #[test]
-    fn a_position_is_closed_once_whatever_the_broker_says_of_it_later() {
-        assert_eq!(after(&[], 0), Act::Close(1));
-        let close = |said| [order("exit-1-AAPL", said)];
-        assert!(matches!(after(&close(None), 60_000), Act::Wait(_)));
+    fn position_is_closed_at_most_once() {
+        assert_eq!(decide_with(&[], 0), CloseDecision::Close(1));
+        let close = |event| [order("exit-1-AAPL", event)];
+        assert!(matches!(
+            decide_with(&close(None), 60_000),
+            CloseDecision::Wait(_)
+        ));
         // Its positions are behind.
-        assert!(matches!(after(&close(filled(10)), LAG), Act::Wait(_)));
-        assert!(matches!(after(&close(filled(10)), LAG + 1), Act::Leave(_)));
+        assert!(matches!(
+            decide_with(&close(filled(10)), POSITION_LAG_MS),
+            CloseDecision::Wait(_)
+        ));
+        assert!(matches!(
+            decide_with(&close(filled(10)), POSITION_LAG_MS + 1),
+            CloseDecision::KeepOpen(_)
+        ));
         // Nobody knows whether it is there.
         assert!(matches!(
-            after(&close(Some(Event::NotPlaced)), LAG + 1),
-            Act::Leave(_)
+            decide_with(&close(Some(OrderEvent::NotPlaced)), POSITION_LAG_MS + 1),
+            CloseDecision::KeepOpen(_)
         ));
     }
 
     #[test]
-    fn only_what_the_broker_has_rejected_is_sent_again() {
-        let rejected = || Some(Event::Rejected("no shares are free".into()));
+    fn only_rejected_close_orders_are_retried() {
+        let rejected = || Some(OrderEvent::Rejected("no shares are free".into()));
         let mut orders = vec![order("exit-1-AAPL", rejected())];
-        assert_eq!(after(&orders, 2), Act::Close(2));
-        for number in 2..=TRIES {
-            orders.push(order(&format!("exit-1-AAPL-{number}"), rejected()));
+        assert_eq!(decide_with(&orders, 2), CloseDecision::Close(2));
+        for attempt in 2..=MAX_CLOSE_ATTEMPTS {
+            orders.push(order(&format!("exit-1-AAPL-{attempt}"), rejected()));
         }
         let left = "10 AAPL are still held: no shares are free";
-        assert_eq!(after(&orders, 2), Act::Leave(left.into()));
+        assert_eq!(
+            decide_with(&orders, 2),
+            CloseDecision::KeepOpen(left.into())
+        );
     }
 
     #[test]
-    fn what_was_filled_a_moment_ago_is_no_position_yet() {
+    fn waits_for_recent_fills_to_reach_positions() {
         let others = [order("mine", filled(4))];
-        assert!(matches!(after(&others, LAG), Act::Wait(_)));
-        assert_eq!(after(&others, LAG + 1), Act::Close(1));
+        assert!(matches!(
+            decide_with(&others, POSITION_LAG_MS),
+            CloseDecision::Wait(_)
+        ));
+        assert_eq!(
+            decide_with(&others, POSITION_LAG_MS + 1),
+            CloseDecision::Close(1)
+        );
     }
 }

@@ -13,7 +13,7 @@ const OPTION_MULTIPLIER: Decimal = Decimal::ONE_HUNDRED;
 
 /// A position, and how much of it is to be closed.
 #[derive(Debug)]
-pub(super) struct Target {
+pub(super) struct CloseTarget {
     pub(super) position: Position,
     /// Never negative.
     pub(super) closable: Decimal,
@@ -21,7 +21,7 @@ pub(super) struct Target {
     pub(super) obstacle: Option<&'static str>,
 }
 
-impl Target {
+impl CloseTarget {
     /// Whether an order would make the position smaller. Without a side, it may.
     pub(super) fn is_reduced_by(
         &self,
@@ -31,14 +31,17 @@ impl Target {
     ) -> bool {
         let position = &self.position;
         side.is_none_or(|side| side == position.closing_side())
-            && instrument.may_be(symbol, &position.instrument, &position.symbol)
+            && instrument.may_be_same(symbol, &position.instrument, &position.symbol)
     }
 }
 
 /// Plans for all positions of an account; `lot` is the smallest quantity that its broker trades.
-pub(super) fn plan(positions: &[Position], lot: Decimal) -> Vec<Target> {
+pub(super) fn plan_closes(positions: &[Position], lot: Decimal) -> Vec<CloseTarget> {
     let target = |position: &Position| {
-        let (held, cover) = (position.quantity.abs(), cover(position, positions));
+        let (held, cover) = (
+            position.quantity.abs(),
+            option_cover_shares(position, positions),
+        );
         let free = (held - cover).max(Decimal::ZERO);
         let free = if lot == Decimal::ONE {
             free.trunc()
@@ -54,7 +57,7 @@ pub(super) fn plan(positions: &[Position], lot: Decimal) -> Vec<Target> {
         } else {
             (free, None)
         };
-        Target {
+        CloseTarget {
             position: position.clone(),
             closable,
             obstacle,
@@ -65,7 +68,7 @@ pub(super) fn plan(positions: &[Position], lot: Decimal) -> Vec<Target> {
 }
 
 /// The shares of a position that cover written options: calls for a long one, puts for a short one.
-fn cover(stock: &Position, positions: &[Position]) -> Decimal {
+fn option_cover_shares(stock: &Position, positions: &[Position]) -> Decimal {
     let covered = match stock.closing_side() {
         Side::Sell => OptionRight::Call,
         Side::Buy => OptionRight::Put,
@@ -98,9 +101,9 @@ mod tests {
     }
 
     #[test]
-    fn shares_that_cover_a_written_option_stay() {
+    fn shares_covering_written_option_are_not_closed() {
         let (call, put) = ("AAPL300118C00250000", "AAPL300118P00250000");
-        for (shares, option, contracts, closable, is_whole) in [
+        for (shares, option, contracts, closable, is_fully_closable) in [
             ("100", call, "-1", 0, false),
             ("250.5", call, "-2", 50, false),
             ("100", call, "-3", 0, false),
@@ -115,11 +118,15 @@ mod tests {
                 position("AAPL", AssetClass::Stock, shares),
                 position(option, AssetClass::Option, contracts),
             ];
-            let [stock, option] = &plan(&positions, Decimal::ONE)[..] else {
+            let [stock, option] = &plan_closes(&positions, Decimal::ONE)[..] else {
                 panic!("a position is missing")
             };
             let planned = (stock.closable, stock.obstacle.is_none());
-            assert_eq!(planned, (closable.into(), is_whole), "{positions:?}");
+            assert_eq!(
+                planned,
+                (closable.into(), is_fully_closable),
+                "{positions:?}"
+            );
             assert!(option.closable.is_zero() && option.obstacle.is_some());
         }
     }

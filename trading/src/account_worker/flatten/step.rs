@@ -8,19 +8,19 @@ use std::{
 use rust_decimal::Decimal;
 
 use super::{
-    Flattening, VALID,
-    decide::{Act, decide, name},
-    plan::{Target, plan},
-    stops::{Restored, SavedStop},
+    FlattenJob, ORDER_VALIDITY_MS,
+    decide::{CloseDecision, closing_order_id, decide},
+    plan::{CloseTarget, plan_closes},
+    stops::{RestoreOutcome, SavedStop},
 };
 use crate::{
-    account_worker::{Desk, OrderRefusal, now_ms},
-    broker::{Failure, Position},
+    account_worker::{AccountWorker, OrderError, now_ms},
+    broker::{BrokerError, Position},
     instrument::Instrument,
-    journal::Lost,
-    order::{Listed, Order, State, Wish},
-    order_types::{Kind, Side},
-    settings::Name,
+    journal::JournalWriteError,
+    order::{ListedOrder, Order, OrderRequest, OrderState},
+    order_types::{OrderType, Side},
+    settings::BrokerName,
 };
 
 /// Interval at which an order that was made elsewhere is canceled again.
@@ -32,47 +32,48 @@ const CANCEL_TIMEOUT_MS: u64 = 30_000;
 
 /// State that is carried from one step to the next.
 #[derive(Default)]
-pub(super) struct Progress {
+pub(super) struct FlattenProgress {
     held: BTreeMap<String, Decimal>,
     canceled: HashMap<String, Instant>,
     failed_lookups: HashMap<String, u32>,
 }
 
 /// The result of a step.
-pub(super) enum Status {
+pub(super) enum StepStatus {
     /// The flattening goes on, and waits for this.
     Working(String),
     /// The flattening is over, with a description of anything that it left.
     Ended(Option<String>),
 }
 
-impl Desk {
-    pub(super) async fn step(
+impl AccountWorker {
+    pub(super) async fn flatten_step(
         &self,
-        flattening: &Flattening,
-        progress: &mut Progress,
-    ) -> Result<Status, Lost> {
+        job: &FlattenJob,
+        progress: &mut FlattenProgress,
+    ) -> Result<StepStatus, JournalWriteError> {
         // These can go even if the broker says nothing of the positions.
-        for order in self.other_orders(flattening) {
-            if flattening.cancel_only || !may_protect(&order) {
+        for order in self.other_orders(job) {
+            if job.cancel_only || !may_protect(&order) {
                 self.cancel(&order.id).await?;
             }
         }
-        let (external, targets) = match self.survey(flattening, progress).await {
+        let (external, targets) = match self.load_orders_and_targets(job, progress).await {
             Ok(found) => found,
-            Err(why) => return Ok(Status::Working(why)),
+            Err(reason) => return Ok(StepStatus::Working(reason)),
         };
-        let (kept, external): (Vec<_>, Vec<_>) = external.into_iter().partition(|order| {
+        let (retained, external): (Vec<_>, Vec<_>) = external.into_iter().partition(|order| {
             let side = order.known_side();
-            is_kept(&targets, &order.symbol, &order.instrument, side)
+            protects_retained_position(&targets, &order.symbol, &order.instrument, side)
         });
-        let own = self.other_orders(flattening).into_iter();
-        let (kept_own, own): (Vec<_>, Vec<_>) = own.partition(|order| {
-            let (wish, stock) = (&order.wish, Instrument::default());
-            !order.wants_cancel && is_kept(&targets, &wish.symbol, &stock, Some(wish.side))
+        let own = self.other_orders(job).into_iter();
+        let (retained_own, own): (Vec<_>, Vec<_>) = own.partition(|order| {
+            let (request, stock) = (&order.request, Instrument::default());
+            !order.cancel_requested
+                && protects_retained_position(&targets, &request.symbol, &stock, Some(request.side))
         });
-        let Some(flattening) = &self.save_stops(flattening, &targets, &own, &external) else {
-            return Ok(Status::Working("its stops cannot be saved".into()));
+        let Some(job) = &self.save_stops(job, &targets, &own, &external) else {
+            return Ok(StepStatus::Working("its stops cannot be saved".into()));
         };
         for order in &own {
             self.cancel(&order.id).await?;
@@ -81,170 +82,176 @@ impl Desk {
 
         let (open, protected) = (
             stock_symbols(&own, &external),
-            stock_symbols(&kept_own, &kept),
+            stock_symbols(&retained_own, &retained),
         );
-        let own = own.iter().map(|it| (&it.id, &it.wish.symbol));
-        let mut waits: Vec<String> = (own
-            .chain(external.iter().map(|it| (&it.view.id, &it.symbol))))
+        let own = own.iter().map(|it| (&it.id, &it.request.symbol));
+        let mut pending: Vec<String> = (own
+            .chain(external.iter().map(|it| (&it.report.id, &it.symbol))))
         .map(|(id, symbol)| format!("order {id} for {symbol} has not ended yet"))
         .collect();
         let mut left = Vec::new();
-        if flattening.cancel_only {
-            let says =
-                |it: &Listed| format!("order {} protects {}, and stays", it.view.id, it.symbol);
-            left.extend(kept.iter().map(says));
+        if job.cancel_only {
+            let describe = |it: &ListedOrder| {
+                format!("order {} protects {}, and stays", it.report.id, it.symbol)
+            };
+            left.extend(retained.iter().map(describe));
         }
-        for target in targets.iter().filter(|_| !flattening.cancel_only) {
+        for target in targets.iter().filter(|_| !job.cancel_only) {
             let position = &target.position;
             let (symbol, quantity) = (&position.symbol, position.quantity.normalize());
             let is_left = target.closable.is_zero() || protected.contains(symbol);
             let obstacle = target.obstacle.filter(|_| is_left);
-            let obstacle = obstacle.map(|why| format!("{quantity} {symbol} are still held: {why}"));
+            let obstacle =
+                obstacle.map(|reason| format!("{quantity} {symbol} are still held: {reason}"));
             if !position.instrument.is_tradable() {
                 left.extend(obstacle);
                 continue;
             }
             let before = progress.held.insert(symbol.clone(), quantity);
-            let act = match obstacle {
+            let decision = match obstacle {
                 _ if open.contains(symbol) => continue,
-                Some(what) => Act::Leave(what),
+                Some(what) => CloseDecision::KeepOpen(what),
                 None if before != Some(quantity) => {
-                    Act::Wait(format!("whether {symbol} stays as it is"))
+                    CloseDecision::Wait(format!("whether {symbol} stays as it is"))
                 }
                 None => decide(
                     position,
-                    &self.orders_in(symbol),
-                    &flattening.prefix,
+                    &self.orders_for_symbol(symbol),
+                    &job.order_id_prefix,
                     now_ms(),
                 ),
             };
-            match act {
-                Act::Wait(why) => waits.push(why),
-                Act::Close(number) => {
-                    waits.push(self.close_position(flattening, target, number).await?)
+            match decision {
+                CloseDecision::Wait(reason) => pending.push(reason),
+                CloseDecision::Close(number) => {
+                    pending.push(self.close_position(job, target, number).await?)
                 }
-                Act::Leave(what) => match self.restore_stops(flattening, position, &kept).await? {
-                    Restored::Nothing => left.push(what),
-                    Restored::Pending => {
-                        waits.push(format!("the stop for {symbol} is placed again"))
+                CloseDecision::KeepOpen(what) => {
+                    match self.restore_stops(job, position, &retained).await? {
+                        RestoreOutcome::NotNeeded => left.push(what),
+                        RestoreOutcome::Pending => {
+                            pending.push(format!("the stop for {symbol} is placed again"))
+                        }
+                        RestoreOutcome::Working => {
+                            left.push(format!("{what} (their stop was placed again)"))
+                        }
+                        RestoreOutcome::Failed => left.push(format!("{what} (WITHOUT their stop)")),
                     }
-                    Restored::Working => left.push(format!("{what} (their stop was placed again)")),
-                    Restored::Failed => left.push(format!("{what} (WITHOUT their stop)")),
-                },
+                }
             }
         }
         let book = self.book();
         let mut closing = book.unfinished();
-        if let Some(order) = closing.find(|order| flattening.is_closing_order(&order.id))
-            && waits.is_empty()
+        if let Some(order) = closing.find(|order| job.is_closing_order(&order.id))
+            && pending.is_empty()
         {
-            waits.push(format!("order {} is not filled yet", order.id));
+            pending.push(format!("order {} is not filled yet", order.id));
         }
-        Ok(match waits.is_empty() {
-            true => Status::Ended((!left.is_empty()).then(|| left.join("; "))),
-            false => Status::Working(waits.join("; ")),
+        Ok(match pending.is_empty() {
+            true => StepStatus::Ended((!left.is_empty()).then(|| left.join("; "))),
+            false => StepStatus::Working(pending.join("; ")),
         })
     }
 
     /// Restores the stops of the positions that a flattening which was called off does not close. Once that is
     /// done, returns the symbols for which it has failed.
-    pub(in crate::account_worker) async fn wind_down(
+    pub(in crate::account_worker) async fn restore_stops_after_abort(
         &self,
-        flattening: &Flattening,
-    ) -> Result<Option<Vec<String>>, Lost> {
-        let (Ok(listed), Ok(positions)) = (self.broker.list(true).await, self.positions().await)
+        job: &FlattenJob,
+    ) -> Result<Option<Vec<String>>, JournalWriteError> {
+        let (Ok(listed), Ok(positions)) =
+            (self.broker.list_orders(true).await, self.positions().await)
         else {
             return Ok(None);
         };
-        let external = self.book().strange(listed);
-        let is_overdue = now_ms() > flattening.ended.unwrap_or_default() + CANCEL_TIMEOUT_MS;
-        let is_saved = |id: &str| flattening.stops.iter().any(|stop| stop.id == id);
+        let external = self.book().filter_external(listed);
+        let is_overdue = now_ms() > job.ended_at.unwrap_or_default() + CANCEL_TIMEOUT_MS;
+        let is_saved = |id: &str| job.stops.iter().any(|stop| stop.id == id);
         let (mut is_done, mut failed) = (true, Vec::new());
         for position in positions.iter().filter(|it| it.instrument.is_tradable()) {
             let symbol = &position.symbol;
             // A closing order may yet be rejected, and a cancel may wait for the market to open.
-            let is_own_pending = self.orders_in(symbol).iter().any(|order| {
-                let is_ending = order.wants_cancel && is_saved(&order.id);
-                !order.state.is_final() && (is_ending || flattening.is_closing_order(&order.id))
+            let is_own_pending = self.orders_for_symbol(symbol).iter().any(|order| {
+                let is_ending = order.cancel_requested && is_saved(&order.id);
+                !order.state.is_final() && (is_ending || job.is_closing_order(&order.id))
             });
             let is_external_pending = external.iter().any(|order| {
-                let may_end = !is_overdue || order.view.status.to_lowercase().contains("cancel");
-                order.symbol == *symbol && is_saved(&order.view.id) && may_end
+                let may_end =
+                    !is_overdue || order.report.raw_status.to_lowercase().contains("cancel");
+                order.symbol == *symbol && is_saved(&order.report.id) && may_end
             });
             if is_own_pending || is_external_pending {
                 is_done = false;
                 continue;
             }
-            match self.restore_stops(flattening, position, &external).await? {
-                Restored::Nothing | Restored::Working => {}
-                Restored::Pending => is_done = false,
-                Restored::Failed => failed.push(symbol.clone()),
+            match self.restore_stops(job, position, &external).await? {
+                RestoreOutcome::NotNeeded | RestoreOutcome::Working => {}
+                RestoreOutcome::Pending => is_done = false,
+                RestoreOutcome::Failed => failed.push(symbol.clone()),
             }
         }
         Ok(is_done.then_some(failed))
     }
 
     /// The open orders that were made elsewhere, and the positions as far as they matter.
-    async fn survey(
+    async fn load_orders_and_targets(
         &self,
-        flattening: &Flattening,
-        progress: &mut Progress,
-    ) -> Result<(Vec<Listed>, Vec<Target>), String> {
-        let listed = self.broker.list(true).await;
-        let listed = listed.map_err(|failure| format!("the broker's list of orders: {failure}"))?;
-        let mut external = self.book().strange(listed);
+        job: &FlattenJob,
+        progress: &mut FlattenProgress,
+    ) -> Result<(Vec<ListedOrder>, Vec<CloseTarget>), String> {
+        let listed = self.broker.list_orders(true).await;
+        let listed = listed.map_err(|error| format!("the broker's list of orders: {error}"))?;
+        let mut external = self.book().filter_external(listed);
         for order in external.iter_mut().filter(|it| it.instrument.is_tradable()) {
             match self.broker.instrument_id(&order.symbol).await {
                 Ok(id) => order.instrument.compare_listing(id.as_deref()),
-                Err(failure) => {
-                    order.instrument.is_other_listing = matches!(failure, Failure::Rejected(_))
+                Err(error) => {
+                    order.instrument.is_other_listing = matches!(error, BrokerError::Rejected(_))
                 }
             }
         }
-        if flattening.cancel_only && external.iter().all(|it| it.instrument.is_tradable()) {
+        if job.cancel_only && external.iter().all(|it| it.instrument.is_tradable()) {
             return Ok((external, Vec::new()));
         }
-        let funds = self.funds().await;
-        let funds = funds.map_err(|failure| format!("the broker's positions: {failure}"))?;
+        let funds = self.account_snapshot().await;
+        let funds = funds.map_err(|error| format!("the broker's positions: {error}"))?;
         let mut positions = funds.positions;
-        let mut failure = None;
+        let mut error = None;
         for position in positions
             .iter_mut()
             .filter(|it| it.instrument.is_tradable())
         {
-            failure = failure.or(self
-                .check_listing(flattening, position, progress)
-                .await
-                .err());
+            error = error.or(self.check_listing(job, position, progress).await.err());
         }
-        if flattening.cancel_only {
+        if job.cancel_only {
             positions.retain(|it| !it.instrument.is_tradable());
         }
         let lot = match self.account.broker {
-            Name::Alpaca => Decimal::new(1, 9),
-            Name::Schwab | Name::Ibkr => Decimal::ONE,
+            BrokerName::Alpaca => Decimal::new(1, 9),
+            BrokerName::Schwab | BrokerName::Ibkr => Decimal::ONE,
         };
-        failure.map_or_else(|| Ok((external, plan(&positions, lot))), Err)
+        error.map_or_else(|| Ok((external, plan_closes(&positions, lot))), Err)
     }
 
     /// Finds out whether an order for a position's symbol would close that position.
     async fn check_listing(
         &self,
-        flattening: &Flattening,
+        job: &FlattenJob,
         position: &mut Position,
-        progress: &mut Progress,
+        progress: &mut FlattenProgress,
     ) -> Result<(), String> {
         let (symbol, instrument) = (&position.symbol, &mut position.instrument);
         let failures = progress.failed_lookups.entry(symbol.clone()).or_default();
         if *failures < MAX_LOOKUPS {
             match self.broker.instrument_id(symbol).await {
                 Ok(id) => instrument.compare_listing(id.as_deref()),
-                Err(Failure::Rejected(_)) => *failures = MAX_LOOKUPS,
-                Err(failure) => {
+                Err(BrokerError::Rejected(_)) => *failures = MAX_LOOKUPS,
+                Err(error) => {
                     // Never give up on a position whose stops have been canceled already.
-                    let was_found = flattening.stops.iter().any(|stop| stop.symbol == *symbol);
-                    *failures += u32::from(matches!(failure, Failure::Unclear(_)) && !was_found);
-                    return Err(format!("{symbol}: {failure}"));
+                    let was_found = job.stops.iter().any(|stop| stop.symbol == *symbol);
+                    *failures +=
+                        u32::from(matches!(error, BrokerError::Indeterminate(_)) && !was_found);
+                    return Err(format!("{symbol}: {error}"));
                 }
             }
         }
@@ -253,10 +260,10 @@ impl Desk {
     }
 
     /// The open orders from here that are not this flattening's.
-    fn other_orders(&self, flattening: &Flattening) -> Vec<Order> {
+    fn other_orders(&self, job: &FlattenJob) -> Vec<Order> {
         let book = self.book();
         let open = book.unfinished();
-        let others = open.filter(|order| !order.id.starts_with(&flattening.prefix));
+        let others = open.filter(|order| !order.id.starts_with(&job.order_id_prefix));
         others.cloned().collect()
     }
 
@@ -264,95 +271,105 @@ impl Desk {
     /// it was called off or the disk fails.
     fn save_stops(
         &self,
-        flattening: &Flattening,
-        targets: &[Target],
+        job: &FlattenJob,
+        targets: &[CloseTarget],
         own: &[Order],
-        external: &[Listed],
-    ) -> Option<Flattening> {
+        external: &[ListedOrder],
+    ) -> Option<FlattenJob> {
         let reduces = |symbol: &str, instrument: &Instrument, side| {
-            let mut targets = targets.iter().filter(|_| !flattening.cancel_only);
+            let mut targets = targets.iter().filter(|_| !job.cancel_only);
             targets.any(|it| it.is_reduced_by(symbol, instrument, side))
         };
         let own = own.iter().filter(|it| {
-            !it.wants_cancel && reduces(&it.wish.symbol, &Instrument::default(), Some(it.wish.side))
+            !it.cancel_requested
+                && reduces(
+                    &it.request.symbol,
+                    &Instrument::default(),
+                    Some(it.request.side),
+                )
         });
         let external = external.iter();
         let external = external.filter(|it| reduces(&it.symbol, &it.instrument, it.known_side()));
         let stops: Vec<SavedStop> = {
             let book = self.book();
-            let own = own.filter_map(|order| SavedStop::of_own(order, &book));
-            own.chain(external.filter_map(SavedStop::of_external))
+            let own = own.filter_map(|order| SavedStop::from_own_order(order, &book));
+            own.chain(external.filter_map(SavedStop::from_external_order))
                 .collect()
         };
-        let saved = self.update_flattening(flattening, |stored| {
+        let saved = self.update_flatten_job(job, |stored| {
             for stop in stops {
                 if !stored.stops.iter().any(|it| it.id == stop.id) {
                     stored.stops.push(stop);
                 }
             }
         });
-        saved.filter(|it| it.ended.is_none())
+        saved.filter(|it| it.ended_at.is_none())
     }
 
-    async fn cancel_external(&self, orders: &[Listed], progress: &mut Progress) {
+    async fn cancel_external(&self, orders: &[ListedOrder], progress: &mut FlattenProgress) {
         let unknown: HashSet<String> = {
             let book = self.book();
-            let unknown = book.orders().filter(|order| order.state == State::Unknown);
-            unknown.map(|order| order.wish.symbol.clone()).collect()
+            let unknown = book
+                .orders()
+                .filter(|order| order.state == OrderState::Unknown);
+            unknown.map(|order| order.request.symbol.clone()).collect()
         };
         for order in orders {
-            let canceled_at = progress.canceled.get(&order.view.id);
+            let canceled_at = progress.canceled.get(&order.report.id);
             // It may be one of ours whose response was lost.
-            let is_ours = unknown.contains(&order.symbol);
-            if is_ours || canceled_at.is_some_and(|at| at.elapsed() < CANCEL_INTERVAL) {
+            let is_own = unknown.contains(&order.symbol);
+            if is_own || canceled_at.is_some_and(|at| at.elapsed() < CANCEL_INTERVAL) {
                 continue;
             }
             self.broker.ready().await;
-            if self.flattenings.under_way().is_none() {
+            if self.flattenings.in_progress().is_none() {
                 return;
             }
             // The next list says what came of it.
-            let _ = self.broker.cancel(&order.view.id).await;
+            let _ = self.broker.cancel_order(&order.report.id).await;
             progress
                 .canceled
-                .insert(order.view.id.clone(), Instant::now());
+                .insert(order.report.id.clone(), Instant::now());
         }
     }
 
-    pub(super) fn orders_in(&self, symbol: &str) -> Vec<Order> {
+    pub(super) fn orders_for_symbol(&self, symbol: &str) -> Vec<Order> {
         let book = self.book();
-        let orders = book.orders().filter(|order| order.wish.symbol == symbol);
+        let orders = book.orders().filter(|order| order.request.symbol == symbol);
         orders.cloned().collect()
     }
 
     /// Places the order that closes a position, and returns what is awaited then.
     async fn close_position(
         &self,
-        flattening: &Flattening,
-        target: &Target,
+        job: &FlattenJob,
+        target: &CloseTarget,
         number: u32,
-    ) -> Result<String, Lost> {
+    ) -> Result<String, JournalWriteError> {
         let (symbol, side) = (&target.position.symbol, target.position.closing_side());
-        let wish = Wish {
+        let request = OrderRequest {
             close_only: Some(true),
-            valid_until: now_ms() + VALID,
-            ..Wish::new(symbol, side, Kind::Market, target.closable)
+            valid_until: now_ms() + ORDER_VALIDITY_MS,
+            ..OrderRequest::new(symbol, side, OrderType::Market, target.closable)
         };
         // Calling the flattening off takes the same lock, so no order is placed after it.
         let _admission = self.admission.lock().await;
         if self
             .flattenings
-            .under_way()
-            .is_none_or(|it| it.prefix != flattening.prefix)
+            .in_progress()
+            .is_none_or(|it| it.order_id_prefix != job.order_id_prefix)
         {
             return Ok("it was called off".into());
         }
         match self
-            .place(&name(&flattening.prefix, symbol, number), wish)
+            .place(
+                &closing_order_id(&job.order_id_prefix, symbol, number),
+                request,
+            )
             .await
         {
-            Err(OrderRefusal::Lost(lost)) => Err(lost),
-            Err(refusal) => Ok(format!("{symbol}: {refusal}")),
+            Err(OrderError::Journal(error)) => Err(error),
+            Err(error) => Ok(format!("{symbol}: {error}")),
             Ok(order) => Ok(format!("order {} is not filled yet", order.id)),
         }
     }
@@ -360,22 +377,30 @@ impl Desk {
 
 /// Whether an order is a stop, or canceling it would cancel one.
 fn may_protect(order: &Order) -> bool {
-    let has_active_exits = order.wish.exits.is_some() && !order.filled.is_zero();
-    order.is_leg || order.wish.kind.is_stop() || order.wish.or_stop.is_some() || has_active_exits
+    let has_active_exits = order.request.exits.is_some() && !order.filled.is_zero();
+    order.is_leg
+        || order.request.kind.is_stop()
+        || order.request.oco_stop.is_some()
+        || has_active_exits
 }
 
 /// Whether an order protects a position that is not closed in full.
-fn is_kept(targets: &[Target], symbol: &str, instrument: &Instrument, side: Option<Side>) -> bool {
-    let mut kept = targets.iter().filter(|it| it.obstacle.is_some());
-    kept.any(|it| it.is_reduced_by(symbol, instrument, side))
+fn protects_retained_position(
+    targets: &[CloseTarget],
+    symbol: &str,
+    instrument: &Instrument,
+    side: Option<Side>,
+) -> bool {
+    let mut retained = targets.iter().filter(|it| it.obstacle.is_some());
+    retained.any(|it| it.is_reduced_by(symbol, instrument, side))
 }
 
 /// The symbols of the US stocks that these orders are for.
-fn stock_symbols(own: &[Order], external: &[Listed]) -> HashSet<String> {
+fn stock_symbols(own: &[Order], external: &[ListedOrder]) -> HashSet<String> {
     let external = external.iter().filter(|it| it.instrument.is_tradable());
     let symbols = own
         .iter()
-        .map(|it| &it.wish.symbol)
+        .map(|it| &it.request.symbol)
         .chain(external.map(|it| &it.symbol));
     symbols.cloned().collect()
 }

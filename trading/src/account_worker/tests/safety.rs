@@ -7,21 +7,21 @@ use rust_decimal::Decimal;
 
 use super::super::*;
 use crate::{
-    broker::{Changed, Position},
+    broker::{Position, UpdateCallback},
     instrument::{AssetClass, Instrument},
-    limits::Role,
-    order::{Standing, View},
-    order_types::{Kind, Side, limit_at, stop_at},
+    limits::CheckKind,
+    order::{BrokerStatus, OrderReport},
+    order_types::{OrderType, Side, limit_at, stop_at},
     settings::Settings,
 };
 
 #[derive(Default)]
-struct Ledger {
-    funds: Funds,
+struct FakeAccount {
+    funds: AccountSnapshot,
     net_deposits: Decimal,
     /// Open orders that were made elsewhere.
-    external: Vec<Listed>,
-    sent: Vec<Wish>,
+    external: Vec<ListedOrder>,
+    sent: Vec<OrderRequest>,
     canceled: Vec<String>,
     rejects_market_orders: bool,
     /// Whether the response to a market order is held back.
@@ -30,103 +30,114 @@ struct Ledger {
 
 /// Accepts orders and fills none. The US listing of each symbol has the id `us`.
 #[derive(Clone, Default)]
-struct FakeBroker(Arc<Mutex<Ledger>>);
+struct FakeBroker(Arc<Mutex<FakeAccount>>);
 
 #[async_trait]
 impl Broker for FakeBroker {
     async fn ready(&self) {}
 
-    async fn send(&self, order: &Order) -> Result<View, Failure> {
-        lock(&self.0).sent.push(order.wish.clone());
-        until(|| !lock(&self.0).stalls).await;
-        if order.wish.kind == Kind::Market && lock(&self.0).rejects_market_orders {
-            return Err(Failure::Rejected("the stock is halted".into()));
+    async fn send_order(&self, order: &Order) -> Result<OrderReport, BrokerError> {
+        lock(&self.0).sent.push(order.request.clone());
+        wait_until(|| !lock(&self.0).stalls).await;
+        if order.request.kind == OrderType::Market && lock(&self.0).rejects_market_orders {
+            return Err(BrokerError::Rejected("the stock is halted".into()));
         }
         let id = order.id.clone();
-        Ok(View {
+        Ok(OrderReport {
             id,
-            ..View::default()
+            ..OrderReport::default()
         })
     }
 
-    async fn look(&self, order: &Order, _: &HashSet<String>) -> Result<Option<View>, Failure> {
-        let standing = match lock(&self.0).canceled.contains(&order.id) {
-            true => Standing::Canceled,
-            false => Standing::Open,
+    async fn poll_order(
+        &self,
+        order: &Order,
+        _: &HashSet<String>,
+    ) -> Result<Option<OrderReport>, BrokerError> {
+        let status = match lock(&self.0).canceled.contains(&order.id) {
+            true => BrokerStatus::Canceled,
+            false => BrokerStatus::Open,
         };
-        Ok(order.seen.clone().map(|seen| View { standing, ..seen }))
+        Ok(order
+            .last_report
+            .clone()
+            .map(|report| OrderReport { status, ..report }))
     }
 
-    async fn change(&self, _: &Order, _: Kind) -> Result<(), Failure> {
+    async fn modify_order(&self, _: &Order, _: OrderType) -> Result<(), BrokerError> {
         Ok(())
     }
 
-    async fn cancel(&self, id: &str) -> Result<(), Failure> {
-        let mut ledger = lock(&self.0);
-        ledger.external.retain(|order| order.view.id != id);
-        ledger.canceled.push(id.to_owned());
+    async fn cancel_order(&self, id: &str) -> Result<(), BrokerError> {
+        let mut state = lock(&self.0);
+        state.external.retain(|order| order.report.id != id);
+        state.canceled.push(id.to_owned());
         Ok(())
     }
 
-    async fn funds(&self) -> Result<Funds, Failure> {
+    async fn account_snapshot(&self) -> Result<AccountSnapshot, BrokerError> {
         Ok(lock(&self.0).funds.clone())
     }
 
-    async fn instrument_id(&self, _: &str) -> Result<Option<String>, Failure> {
+    async fn instrument_id(&self, _: &str) -> Result<Option<String>, BrokerError> {
         Ok(Some("us".into()))
     }
 
-    async fn net_deposits_today(&self) -> Result<Decimal, Failure> {
+    async fn net_deposits_today(&self) -> Result<Decimal, BrokerError> {
         Ok(lock(&self.0).net_deposits)
     }
 
-    async fn ping(&self) -> Result<(), Failure> {
+    async fn ping(&self) -> Result<(), BrokerError> {
         Ok(())
     }
 
-    async fn list(&self, is_open: bool) -> Result<Vec<Listed>, Failure> {
+    async fn list_orders(&self, is_open: bool) -> Result<Vec<ListedOrder>, BrokerError> {
         let external = lock(&self.0).external.clone();
         Ok(if is_open { external } else { Vec::new() })
     }
 
-    async fn listen(&self, _: &Changed<'_>) -> Result<(), Failure> {
+    async fn stream_updates(&self, _: &UpdateCallback<'_>) -> Result<(), BrokerError> {
         std::future::pending().await
     }
 }
 
-async fn until(condition: impl Fn() -> bool) {
+async fn wait_until(condition: impl Fn() -> bool) {
     while !condition() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
 /// Runs a test beside a desk with these limits.
-async fn with_desk(limits: &str, ledger: Ledger, test: impl AsyncFnOnce(&Desk, &Mutex<Ledger>)) {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("trader.toml");
+async fn with_worker(
+    limits: &str,
+    state: FakeAccount,
+    test: impl AsyncFnOnce(&AccountWorker, &Mutex<FakeAccount>),
+) {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("trader.toml");
     let text = format!(
         "api_key = '0123456789abcdef0123456789abcdef'\ngateway.api_key = 'key'\n\
          [accounts.ann]\nbroker = 'ibkr'\nlimits = {{ {limits} }}\n"
     );
     std::fs::write(&path, text).unwrap();
     let account = Settings::load(&path).unwrap().accounts["ann"].clone();
-    let (journal, _) = Journal::open(folder.path()).unwrap();
-    let broker = FakeBroker(Arc::new(Mutex::new(ledger)));
+    let (journal, _) = Journal::open(dir.path()).unwrap();
+    let broker = FakeBroker(Arc::new(Mutex::new(state)));
     let boxed = Box::new(broker.clone());
-    let desk = Desk::new(
+    let worker = AccountWorker::new(
         "ann",
         account,
         boxed,
         journal,
         &[],
-        folder.path(),
+        dir.path(),
         Arc::default(),
     )
     .unwrap();
     tokio::select! {
-        lost = Box::pin(desk.run()) => panic!("{lost}"),
-        () = tokio::time::sleep(Duration::from_secs(90)) => panic!("{:?}", desk.last_flattening()),
-        () = test(&desk, &broker.0) => {}
+        error = Box::pin(worker.run()) => panic!("{error}"),
+        () = tokio::time::sleep(Duration::from_secs(90)) => panic!("{:?}", worker.last_flatten_job()),
+        () = test(&worker, &broker.0) => {}
     }
 }
 
@@ -148,45 +159,45 @@ fn stock(symbol: &str, quantity: i64) -> Position {
 }
 
 /// An order from the broker's app for all of a position, with a stop at 90.
-fn stop_for(position: &Position) -> Listed {
-    Listed {
+fn stop_for(position: &Position) -> ListedOrder {
+    ListedOrder {
         symbol: position.symbol.clone(),
         instrument: position.instrument.clone(),
         side: position.closing_side().name().into(),
         kind: "stop".into(),
         quantity: position.quantity.abs(),
         stop: Some(90.into()),
-        view: View {
+        report: OrderReport {
             id: format!("stop {}", position.symbol),
-            ..View::default()
+            ..OrderReport::default()
         },
-        ..Listed::default()
+        ..ListedOrder::default()
     }
 }
 
 /// An account in which each position has a stop.
-fn protected(positions: Vec<Position>) -> Ledger {
-    Ledger {
+fn protected(positions: Vec<Position>) -> FakeAccount {
+    FakeAccount {
         external: positions.iter().map(stop_for).collect(),
-        funds: Funds {
+        funds: AccountSnapshot {
             positions,
-            ..Funds::default()
+            ..AccountSnapshot::default()
         },
-        ..Ledger::default()
+        ..FakeAccount::default()
     }
 }
 
-async fn flatten(desk: &Desk, cancel_only: bool) -> String {
-    desk.flatten(None, cancel_only).unwrap();
-    until(|| desk.leaves().is_none()).await;
-    desk.flatten_result().unwrap_or_default()
+async fn flatten(worker: &AccountWorker, cancel_only: bool) -> String {
+    worker.flatten(None, cancel_only).unwrap();
+    wait_until(|| worker.flatten_blocker().is_none()).await;
+    worker.flatten_result().unwrap_or_default()
 }
 
 #[tokio::test]
-async fn what_cannot_be_closed_keeps_its_stop() {
+async fn unclosable_position_keeps_its_stop() {
     let mut in_toronto = position("T", "telus", AssetClass::Stock, 100);
     in_toronto.instrument.currency = Some("CAD".into());
-    let mut ledger = protected(vec![
+    let mut state = protected(vec![
         in_toronto,
         position("VUSD", "london", AssetClass::Stock, 5),
         position("BTCUSD", "coin", AssetClass::Crypto, 1),
@@ -194,10 +205,10 @@ async fn what_cannot_be_closed_keeps_its_stop() {
         stock("AAPL", 100),
     ]);
     let mut purchase = stop_for(&position("ETHUSD", "coin", AssetClass::Crypto, -1));
-    purchase.view.id = "purchase".into();
-    ledger.external.push(purchase);
-    with_desk("", ledger, async |desk, ledger| {
-        let left = flatten(desk, false).await;
+    purchase.report.id = "purchase".into();
+    state.external.push(purchase);
+    with_worker("", state, async |worker, state| {
+        let left = flatten(worker, false).await;
         assert!(
             left.contains("100 T are still held: only US stocks"),
             "{left}"
@@ -206,9 +217,9 @@ async fn what_cannot_be_closed_keeps_its_stop() {
             left.contains("100 AAPL are still held: they cover"),
             "{left}"
         );
-        let ledger = lock(ledger);
+        let state = lock(state);
         assert_eq!(
-            (&ledger.sent[..], &ledger.canceled[..]),
+            (&state.sent[..], &state.canceled[..]),
             (&[][..], &["purchase".to_owned()][..])
         );
     })
@@ -216,55 +227,56 @@ async fn what_cannot_be_closed_keeps_its_stop() {
 }
 
 #[tokio::test]
-async fn canceling_all_orders_spares_the_stop_of_another_listing() {
-    let ledger = protected(vec![
+async fn cancel_only_keeps_stop_of_other_listing() {
+    let state = protected(vec![
         position("VUSD", "london", AssetClass::Stock, 5),
         stock("AAPL", 1),
     ]);
-    with_desk("", ledger, async |desk, ledger| {
+    with_worker("", state, async |worker, state| {
         assert_eq!(
-            flatten(desk, true).await,
+            flatten(worker, true).await,
             "order stop VUSD protects VUSD, and stays"
         );
-        assert_eq!(lock(ledger).canceled, ["stop AAPL"]);
+        assert_eq!(lock(state).canceled, ["stop AAPL"]);
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_stop_returns_if_the_closing_order_fails_after_the_call_off() {
-    let mut ledger = protected(vec![stock("AAPL", 10)]);
-    (ledger.stalls, ledger.rejects_market_orders) = (true, true);
-    with_desk("", ledger, async |desk, ledger| {
-        desk.flatten(None, false).unwrap();
-        until(|| lock(ledger).sent.len() == 1).await;
-        let flattening = desk.stay().await.unwrap().unwrap();
-        assert_eq!(desk.wind_down(&flattening).await.unwrap(), None);
-        lock(ledger).stalls = false;
-        until(|| desk.book().open_orders() == 1).await;
-        let stop = lock(ledger).sent[1].clone();
+async fn stop_is_restored_if_close_fails_after_abort() {
+    let mut state = protected(vec![stock("AAPL", 10)]);
+    (state.stalls, state.rejects_market_orders) = (true, true);
+    with_worker("", state, async |worker, state| {
+        worker.flatten(None, false).unwrap();
+        wait_until(|| lock(state).sent.len() == 1).await;
+        let job = worker.abort_flatten().await.unwrap().unwrap();
+        assert_eq!(worker.restore_stops_after_abort(&job).await.unwrap(), None);
+        lock(state).stalls = false;
+        wait_until(|| worker.book().working_count() == 1).await;
+        let stop = lock(state).sent[1].clone();
         assert_eq!((stop.kind, stop.quantity), (stop_at(90), 10.into()));
     })
     .await;
 }
 
 #[tokio::test]
-async fn stops_are_placed_again_if_the_closing_order_is_rejected() {
-    let mut ledger = protected(vec![stock("AAPL", 10)]);
-    ledger.external[0].quantity = 6.into();
-    ledger.rejects_market_orders = true;
-    with_desk("", ledger, async |desk, ledger| {
-        desk.place("own", Wish::new("AAPL", Side::Sell, stop_at(80), 4))
+async fn stops_are_restored_if_close_is_rejected() {
+    let mut state = protected(vec![stock("AAPL", 10)]);
+    state.external[0].quantity = 6.into();
+    state.rejects_market_orders = true;
+    with_worker("", state, async |worker, state| {
+        worker
+            .place("own", OrderRequest::new("AAPL", Side::Sell, stop_at(80), 4))
             .await
             .unwrap();
-        until(|| desk.book().open_orders() == 1).await;
-        let left = flatten(desk, false).await;
+        wait_until(|| worker.book().working_count() == 1).await;
+        let left = flatten(worker, false).await;
         assert_eq!(
             left,
             "10 AAPL are still held: the stock is halted (their stop was placed again)"
         );
-        let sent = lock(ledger).sent.clone();
-        let stops = sent[1..].iter().filter(|it| it.kind != Kind::Market);
+        let sent = lock(state).sent.clone();
+        let stops = sent[1..].iter().filter(|it| it.kind != OrderType::Market);
         let stops: Vec<_> = stops.map(|it| (it.side, it.kind, it.quantity)).collect();
         assert_eq!(
             stops,
@@ -278,77 +290,99 @@ async fn stops_are_placed_again_if_the_closing_order_is_rejected() {
 }
 
 #[tokio::test]
-async fn calling_off_stops_what_was_not_sent_and_restores_its_stops() {
-    let mut ledger = protected(vec![stock("AAPL", 10), stock("TSLA", -3)]);
+async fn abort_cancels_unsent_orders_and_restores_stops() {
+    let mut state = protected(vec![stock("AAPL", 10), stock("TSLA", -3)]);
     // The fake gives all US listings one id, so symbols must tell them apart.
-    ledger
+    state
         .external
         .iter_mut()
         .for_each(|it| it.instrument.id = None);
-    ledger.stalls = true;
-    with_desk("", ledger, async |desk, ledger| {
-        desk.flatten(None, false).unwrap();
-        until(|| desk.book().unfinished().count() == 2 && lock(ledger).sent.len() == 1).await;
-        desk.stay().await.unwrap();
-        lock(ledger).stalls = false;
-        until(|| desk.book().open_orders() == 2).await;
-        let sent = lock(ledger).sent.clone();
+    state.stalls = true;
+    with_worker("", state, async |worker, state| {
+        worker.flatten(None, false).unwrap();
+        wait_until(|| worker.book().unfinished().count() == 2 && lock(state).sent.len() == 1).await;
+        worker.abort_flatten().await.unwrap();
+        lock(state).stalls = false;
+        wait_until(|| worker.book().working_count() == 2).await;
+        let sent = lock(state).sent.clone();
         let [closing, stop] = &sent[..] else {
             panic!("{sent:?}")
         };
-        assert_eq!((closing.kind, stop.kind), (Kind::Market, stop_at(90)));
+        assert_eq!((closing.kind, stop.kind), (OrderType::Market, stop_at(90)));
         assert_ne!(closing.symbol, stop.symbol);
     })
     .await;
 }
 
 #[tokio::test]
-async fn only_what_other_orders_leave_of_a_position_counts_as_closing() {
-    let mut ledger = protected(vec![stock("GME", 20)]);
-    let mut second = ledger.external[0].clone();
-    second.view.id = "second".into();
-    ledger.external.push(second);
-    ledger
+async fn closable_quantity_excludes_other_open_orders() {
+    let mut state = protected(vec![stock("GME", 20)]);
+    let mut second = state.external[0].clone();
+    second.report.id = "second".into();
+    state.external.push(second);
+    state
         .external
         .iter_mut()
         .for_each(|it| it.quantity = 5.into());
-    with_desk("no_symbols = ['GME']", ledger, async |desk, _| {
-        until(|| desk.elsewhere().len() == 2).await;
-        let sale = |quantity| Wish {
+    with_worker("no_symbols = ['GME']", state, async |worker, _| {
+        wait_until(|| worker.external_orders().len() == 2).await;
+        let sale = |quantity| OrderRequest {
             close_only: Some(false),
-            ..Wish::new("GME", Side::Sell, limit_at(101), quantity)
+            ..OrderRequest::new("GME", Side::Sell, limit_at(101), quantity)
         };
-        assert!(desk.check("one", &sale(11), Role::Order).await.is_err());
-        assert_eq!(desk.check("one", &sale(10), Role::Order).await, Ok(()));
-        desk.place("one", sale(10)).await.unwrap();
-        assert_eq!(desk.check("one", &sale(10), Role::Order).await, Ok(()));
-        assert!(desk.check("two", &sale(1), Role::Order).await.is_err());
+        assert!(
+            worker
+                .check_limits("one", &sale(11), CheckKind::Order)
+                .await
+                .is_err()
+        );
+        assert_eq!(
+            worker
+                .check_limits("one", &sale(10), CheckKind::Order)
+                .await,
+            Ok(())
+        );
+        worker.place("one", sale(10)).await.unwrap();
+        assert_eq!(
+            worker
+                .check_limits("one", &sale(10), CheckKind::Order)
+                .await,
+            Ok(())
+        );
+        assert!(
+            worker
+                .check_limits("two", &sale(1), CheckKind::Order)
+                .await
+                .is_err()
+        );
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_deposit_hides_no_loss_and_an_unknown_loss_refuses_the_order() {
-    for (day_change, net_deposits, refusal) in [
+async fn day_loss_ignores_deposits_and_fails_closed() {
+    for (day_change, net_deposits, expected_error) in [
         (Some(4000), 5000, Some("1000 were lost")),
         (Some(-5000), -5000, None),
         (None, 0, Some("does not say what was lost")),
     ] {
-        let mut ledger = Ledger {
+        let mut state = FakeAccount {
             net_deposits: net_deposits.into(),
-            ..Ledger::default()
+            ..FakeAccount::default()
         };
-        ledger.funds.day_change = day_change.unwrap_or_default().into();
-        ledger.funds.lacks_day_change = day_change.is_none();
-        with_desk("day_loss = 1000", ledger, async |desk, _| {
-            let purchase = Wish::new("AAPL", Side::Buy, Kind::Market, 1);
-            let checked = desk.check("one", &purchase, Role::Order).await;
-            assert_eq!(checked.is_err(), refusal.is_some(), "{checked:?}");
+        state.funds.day_change = day_change.unwrap_or_default().into();
+        state.funds.lacks_day_change = day_change.is_none();
+        with_worker("day_loss = 1000", state, async |worker, _| {
+            let purchase = OrderRequest::new("AAPL", Side::Buy, OrderType::Market, 1);
+            let checked = worker
+                .check_limits("one", &purchase, CheckKind::Order)
+                .await;
+            assert_eq!(checked.is_err(), expected_error.is_some(), "{checked:?}");
             assert!(
                 checked
                     .err()
-                    .zip(refusal)
-                    .is_none_or(|(why, part)| why.contains(part))
+                    .zip(expected_error)
+                    .is_none_or(|(reason, part)| reason.contains(part))
             );
         })
         .await;

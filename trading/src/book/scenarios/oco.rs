@@ -4,18 +4,18 @@
 
 use super::*;
 use crate::{
-    order::Replaced,
-    order_types::{Exits, TimeInForce, limit_at, stop_at},
+    order::ReplaceChain,
+    order_types::{BracketExits, TimeInForce, limit_at, stop_at},
 };
 
-const COURSES: u64 = 1_000;
+const SCENARIO_COUNT: u64 = 1_000;
 /// Whoever has lost his stop hears of it in this time, in ms.
-const SOON: u64 = 600_000;
+const MAX_WARNING_DELAY_MS: u64 = 600_000;
 /// So long after the one exit is filled, the other is canceled even if the broker does not do that, in ms.
-const DROPPED: u64 = 300_000;
+const MAX_ORPHAN_CANCEL_DELAY_MS: u64 = 300_000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Broker {
+enum BrokerModel {
     /// It replaces an order by another, and says which. What one exit has filled it takes from the other.
     #[default]
     Alpaca,
@@ -27,70 +27,73 @@ enum Broker {
 
 /// An order at the broker.
 #[derive(Clone, Debug, Default)]
-struct There {
+struct BrokerOrder {
     name: String,
-    kind: Kind,
+    kind: OrderType,
     side: Side,
     quantity: i64,
     filled: i64,
-    standing: Standing,
+    status: BrokerStatus,
     /// What it was before has filled so much.
-    before: i64,
+    predecessor_filled: i64,
     /// The one in its place.
-    next: Option<usize>,
+    replaced_by: Option<usize>,
     /// Whether it waits for its entry.
-    waits: bool,
+    awaits_entry: bool,
 }
 
 #[derive(Default)]
-struct Course {
-    broker: Broker,
+struct Scenario {
+    broker: BrokerModel,
     chance: Rng,
     now: u64,
-    book: Book,
-    journal: Vec<Record>,
-    there: Vec<There>,
+    book: OrderBook,
+    journal: Vec<JournalRecord>,
+    broker_orders: Vec<BrokerOrder>,
     /// Those of them that are in force: the entry, if there is one, the profit, and the stop.
     group: Vec<usize>,
     /// Since when one of the exits is open though the other is filled.
-    loose: Option<u64>,
+    orphaned_since: Option<u64>,
     /// Whether the broker has forgotten that they belong together.
-    is_torn: bool,
+    is_unlinked: bool,
     /// Shares that the account has.
-    held: i64,
-    bare: Option<u64>,
-    told: Vec<News>,
-    is_calm: bool,
+    position: i64,
+    unprotected_since: Option<u64>,
+    notified: Vec<OrderNotification>,
+    faults_disabled: bool,
 }
 
-impl Course {
-    fn new(broker: Broker, seed: u64, is_pair: bool) -> Self {
-        let mut course = Self {
+impl Scenario {
+    fn new(broker: BrokerModel, seed: u64, is_oco: bool) -> Self {
+        let mut scenario = Self {
             broker,
             chance: Rng::with_seed(seed),
             now: 1_000_000,
-            held: if is_pair { SHARES } else { 0 },
+            position: if is_oco { SHARES } else { 0 },
             ..Self::default()
         };
-        course.dies();
-        let (profit, loss) = (limit_at(130), stop_at(90));
-        let (side, kind) = match is_pair {
-            true => (Side::Sell, profit),
-            false => (Side::Buy, Kind::Market),
+        scenario.crash_and_restart();
+        let (take_profit, stop_loss) = (limit_at(130), stop_at(90));
+        let (side, kind) = match is_oco {
+            true => (Side::Sell, take_profit),
+            false => (Side::Buy, OrderType::Market),
         };
-        let wish = Wish {
-            holds: TimeInForce::UntilCanceled,
-            exits: (!is_pair).then_some(Exits { profit, loss }),
-            or_stop: is_pair.then_some(loss),
-            valid_until: course.now + 100_000,
-            ..Wish::new("AAPL", side, kind, SHARES)
+        let request = OrderRequest {
+            time_in_force: TimeInForce::GoodTillCanceled,
+            exits: (!is_oco).then_some(BracketExits {
+                take_profit,
+                stop_loss,
+            }),
+            oco_stop: is_oco.then_some(stop_loss),
+            valid_until: scenario.now + 100_000,
+            ..OrderRequest::new("AAPL", side, kind, SHARES)
         };
-        course.record("x", Event::Wanted(wish));
-        course
+        scenario.record("x", OrderEvent::Submitted(request));
+        scenario
     }
 
-    fn record(&mut self, order: &str, event: Event) {
-        let record = Record {
+    fn record(&mut self, order: &str, event: OrderEvent) {
+        let record = JournalRecord {
             at: self.now,
             account: String::new(),
             order: order.to_owned(),
@@ -100,227 +103,247 @@ impl Course {
         self.journal.push(record);
     }
 
-    fn dies(&mut self) {
-        self.book = book(self.broker != Broker::Schwab);
-        self.book.capabilities.sells_short = self.broker != Broker::Schwab;
+    fn crash_and_restart(&mut self) {
+        self.book = new_book(self.broker != BrokerModel::Schwab);
+        self.book.capabilities.allows_short_sales = self.broker != BrokerModel::Schwab;
         self.journal
             .iter()
             .for_each(|record| self.book.apply(record));
-        self.book.loaded(self.now);
+        self.book.finish_replay(self.now);
     }
 
-    fn fails(&mut self, of: u32) -> bool {
-        !self.is_calm && self.chance.u32(0..of) == 0
+    fn roll_fault(&mut self, one_in: u32) -> bool {
+        !self.faults_disabled && self.chance.u32(0..one_in) == 0
     }
 
     /// One order at the broker, by itself.
-    fn view(&self, at: usize) -> View {
-        let it = &self.there[at];
-        View {
+    fn report(&self, at: usize) -> OrderReport {
+        let it = &self.broker_orders[at];
+        OrderReport {
             id: at.to_string(),
-            standing: it.standing,
-            status: format!("{:?}", it.standing),
+            status: it.status,
+            raw_status: format!("{:?}", it.status),
             filled: it.filled.into(),
             cost: (it.filled * 10).into(),
-            now: Some(Now {
+            current_terms: Some(CurrentTerms {
                 quantity: it.quantity.into(),
                 limit: it.kind.limit(),
                 stop: it.kind.stop(),
             }),
-            ..View::default()
+            ..OrderReport::default()
         }
     }
 
     /// The last that has taken the place of one.
-    fn last(&self, mut at: usize) -> usize {
-        while let Some(next) = self.there[at].next {
+    fn latest_replacement(&self, mut at: usize) -> usize {
+        while let Some(next) = self.broker_orders[at].replaced_by {
             at = next;
         }
         at
     }
 
     /// The same as this broker tells it to somebody who knows that order.
-    fn told_of(&self, at: usize) -> View {
-        let last = self.last(at);
-        let view = self.view(last);
-        let it = &self.there[last];
+    fn report_with_replacements(&self, at: usize) -> OrderReport {
+        let latest = self.latest_replacement(at);
+        let report = self.report(latest);
+        let it = &self.broker_orders[latest];
         match self.broker {
-            _ if last == at && it.before == 0 => view,
-            Broker::Schwab => View {
-                after: (last != at).then(|| self.view(at).into()),
-                ..view
+            _ if latest == at && it.predecessor_filled == 0 => report,
+            BrokerModel::Schwab => OrderReport {
+                predecessor: (latest != at).then(|| self.report(at).into()),
+                ..report
             },
-            Broker::Alpaca | Broker::Interactive => {
-                let now = view.now.clone().unwrap();
-                let replaced = Replaced {
-                    filled: it.before.into(),
-                    cost: (it.before * 10).into(),
-                    quantity: now.quantity + Decimal::from(it.before),
+            BrokerModel::Alpaca | BrokerModel::Interactive => {
+                let now = report.current_terms.clone().unwrap();
+                let replaced = ReplaceChain {
+                    filled: it.predecessor_filled.into(),
+                    cost: (it.predecessor_filled * 10).into(),
+                    quantity: now.quantity + Decimal::from(it.predecessor_filled),
                     limit: now.limit,
                     stop: now.stop,
                 };
-                View {
-                    filled: view.filled + replaced.filled,
-                    cost: view.cost + replaced.cost,
-                    replaced: Some(replaced.into()),
-                    ..view
+                OrderReport {
+                    filled: report.filled + replaced.filled,
+                    cost: report.cost + replaced.cost,
+                    replace_chain: Some(replaced.into()),
+                    ..report
                 }
             }
         }
     }
 
-    fn arrives(&mut self, name: &str) {
-        if self.there.iter().any(|it| it.name == name) {
-            assert_ne!(self.broker, Broker::Schwab, "{name} is there twice");
+    fn deliver_to_broker(&mut self, name: &str) {
+        if self.broker_orders.iter().any(|it| it.name == name) {
+            assert_ne!(self.broker, BrokerModel::Schwab, "{name} is there twice");
             return;
         }
         let order = self.book.order("x").unwrap();
-        let (wish, quantity) = (order.wish.clone(), order.quantity().try_into().unwrap());
-        let new = |kind, side, waits, name: &str| There {
+        let (request, quantity) = (order.request.clone(), order.quantity().try_into().unwrap());
+        let new = |kind, side, awaits_entry, name: &str| BrokerOrder {
             name: name.to_owned(),
             kind,
             side,
             quantity,
-            waits,
-            ..There::default()
+            awaits_entry,
+            ..BrokerOrder::default()
         };
-        let mut group = vec![new(wish.kind, wish.side, false, name)];
-        if let Some(Exits { profit, loss }) = wish.exits {
-            let back = wish.side.other();
-            group.extend([profit, loss].map(|kind| new(kind, back, true, "")));
+        let mut group = vec![new(request.kind, request.side, false, name)];
+        if let Some(BracketExits {
+            take_profit,
+            stop_loss,
+        }) = request.exits
+        {
+            let back = request.side.opposite();
+            group.extend([take_profit, stop_loss].map(|kind| new(kind, back, true, "")));
         }
-        group.extend(wish.or_stop.map(|kind| new(kind, wish.side, false, "")));
-        self.group = (self.there.len()..).take(group.len()).collect();
-        self.there.extend(group);
-        (self.is_torn, self.loose) = (false, None);
+        group.extend(
+            request
+                .oco_stop
+                .map(|kind| new(kind, request.side, false, "")),
+        );
+        self.group = (self.broker_orders.len()..).take(group.len()).collect();
+        self.broker_orders.extend(group);
+        (self.is_unlinked, self.orphaned_since) = (false, None);
     }
 
-    fn sends(&mut self) {
-        let name = self.book.order("x").unwrap().name();
-        self.record("x", Event::Sending);
-        if self.fails(8) {
-            return self.dies();
+    fn send(&mut self) {
+        let name = self.book.order("x").unwrap().client_id();
+        self.record("x", OrderEvent::Sending);
+        if self.roll_fault(8) {
+            return self.crash_and_restart();
         }
-        if !self.fails(8) {
-            self.arrives(&name);
+        if !self.roll_fault(8) {
+            self.deliver_to_broker(&name);
         }
-        if self.fails(6) {
-            return self.dies();
+        if self.roll_fault(6) {
+            return self.crash_and_restart();
         }
-        if !self.fails(4) {
-            self.looks("x");
+        if !self.roll_fault(4) {
+            self.poll("x");
         }
     }
 
-    fn looks(&mut self, id: &str) {
+    fn poll(&mut self, id: &str) {
         let order = self.book.order(id).unwrap();
-        let known = order.seen.clone();
+        let known = order.last_report.clone();
         let by_name = || {
-            let name = order.name();
-            self.there.iter().position(|it| it.name == name)
+            let name = order.client_id();
+            self.broker_orders.iter().position(|it| it.name == name)
         };
-        let at = known.as_ref().map(|seen| seen.id.parse().unwrap());
+        let at = known.as_ref().map(|report| report.id.parse().unwrap());
         let at: Option<usize> = at.or_else(by_name);
-        let mut view = at.map(|at| self.told_of(at));
-        if let Some(view) = view.as_mut().filter(|_| order.has_exits()) {
-            let old = known.map(|seen| seen.legs).unwrap_or_default();
+        let mut report = at.map(|at| self.report_with_replacements(at));
+        if let Some(report) = report.as_mut().filter(|_| order.has_exits()) {
+            let old = known.map(|report| report.legs).unwrap_or_default();
             let all: Vec<usize> = match old.is_empty() {
                 true => self.group[1..].to_vec(),
                 false => old.iter().map(|leg| leg.id.parse().unwrap()).collect(),
             };
-            let is_old = self.broker == Broker::Interactive && order.wish.exits.is_some();
-            view.legs = match is_old && !old.is_empty() {
+            let is_old = self.broker == BrokerModel::Interactive && order.request.exits.is_some();
+            report.legs = match is_old && !old.is_empty() {
                 // Exits are looked at by themselves.
                 true => old,
-                false => all.iter().map(|at| self.told_of(*at)).collect(),
+                false => all
+                    .iter()
+                    .map(|at| self.report_with_replacements(*at))
+                    .collect(),
             };
         }
-        let is_moved = view.as_ref().is_some_and(|view| view.after.is_some());
-        if is_moved && self.fails(3) {
+        let is_moved = report
+            .as_ref()
+            .is_some_and(|report| report.predecessor.is_some());
+        if is_moved && self.roll_fault(3) {
             // Its list lags behind.
             return;
         }
-        if let Some(event) = self.book.looked(id, view, self.now) {
+        if let Some(event) = self.book.on_poll_result(id, report, self.now) {
             self.record(id, event);
         }
     }
 
-    fn recalls(&mut self, id: &str, which: usize) {
-        let former = self.book.order(id).unwrap().recalled(which).unwrap();
-        let at = former.seen.unwrap().id.parse().unwrap();
-        let view = Some(self.view(at));
-        if let Some(event) = self.book.recalled(id, which, view, self.now) {
+    fn poll_predecessor(&mut self, id: &str, which: usize) {
+        let predecessor = self.book.order(id).unwrap().as_predecessor(which).unwrap();
+        let at = predecessor.last_report.unwrap().id.parse().unwrap();
+        let report = Some(self.report(at));
+        if let Some(event) = self.book.on_predecessor_poll(id, which, report, self.now) {
             self.record(id, event);
         }
     }
 
     /// Asks the broker for another price.
-    fn changes(&mut self, id: &str) {
+    fn modify(&mut self, id: &str) {
         let order = self.book.order(id).unwrap();
-        let (kind, quantity) = (order.wants.as_ref().unwrap().kind, order.wanted_quantity());
-        let at: usize = order.seen.as_ref().unwrap().id.parse().unwrap();
-        let is_good = |at: &usize| {
-            let it = &self.there[*at];
-            it.standing == Standing::Open && it.filled == 0
+        let (kind, quantity) = (
+            order.pending_replace.as_ref().unwrap().kind,
+            order.replacement_quantity(),
+        );
+        let at: usize = order.last_report.as_ref().unwrap().id.parse().unwrap();
+        let is_valid = |at: &usize| {
+            let it = &self.broker_orders[*at];
+            it.status == BrokerStatus::Open && it.filled == 0
         };
         let group: Vec<usize> = match self.broker {
-            Broker::Schwab => {
-                let is_opened = |at: &usize| self.there[*at].side == Side::Buy && !is_good(at);
+            BrokerModel::Schwab => {
+                let is_opened =
+                    |at: &usize| self.broker_orders[*at].side == Side::Buy && !is_valid(at);
                 let group = self.group.iter().copied();
                 group.filter(|at| !is_opened(at)).collect()
             }
             _ => vec![at],
         };
-        if !group.iter().all(is_good) || quantity <= Decimal::ZERO || self.fails(6) {
-            return self.book.is_unchanged(id, "not now".into());
+        if !group.iter().all(is_valid) || quantity <= Decimal::ZERO || self.roll_fault(6) {
+            return self.book.on_modify_rejected(id, "not now".into());
         }
-        if self.fails(6) {
+        if self.roll_fault(6) {
             // It never arrives.
             return;
         }
         for old in group {
-            let mut new = self.there[old].clone();
+            let mut new = self.broker_orders[old].clone();
             if old == at {
                 new.kind = kind;
             }
-            if self.broker == Broker::Interactive {
-                self.is_torn |= !new.waits && self.fails(4);
-                self.there[old] = new;
+            if self.broker == BrokerModel::Interactive {
+                self.is_unlinked |= !new.awaits_entry && self.roll_fault(4);
+                self.broker_orders[old] = new;
                 continue;
             }
-            if self.broker == Broker::Schwab {
+            if self.broker == BrokerModel::Schwab {
                 new.quantity = quantity.try_into().unwrap();
             }
-            let next = self.there.len();
-            self.there.push(new);
-            (self.there[old].next, self.there[old].standing) = (Some(next), Standing::Replaced);
-            let its = self.group.iter_mut().filter(|at| **at == old);
-            its.for_each(|at| *at = next);
+            let next = self.broker_orders.len();
+            self.broker_orders.push(new);
+            (
+                self.broker_orders[old].replaced_by,
+                self.broker_orders[old].status,
+            ) = (Some(next), BrokerStatus::Replaced);
+            let matching = self.group.iter_mut().filter(|at| **at == old);
+            matching.for_each(|at| *at = next);
         }
-        if self.fails(6) {
-            self.dies();
-        }
-    }
-
-    fn end(&mut self, at: usize, standing: Standing) {
-        if self.there[at].standing == Standing::Open {
-            self.there[at].standing = standing;
+        if self.roll_fault(6) {
+            self.crash_and_restart();
         }
     }
 
-    fn cancels(&mut self, id: &str) {
-        if self.book.order(id).unwrap().begins_to_end() {
-            self.record(id, Event::Ending);
+    fn finish_order(&mut self, at: usize, status: BrokerStatus) {
+        if self.broker_orders[at].status == BrokerStatus::Open {
+            self.broker_orders[at].status = status;
         }
-        if self.fails(4) {
+    }
+
+    fn cancel(&mut self, id: &str) {
+        if self.book.order(id).unwrap().needs_cancel_for_replace() {
+            self.record(id, OrderEvent::CancelingForReplace);
+        }
+        if self.roll_fault(4) {
             return;
         }
-        let seen = self.book.order(id).unwrap().seen.clone().unwrap();
-        let at: usize = seen.id.parse().unwrap();
-        let was_open = self.there[at].standing == Standing::Open;
-        self.end(at, Standing::Canceled);
-        if was_open && !self.is_torn {
-            let is_entry = self.there[at].side == Side::Buy;
+        let report = self.book.order(id).unwrap().last_report.clone().unwrap();
+        let at: usize = report.id.parse().unwrap();
+        let was_open = self.broker_orders[at].status == BrokerStatus::Open;
+        self.finish_order(at, BrokerStatus::Canceled);
+        if was_open && !self.is_unlinked {
+            let is_entry = self.broker_orders[at].side == Side::Buy;
             let exits = self.exits();
             let others = exits
                 .into_iter()
@@ -328,155 +351,171 @@ impl Course {
             let others: Vec<usize> = others.collect();
             others
                 .into_iter()
-                .for_each(|at| self.end(at, Standing::Canceled));
+                .for_each(|at| self.finish_order(at, BrokerStatus::Canceled));
         }
     }
 
     fn exits(&self) -> Vec<usize> {
         let group = self.group.iter().copied();
         group
-            .filter(|at| self.there[*at].side == Side::Sell)
+            .filter(|at| self.broker_orders[*at].side == Side::Sell)
             .collect()
     }
 
-    fn trades(&mut self) {
+    fn run_market(&mut self) {
         for at in self.group.clone() {
-            let it = &self.there[at];
-            let is_open = it.standing == Standing::Open && !it.waits;
+            let it = &self.broker_orders[at];
+            let is_open = it.status == BrokerStatus::Open && !it.awaits_entry;
             let left = it.quantity - it.filled;
-            let is_due = self.loose.is_none_or(|since| self.now > since + DROPPED);
-            let is_now = self.is_calm || self.chance.u32(0..12) == 0;
+            let is_due = self
+                .orphaned_since
+                .is_none_or(|since| self.now > since + MAX_ORPHAN_CANCEL_DELAY_MS);
+            let is_now = self.faults_disabled || self.chance.u32(0..12) == 0;
             if !is_open || !is_due || !is_now {
                 continue;
             }
-            let is_whole = self.is_torn || self.chance.bool();
-            let quantity = if is_whole {
+            let is_full_fill = self.is_unlinked || self.chance.bool();
+            let quantity = if is_full_fill {
                 left
             } else {
                 self.chance.i64(1..=left)
             };
-            let it = &mut self.there[at];
+            let it = &mut self.broker_orders[at];
             it.filled += quantity;
             let is_filled = it.filled == it.quantity;
             if is_filled {
-                it.standing = Standing::Filled;
+                it.status = BrokerStatus::Filled;
             }
             if it.side == Side::Buy {
-                self.held += quantity;
+                self.position += quantity;
                 for at in self.exits().into_iter().filter(|_| is_filled) {
-                    self.there[at].waits = false;
+                    self.broker_orders[at].awaits_entry = false;
                 }
                 continue;
             }
-            self.held -= quantity;
-            assert!(self.held >= 0, "more is sold than held: {:?}", self.there);
+            self.position -= quantity;
+            assert!(
+                self.position >= 0,
+                "more is sold than held: {:?}",
+                self.broker_orders
+            );
             for other in self.exits().into_iter().filter(|other| *other != at) {
-                let is_open = self.there[other].standing == Standing::Open;
-                match self.is_torn {
-                    true if is_open => self.loose = Some(self.now),
-                    _ if is_filled || self.broker == Broker::Schwab => {
-                        self.end(other, Standing::Canceled);
+                let is_open = self.broker_orders[other].status == BrokerStatus::Open;
+                match self.is_unlinked {
+                    true if is_open => self.orphaned_since = Some(self.now),
+                    _ if is_filled || self.broker == BrokerModel::Schwab => {
+                        self.finish_order(other, BrokerStatus::Canceled);
                     }
-                    _ if is_open => self.there[other].quantity -= quantity,
+                    _ if is_open => self.broker_orders[other].quantity -= quantity,
                     _ => {}
                 }
             }
         }
-        if self.fails(2_000) {
+        if self.roll_fault(2_000) {
             // It is evening.
             self.exits()
                 .into_iter()
-                .for_each(|at| self.end(at, Standing::Expired));
+                .for_each(|at| self.finish_order(at, BrokerStatus::Expired));
         }
     }
 
     /// What the user may want.
-    fn wants(&mut self) {
+    fn random_user_action(&mut self) {
         let id = ["x", "x.profit", "x.loss"][self.chance.usize(0..3)];
         let Some(order) = self.book.order(id).filter(|it| !it.state.is_final()) else {
             return;
         };
         let price = self.chance.i64(1..=9);
-        let terms = Terms {
+        let terms = ReplaceRequest {
             kind: order
-                .wish
+                .request
                 .kind
-                .at(Some((85 + price).into()), Some((125 + price).into())),
-            quantity: order.wish.quantity,
+                .with_prices(Some((85 + price).into()), Some((125 + price).into())),
+            quantity: order.request.quantity,
             valid_until: self.now + self.chance.u64(0..100_000),
         };
         match self.chance.u32(0..12) {
-            0 => self.record(id, Event::CancelWanted),
-            _ if order.is_meant(&terms) || order.is_fixed(&terms).is_some() => {}
-            _ => self.record(id, Event::ReplaceWanted(terms)),
+            0 => self.record(id, OrderEvent::CancelRequested),
+            _ if order.already_targets(&terms) || order.replace_blocker(&terms).is_some() => {}
+            _ => self.record(id, OrderEvent::ReplaceRequested(terms)),
         }
     }
 
-    fn tells(&mut self) {
-        if let Some(news) = self.book.news().cloned() {
-            self.told.push(news.clone());
-            self.record(&news.order, Event::Told(news.id));
+    fn notify(&mut self) {
+        if let Some(notification) = self.book.next_notification().cloned() {
+            self.notified.push(notification.clone());
+            self.record(&notification.order, OrderEvent::Notified(notification.id));
         }
     }
 
-    fn turn(&mut self) {
-        self.trades();
-        self.tells();
-        match self.book.next(self.now) {
-            Next::Nothing => self.now += 1_000,
-            Next::At(at) => self.now = at.min(self.now + 5_000),
-            Next::Do(id, step) => {
-                self.book.asks(&id, step, self.now);
+    fn tick(&mut self) {
+        self.run_market();
+        self.notify();
+        match self.book.next_action(self.now) {
+            NextAction::Idle => self.now += 1_000,
+            NextAction::WaitUntil(at) => self.now = at.min(self.now + 5_000),
+            NextAction::Run(id, step) => {
+                self.book.record_attempt(&id, step, self.now);
                 match step {
-                    Step::Refuse(why) => self.record(&id, Event::Refused(why.into())),
-                    Step::Drop => self.record(&id, Event::CancelWanted),
-                    Step::Send => {
-                        assert_eq!(id, "x", "an exit is never sent by itself");
-                        self.sends();
+                    OrderAction::Refuse(reason) => {
+                        self.record(&id, OrderEvent::Refused(reason.into()))
                     }
-                    Step::Cancel => self.cancels(&id),
-                    _ if self.fails(4) => {}
-                    Step::Look => self.looks(&id),
-                    Step::Recall(which) => self.recalls(&id, which),
-                    Step::Change => self.changes(&id),
-                    Step::Compare => {
-                        let held = self.held.into();
-                        let event = self.book.covers(&id, held, Decimal::ZERO, self.now);
+                    OrderAction::CancelOrphan => self.record(&id, OrderEvent::CancelRequested),
+                    OrderAction::Send => {
+                        assert_eq!(id, "x", "an exit is never sent by itself");
+                        self.send();
+                    }
+                    OrderAction::Cancel => self.cancel(&id),
+                    _ if self.roll_fault(4) => {}
+                    OrderAction::Poll => self.poll(&id),
+                    OrderAction::PollPredecessor(which) => self.poll_predecessor(&id, which),
+                    OrderAction::Modify => self.modify(&id),
+                    OrderAction::CheckCover => {
+                        let position = self.position.into();
+                        let event = self
+                            .book
+                            .check_cover(&id, position, Decimal::ZERO, self.now);
                         event.into_iter().for_each(|event| self.record(&id, event));
                     }
-                    Step::Warn(quantity) => {
-                        let held = Some(self.held.into());
-                        let event = self.book.is_bare(&id, quantity, held, self.now);
+                    OrderAction::CheckUnprotected(quantity) => {
+                        let position = Some(self.position.into());
+                        let event = self
+                            .book
+                            .on_unprotected_check(&id, quantity, position, self.now);
                         event.into_iter().for_each(|event| self.record(&id, event));
                     }
                 }
                 self.now += self.chance.u64(0..50);
             }
         }
-        self.is_guarded();
+        self.assert_protected_or_warned();
     }
 
     /// Whoever has shares without the stop that he wanted has heard of it.
-    fn is_guarded(&mut self) {
+    fn assert_protected_or_warned(&mut self) {
         let is_stop = |at: &usize| {
-            let it = &self.there[*at];
-            it.standing == Standing::Open && it.kind.is_stop()
+            let it = &self.broker_orders[*at];
+            it.status == BrokerStatus::Open && it.kind.is_stop()
         };
-        let is_given_up = |record: &Record| record.event == Event::CancelWanted;
-        let is_told =
-            |news: &News| matches!(news.what, NewsKind::Unprotected(_) | NewsKind::Failed(_));
-        let is_fine = self.held == 0
-            || self.there.is_empty()
+        let is_given_up = |record: &JournalRecord| record.event == OrderEvent::CancelRequested;
+        let is_warning = |notification: &OrderNotification| {
+            matches!(
+                notification.kind,
+                NotificationKind::Unprotected(_) | NotificationKind::Failed(_)
+            )
+        };
+        let is_fine = self.position == 0
+            || self.broker_orders.is_empty()
             || self.group.iter().any(is_stop)
             || self.journal.iter().any(is_given_up)
-            || self.told.iter().any(is_told);
-        match self.bare {
-            _ if is_fine => self.bare = None,
-            None => self.bare = Some(self.now),
+            || self.notified.iter().any(is_warning);
+        match self.unprotected_since {
+            _ if is_fine => self.unprotected_since = None,
+            None => self.unprotected_since = Some(self.now),
             Some(since) => assert!(
-                self.now < since + SOON,
+                self.now < since + MAX_WARNING_DELAY_MS,
                 "nobody says that the stop is gone: {:?} {:?}",
-                self.there,
+                self.broker_orders,
                 self.book
             ),
         }
@@ -486,78 +525,96 @@ impl Course {
     fn check(&self) {
         let mut known = BTreeSet::new();
         let mut sums: BTreeMap<&str, Decimal> = BTreeMap::new();
-        for news in &self.told {
-            assert!(known.insert(&news.id), "{news:?} is told twice");
-            if let NewsKind::Filled(traded) = news.what {
-                let sum = sums.entry(&news.order).or_default();
+        for notification in &self.notified {
+            assert!(
+                known.insert(&notification.id),
+                "{notification:?} is told twice"
+            );
+            if let NotificationKind::Filled(traded) = notification.kind {
+                let sum = sums.entry(&notification.order).or_default();
                 *sum += traded.quantity;
                 assert_eq!(*sum, traded.filled, "neither a gap nor an overlap");
             }
         }
-        let filled: i64 = self.there.iter().map(|it| it.filled).sum();
-        let told: Decimal = sums.values().sum();
-        assert_eq!(told, filled.into(), "{:?} {:?}", self.told, self.there);
+        let filled: i64 = self.broker_orders.iter().map(|it| it.filled).sum();
+        let notified: Decimal = sums.values().sum();
+        assert_eq!(
+            notified,
+            filled.into(),
+            "{:?} {:?}",
+            self.notified,
+            self.broker_orders
+        );
     }
 }
 
 /// Runs the courses at one broker; says how often something was moved, dropped, and told to be without a stop.
-fn all_at(broker: Broker) -> [usize; 3] {
+fn run_scenarios(broker: BrokerModel) -> [usize; 3] {
     let mut counts = [0; 3];
-    for seed in 0..COURSES {
-        let mut course = Course::new(broker, seed, seed % 2 == 0);
+    for seed in 0..SCENARIO_COUNT {
+        let mut scenario = Scenario::new(broker, seed, seed % 2 == 0);
         for _ in 0..200 {
-            course.turn();
-            match course.chance.u32(0..80) {
-                0 => course.dies(),
-                1..5 => course.wants(),
+            scenario.tick();
+            match scenario.chance.u32(0..80) {
+                0 => scenario.crash_and_restart(),
+                1..5 => scenario.random_user_action(),
                 _ => {}
             }
         }
-        course.is_calm = true;
-        let is_open = |course: &Course| {
-            let is_open = |it: &There| it.standing == Standing::Open;
-            let mut orders = course.book.orders();
-            course.there.iter().any(is_open)
-                || course.book.news().is_some()
+        scenario.faults_disabled = true;
+        let is_open = |scenario: &Scenario| {
+            let is_open = |it: &BrokerOrder| it.status == BrokerStatus::Open;
+            let mut orders = scenario.book.orders();
+            scenario.broker_orders.iter().any(is_open)
+                || scenario.book.next_notification().is_some()
                 || orders.any(|order| !order.state.is_final())
         };
         let mut turns = 0;
-        while is_open(&course) || turns < 300 {
-            course.turn();
+        while is_open(&scenario) || turns < 300 {
+            scenario.tick();
             turns += 1;
             assert!(
                 turns < 5_000,
                 "seed {seed}: {:?} {:?}",
-                course.there,
-                course.book
+                scenario.broker_orders,
+                scenario.book
             );
         }
-        course.check();
-        let told = |what: &dyn Fn(&NewsKind) -> bool| {
-            let told = course.told.iter();
-            told.filter(|news| what(&news.what)).count()
+        scenario.check();
+        let notified = |what: &dyn Fn(&NotificationKind) -> bool| {
+            let notified = scenario.notified.iter();
+            notified
+                .filter(|notification| what(&notification.kind))
+                .count()
         };
-        counts[0] += course.there.iter().filter(|it| it.next.is_some()).count();
-        counts[1] += usize::from(course.loose.is_some());
-        counts[2] += told(&|what| matches!(what, NewsKind::Unprotected(_)));
+        counts[0] += scenario
+            .broker_orders
+            .iter()
+            .filter(|it| it.replaced_by.is_some())
+            .count();
+        counts[1] += usize::from(scenario.orphaned_since.is_some());
+        counts[2] += notified(&|what| matches!(what, NotificationKind::Unprotected(_)));
     }
     counts
 }
 
 #[test]
-fn a_position_is_closed_once_and_no_stop_is_lost_unheard_at_alpaca() {
-    let [moved, _, bare] = all_at(Broker::Alpaca);
-    assert!(moved > 100 && bare > 10, "{moved} {bare}");
+fn alpaca_closes_position_once_and_reports_lost_stops() {
+    let [moved, _, unprotected] = run_scenarios(BrokerModel::Alpaca);
+    assert!(moved > 100 && unprotected > 10, "{moved} {unprotected}");
 }
 
 #[test]
-fn a_position_is_closed_once_and_no_stop_is_lost_unheard_at_interactive_brokers() {
-    let [_, loose, bare] = all_at(Broker::Interactive);
-    assert!(loose > 10 && bare > 10, "{loose} {bare}");
+fn ibkr_closes_position_once_and_reports_lost_stops() {
+    let [_, orphaned, unprotected] = run_scenarios(BrokerModel::Interactive);
+    assert!(
+        orphaned > 10 && unprotected > 10,
+        "{orphaned} {unprotected}"
+    );
 }
 
 #[test]
-fn a_position_is_closed_once_and_no_stop_is_lost_unheard_at_schwab() {
-    let [moved, _, bare] = all_at(Broker::Schwab);
-    assert!(moved > 100 && bare > 10, "{moved} {bare}");
+fn schwab_closes_position_once_and_reports_lost_stops() {
+    let [moved, _, unprotected] = run_scenarios(BrokerModel::Schwab);
+    assert!(moved > 100 && unprotected > 10, "{moved} {unprotected}");
 }

@@ -4,244 +4,297 @@ use super::*;
 use crate::order_types::TimeInForce;
 
 /// A stop for five shares that is at the broker, as order "s".
-fn stop() -> Desk {
-    let mut desk = Desk::new(None);
-    desk.looks("1", view("a", 5, 10, Standing::Filled));
-    desk.sends("s", |wish| {
-        (wish.side, wish.kind, wish.holds) = (Side::Sell, stop_at(8), TimeInForce::UntilCanceled);
+fn stop_fixture() -> Fixture {
+    let mut fixture = Fixture::new(None);
+    fixture.poll("1", report("a", 5, 10, BrokerStatus::Filled));
+    fixture.send_order("s", |request| {
+        (request.side, request.kind, request.time_in_force) =
+            (Side::Sell, stop_at(8), TimeInForce::GoodTillCanceled);
     });
-    desk.looks("s", view("b", 0, 0, Standing::Open));
-    desk
+    fixture.poll("s", report("b", 0, 0, BrokerStatus::Open));
+    fixture
 }
 
 /// Off hours, Alpaca ends an order only at the open (alpacahq/alpaca-trade-api-python#595, alpacahq/alpaca-py#400).
 #[test]
-fn a_stop_is_replaced_however_long_the_end_of_the_old_one_takes() {
-    let mut desk = stop();
-    desk.wants("s", stop_at(9), 5);
-    assert_eq!(acts(&mut desk), Step::Change);
-    desk.book.is_unchanged("s", "not now".into());
-    assert_eq!(acts(&mut desk), Step::Cancel);
-    desk.happens("s", Event::Ending);
+fn stop_is_replaced_after_slow_cancel() {
+    let mut fixture = stop_fixture();
+    fixture.request_replace("s", stop_at(9), 5);
+    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Modify);
+    fixture.book.on_modify_rejected("s", "not now".into());
+    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Cancel);
+    fixture.apply("s", OrderEvent::CancelingForReplace);
     // A weekend, in which the program was started anew.
-    desk.now += 60 * 3_600_000;
-    desk.book.loaded(desk.now);
-    assert_eq!(desk.book.overdue(desk.now), None);
-    desk.looks("s", view("b", 0, 0, Standing::Canceled));
-    assert_eq!(acts(&mut desk), Step::Send);
-    let order = desk.book.order("s").unwrap();
-    assert_eq!(order.name().as_str(), "s/2");
-    assert_eq!(order.wish.kind, stop_at(9));
+    fixture.now += 60 * 3_600_000;
+    fixture.book.finish_replay(fixture.now);
+    assert_eq!(fixture.book.next_overdue(fixture.now), None);
+    fixture.poll("s", report("b", 0, 0, BrokerStatus::Canceled));
+    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Send);
+    let order = fixture.book.order("s").unwrap();
+    assert_eq!(order.client_id().as_str(), "s/2");
+    assert_eq!(order.request.kind, stop_at(9));
 
     // Its shares are free a moment later (alpacahq/Alpaca-API#282, #276).
-    desk.happens("s", Event::Sending);
-    assert!(desk.book.may_get_free("s", desk.now));
-    desk.happens("s", Event::Unsent("insufficient qty available".into()));
-    assert_eq!(acts(&mut desk), Step::Send);
+    fixture.apply("s", OrderEvent::Sending);
+    assert!(fixture.book.may_release_shares("s", fixture.now));
+    fixture.apply("s", OrderEvent::Unsent("insufficient qty available".into()));
+    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Send);
     // If they never are, somebody has to know.
-    desk.told.clear();
-    desk.now += 3_600_000;
-    assert!(!desk.book.may_get_free("s", desk.now));
-    desk.happens("s", Event::Sending);
-    desk.happens("s", Event::Rejected("insufficient qty available".into()));
-    let told: Vec<&NewsKind> = desk.told.iter().map(|news| &news.what).collect();
+    fixture.notified.clear();
+    fixture.now += 3_600_000;
+    assert!(!fixture.book.may_release_shares("s", fixture.now));
+    fixture.apply("s", OrderEvent::Sending);
+    fixture.apply(
+        "s",
+        OrderEvent::Rejected("insufficient qty available".into()),
+    );
+    let notified: Vec<&NotificationKind> = fixture
+        .notified
+        .iter()
+        .map(|notification| &notification.kind)
+        .collect();
     let expected = [
-        &NewsKind::Failed("insufficient qty available".into()),
-        &NewsKind::Unprotected(number(5)),
+        &NotificationKind::Failed("insufficient qty available".into()),
+        &NotificationKind::Unprotected(dec(5)),
     ];
-    assert_eq!(told, expected);
+    assert_eq!(notified, expected);
 }
 
 #[test]
-fn a_stop_that_cannot_be_put_in_the_place_of_another_is_missed() {
-    let mut desk = stop();
-    desk.wants("s", stop_at(9), 5);
-    desk.looks("s", view("b", 0, 0, Standing::Canceled));
-    desk.book.may_send = false;
-    assert_eq!(acts(&mut desk), Step::Warn(number(5)));
-    let event = desk.book.is_bare("s", number(5), Some(number(3)), desk.now);
-    assert_eq!(event, Some(Event::Unprotected(number(3))));
+fn unsent_replacement_stop_reports_unprotected_position() {
+    let mut fixture = stop_fixture();
+    fixture.request_replace("s", stop_at(9), 5);
+    fixture.poll("s", report("b", 0, 0, BrokerStatus::Canceled));
+    fixture.book.may_send = false;
+    assert_eq!(
+        next_non_poll_action(&mut fixture),
+        OrderAction::CheckUnprotected(dec(5))
+    );
+    let event = fixture
+        .book
+        .on_unprotected_check("s", dec(5), Some(dec(3)), fixture.now);
+    assert_eq!(event, Some(OrderEvent::Unprotected(dec(3))));
 }
 
 /// Alpaca's documents: «if the existing open order is filled before the replacing order reaches the execution venue,
 /// the replacing order is rejected».
 #[test]
-fn a_stop_stays_until_the_new_one_is_there() {
-    let mut desk = stop();
-    desk.wants("s", stop_at(9), 5);
-    assert_eq!(acts(&mut desk), Step::Change);
-    let changed = View {
-        now: now(5, Some(9)),
-        ..view("b", 0, 0, Standing::Open)
+fn stop_price_is_modified_in_place() {
+    let mut fixture = stop_fixture();
+    fixture.request_replace("s", stop_at(9), 5);
+    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Modify);
+    let changed = OrderReport {
+        current_terms: terms_at_broker(5, Some(9)),
+        ..report("b", 0, 0, BrokerStatus::Open)
     };
-    desk.looks("s", changed);
-    let order = desk.book.order("s").unwrap();
-    assert_eq!((order.wish.kind, order.wants.is_none()), (stop_at(9), true));
+    fixture.poll("s", changed);
+    let order = fixture.book.order("s").unwrap();
+    assert_eq!(
+        (order.request.kind, order.pending_replace.is_none()),
+        (stop_at(9), true)
+    );
 
     // For another quantity there has to be another order.
-    desk.wants("s", stop_at(9), 4);
-    assert_eq!(acts(&mut desk), Step::Cancel);
+    fixture.request_replace("s", stop_at(9), 4);
+    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Cancel);
 }
 
 /// An exit cannot be sent anew: the other one would end with it.
 #[test]
-fn the_stop_of_a_bracket_is_moved() {
-    let mut desk = Desk::new(None);
-    desk.sends("2", |wish| wish.exits = Some(EXITS));
-    let open = (0, Standing::Open);
-    desk.looks("2", exits(open, open));
-    let loss = desk.book.order("2.loss").unwrap();
-    let is_fixed = |quantity| loss.is_fixed(&desk.terms(stop_at(9), quantity)).is_some();
-    assert!(is_fixed(4) && !is_fixed(5));
-    desk.wants("2.loss", stop_at(9), 5);
-    assert_eq!(acts(&mut desk), Step::Change);
-    desk.book.is_unchanged("2.loss", "not now".into());
-    assert_eq!(acts(&mut desk), Step::Change, "it is asked again");
+fn bracket_stop_is_modified_in_place() {
+    let mut fixture = Fixture::new(None);
+    fixture.send_order("2", |request| request.exits = Some(EXITS));
+    let open = (0, BrokerStatus::Open);
+    fixture.poll("2", bracket_report(open, open));
+    let loss = fixture.book.order("2.loss").unwrap();
+    let is_blocked = |quantity| {
+        loss.replace_blocker(&fixture.replace_request(stop_at(9), quantity))
+            .is_some()
+    };
+    assert!(is_blocked(4) && !is_blocked(5));
+    fixture.request_replace("2.loss", stop_at(9), 5);
+    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Modify);
+    fixture.book.on_modify_rejected("2.loss", "not now".into());
+    assert_eq!(
+        next_non_poll_action(&mut fixture),
+        OrderAction::Modify,
+        "it is asked again"
+    );
     // In time, or it stays as it is.
-    desk.now += 5_000;
-    let (id, why) = desk.book.overdue(desk.now).unwrap();
+    fixture.now += 5_000;
+    let (id, reason) = fixture.book.next_overdue(fixture.now).unwrap();
     assert_eq!(id, "2.loss");
-    assert_eq!(why, "it could not be replaced in time: not now");
+    assert_eq!(reason, "it could not be replaced in time: not now");
 }
 
 /// A fill comes after «canceled» (alpacahq/Alpaca-API#71, bennycode/trading-signals#1060).
 #[test]
-fn what_is_filled_after_its_end_is_told_and_no_more_is_bought() {
-    let mut desk = Desk::new(None);
-    desk.looks("1", view("a", 0, 0, Standing::Open));
-    desk.happens("1", Event::CancelWanted);
-    desk.looks("1", view("a", 0, 0, Standing::Canceled));
-    assert_eq!(desk.state("1"), State::Canceled);
-    let ended = desk.now;
-    assert_eq!(next(&mut desk), ("1".into(), Step::Look));
-    assert!(desk.now < ended + 2_000, "it is looked at again soon");
-    desk.looks("1", view("a", 5, 10, Standing::Filled));
-    assert_eq!((desk.state("1"), desk.told.len()), (State::Filled, 1));
+fn fill_after_cancel_is_notified_without_overbuying() {
+    let mut fixture = Fixture::new(None);
+    fixture.poll("1", report("a", 0, 0, BrokerStatus::Open));
+    fixture.apply("1", OrderEvent::CancelRequested);
+    fixture.poll("1", report("a", 0, 0, BrokerStatus::Canceled));
+    assert_eq!(fixture.state("1"), OrderState::Canceled);
+    let ended = fixture.now;
+    assert_eq!(next_action(&mut fixture), ("1".into(), OrderAction::Poll));
+    assert!(fixture.now < ended + 2_000, "it is looked at again soon");
+    fixture.poll("1", report("a", 5, 10, BrokerStatus::Filled));
+    assert_eq!(
+        (fixture.state("1"), fixture.notified.len()),
+        (OrderState::Filled, 1)
+    );
 
     // Another one is in its place by then.
-    let mut desk = Desk::new(None);
-    desk.looks("1", view("a", 0, 0, Standing::Open));
-    desk.wants("1", Kind::Market, 6);
-    assert_eq!(acts(&mut desk), Step::Cancel);
-    desk.looks("1", view("a", 0, 0, Standing::Canceled));
-    assert_eq!(acts(&mut desk), Step::Send);
-    desk.happens("1", Event::Sending);
-    desk.looks("1", view("b", 1, 10, Standing::Open));
-    let late = view("a", 5, 10, Standing::Filled);
-    let event = desk.book.recalled("1", 0, Some(late), desk.now);
-    desk.happens("1", event.unwrap());
-    assert_eq!(desk.told.last().unwrap().id, "1:6");
-    assert_eq!(acts(&mut desk), Step::Cancel, "six is enough");
-    desk.looks("1", view("b", 1, 10, Standing::Canceled));
-    assert_eq!(desk.state("1"), State::Filled);
+    let mut fixture = Fixture::new(None);
+    fixture.poll("1", report("a", 0, 0, BrokerStatus::Open));
+    fixture.request_replace("1", OrderType::Market, 6);
+    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Cancel);
+    fixture.poll("1", report("a", 0, 0, BrokerStatus::Canceled));
+    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Send);
+    fixture.apply("1", OrderEvent::Sending);
+    fixture.poll("1", report("b", 1, 10, BrokerStatus::Open));
+    let late = report("a", 5, 10, BrokerStatus::Filled);
+    let event = fixture
+        .book
+        .on_predecessor_poll("1", 0, Some(late), fixture.now);
+    fixture.apply("1", event.unwrap());
+    assert_eq!(fixture.notified.last().unwrap().id, "1:6");
+    assert_eq!(
+        next_non_poll_action(&mut fixture),
+        OrderAction::Cancel,
+        "six is enough"
+    );
+    fixture.poll("1", report("b", 1, 10, BrokerStatus::Canceled));
+    assert_eq!(fixture.state("1"), OrderState::Filled);
     assert!(
-        desk.told
+        fixture
+            .notified
             .iter()
-            .all(|news| matches!(news.what, NewsKind::Filled(_)))
+            .all(|notification| matches!(notification.kind, NotificationKind::Filled(_)))
     );
 }
 
 /// A split changes an open order in place (alpacahq/alpaca-py#469), and so does its user in the broker's own app.
 #[test]
-fn what_the_broker_has_counts() {
-    let mut desk = stop();
-    let split = View {
-        now: now(50, Some(1)),
-        ..view("b", 0, 0, Standing::Open)
+fn terms_changed_at_broker_are_adopted() {
+    let mut fixture = stop_fixture();
+    let split = OrderReport {
+        current_terms: terms_at_broker(50, Some(1)),
+        ..report("b", 0, 0, BrokerStatus::Open)
     };
-    desk.looks("s", split);
-    let order = desk.book.order("s").unwrap();
-    assert_eq!(order.wish.quantity, number(50));
-    assert_eq!(order.wish.kind, stop_at(1));
-    assert_eq!(order.first_wish().quantity, number(5));
+    fixture.poll("s", split);
+    let order = fixture.book.order("s").unwrap();
+    assert_eq!(order.request.quantity, dec(50));
+    assert_eq!(order.request.kind, stop_at(1));
+    assert_eq!(order.original_request().quantity, dec(5));
 }
 
 /// Averages are rounded to a cent: of 1000 shares at 10.01, the last one has not cost 20 dollars
 /// (marketcalls/openalgo#1987).
 #[test]
-fn a_part_has_no_price_that_rounding_has_made() {
-    let mut desk = Desk::new(None);
+fn partial_fill_price_is_not_skewed_by_rounded_average() {
+    let mut fixture = Fixture::new(None);
     for (filled, price) in [(999, "10.00"), (1_000, "10.01")] {
         let price: Decimal = price.parse().unwrap();
-        let part = View {
-            cost: price * number(filled),
-            is_average: true,
-            ..view("a", filled, 0, Standing::Open)
+        let part = OrderReport {
+            cost: price * dec(filled),
+            is_cost_from_average: true,
+            ..report("a", filled, 0, BrokerStatus::Open)
         };
-        desk.looks("1", part);
+        fixture.poll("1", part);
     }
-    let NewsKind::Filled(part) = &desk.told[1].what else {
-        panic!("{:?}", desk.told);
+    let NotificationKind::Filled(part) = &fixture.notified[1].kind else {
+        panic!("{:?}", fixture.notified);
     };
     let cost = "10.01".parse().unwrap();
-    assert_eq!((part.quantity, part.cost), (number(1), cost));
+    assert_eq!((part.quantity, part.cost), (dec(1), cost));
 }
 
 /// Whoever sells twice by mistake is short (alpacahq/Alpaca-API#85, #86).
 #[test]
-fn a_sale_closes_what_is_held_and_opens_nothing() {
-    let sells = |desk: &mut Desk, id: &str, quantity, close_only| {
-        let wish = Wish {
+fn sell_order_does_not_open_short_by_default() {
+    let sells = |fixture: &mut Fixture, id: &str, quantity, close_only| {
+        let request = OrderRequest {
             side: Side::Sell,
-            quantity: number(quantity),
+            quantity: dec(quantity),
             close_only,
-            ..desk.book.order("1").unwrap().wish.clone()
+            ..fixture.book.order("1").unwrap().request.clone()
         };
-        desk.happens(id, Event::Wanted(wish));
+        fixture.apply(id, OrderEvent::Submitted(request));
     };
-    let mut desk = Desk::new(None);
-    desk.looks("1", view("a", 5, 10, Standing::Filled));
-    sells(&mut desk, "x", 5, None);
-    assert_eq!(acts(&mut desk), Step::Compare);
+    let mut fixture = Fixture::new(None);
+    fixture.poll("1", report("a", 5, 10, BrokerStatus::Filled));
+    sells(&mut fixture, "x", 5, None);
+    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::CheckCover);
     // The list of positions lags behind.
-    let covered = desk.book.covers("x", number(0), number(0), desk.now);
+    let covered = fixture.book.check_cover("x", dec(0), dec(0), fixture.now);
     assert_eq!(covered, None);
-    assert_eq!(acts(&mut desk), Step::Send);
-    desk.happens("x", Event::Sending);
-    desk.looks("x", view("b", 0, 0, Standing::Open));
+    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Send);
+    fixture.apply("x", OrderEvent::Sending);
+    fixture.poll("x", report("b", 0, 0, BrokerStatus::Open));
 
     // They are promised.
-    desk.now += 30_000;
-    sells(&mut desk, "y", 1, None);
-    let event = desk.book.covers("y", number(5), number(0), desk.now);
-    let Some(Event::Refused(why)) = event else {
+    fixture.now += 30_000;
+    sells(&mut fixture, "y", 1, None);
+    let event = fixture.book.check_cover("y", dec(5), dec(0), fixture.now);
+    let Some(OrderEvent::Refused(reason)) = event else {
         panic!("{event:?}");
     };
     assert!(
-        why.contains("5 AAPL are held, and other orders are to close 5"),
-        "{why}"
+        reason.contains("5 AAPL are held, and other orders are to close 5"),
+        "{reason}"
     );
-    desk.happens("x", Event::CancelWanted);
-    let covered = desk.book.covers("y", number(5), number(0), desk.now);
+    fixture.apply("x", OrderEvent::CancelRequested);
+    let covered = fixture.book.check_cover("y", dec(5), dec(0), fixture.now);
     assert_eq!(covered, None);
-    assert_ne!(next(&mut desk), ("y".into(), Step::Send), "not yet");
+    assert_ne!(
+        next_action(&mut fixture),
+        ("y".into(), OrderAction::Send),
+        "not yet"
+    );
 
     // Who wants to be short says so.
-    sells(&mut desk, "z", 9, Some(false));
-    assert!(!desk.book.order("z").unwrap().may_not_open());
+    sells(&mut fixture, "z", 9, Some(false));
+    assert!(!fixture.book.order("z").unwrap().needs_cover_check());
 }
 
 /// The list of positions lags some 10 s behind (alpacahq/Alpaca-API#276).
 #[test]
-fn a_lost_stop_is_told_once_the_position_is_seen() {
-    let mut desk = Desk::new(Some(EXITS));
-    let (over, held) = ((0, Standing::Canceled), number(5));
-    desk.happens("1", Event::Seen(exits(over, (0, Standing::Rejected))));
-    assert_eq!(acts(&mut desk), Step::Warn(held));
-    let asks = |held: Option<i64>, desk: &mut Desk| {
-        desk.book
-            .is_bare("1.loss", number(5), held.map(number), desk.now)
-    };
-    assert_eq!(asks(Some(0), &mut desk), None);
-    let before = desk.now;
-    assert_eq!(acts(&mut desk), Step::Warn(held));
-    assert!(desk.now > before);
-    assert_eq!(asks(Some(5), &mut desk), Some(Event::Unprotected(held)));
-    // Whoever has sold them elsewhere hears nothing, and a broker that does not answer is no reason to be silent.
-    desk.now += 120_000;
-    assert_eq!(
-        asks(Some(0), &mut desk),
-        Some(Event::Unprotected(number(0)))
+fn lost_stop_is_notified_once_position_is_listed() {
+    let mut fixture = Fixture::new(Some(EXITS));
+    let (over, held) = ((0, BrokerStatus::Canceled), dec(5));
+    fixture.apply(
+        "1",
+        OrderEvent::Reported(bracket_report(over, (0, BrokerStatus::Rejected))),
     );
-    assert_eq!(asks(None, &mut desk), Some(Event::Unprotected(held)));
+    assert_eq!(
+        next_non_poll_action(&mut fixture),
+        OrderAction::CheckUnprotected(held)
+    );
+    let check = |held: Option<i64>, fixture: &mut Fixture| {
+        fixture
+            .book
+            .on_unprotected_check("1.loss", dec(5), held.map(dec), fixture.now)
+    };
+    assert_eq!(check(Some(0), &mut fixture), None);
+    let before = fixture.now;
+    assert_eq!(
+        next_non_poll_action(&mut fixture),
+        OrderAction::CheckUnprotected(held)
+    );
+    assert!(fixture.now > before);
+    assert_eq!(
+        check(Some(5), &mut fixture),
+        Some(OrderEvent::Unprotected(held))
+    );
+    // Whoever has sold them elsewhere hears nothing, and a broker that does not answer is no reason to be silent.
+    fixture.now += 120_000;
+    assert_eq!(
+        check(Some(0), &mut fixture),
+        Some(OrderEvent::Unprotected(dec(0)))
+    );
+    assert_eq!(
+        check(None, &mut fixture),
+        Some(OrderEvent::Unprotected(held))
+    );
 }

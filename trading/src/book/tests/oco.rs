@@ -2,174 +2,221 @@
 
 use super::*;
 
-const OPEN: (i64, Standing) = (0, Standing::Open);
+const OPEN: (i64, BrokerStatus) = (0, BrokerStatus::Open);
 
 /// Order "p" takes the profit of five shares that are held, and a stop goes with it.
-fn pair() -> Desk {
-    let mut desk = Desk::new(None);
-    desk.looks("1", view("a", 5, 10, Standing::Filled));
-    desk.sends("p", |wish| {
-        (wish.side, wish.kind, wish.or_stop) = (Side::Sell, EXITS.profit, Some(EXITS.loss));
+fn oco_fixture() -> Fixture {
+    let mut fixture = Fixture::new(None);
+    fixture.poll("1", report("a", 5, 10, BrokerStatus::Filled));
+    fixture.send_order("p", |request| {
+        (request.side, request.kind, request.oco_stop) =
+            (Side::Sell, EXITS.take_profit, Some(EXITS.stop_loss));
     });
-    desk.told.clear();
-    desk
+    fixture.notified.clear();
+    fixture
 }
 
-fn both(profit: (i64, Standing), loss: (i64, Standing)) -> View {
-    View {
-        legs: vec![view("l", loss.0, 8, loss.1)],
-        ..view("p", profit.0, 12, profit.1)
+fn oco_report(profit: (i64, BrokerStatus), loss: (i64, BrokerStatus)) -> OrderReport {
+    OrderReport {
+        legs: vec![report("l", loss.0, 8, loss.1)],
+        ..report("p", profit.0, 12, profit.1)
     }
 }
 
 /// The stop with another price, which is order "n" at the broker now, in the place of order "l".
-fn moved(old: View) -> View {
-    View {
-        now: now(5, Some(9)),
-        after: Some(old.into()),
-        ..view("n", 0, 0, Standing::Open)
+fn moved_stop(old: OrderReport) -> OrderReport {
+    OrderReport {
+        current_terms: terms_at_broker(5, Some(9)),
+        predecessor: Some(old.into()),
+        ..report("n", 0, 0, BrokerStatus::Open)
     }
 }
 
 #[test]
-fn held_shares_get_a_profit_and_a_stop() {
-    let mut desk = pair();
-    desk.looks("p", both(OPEN, OPEN));
-    assert_eq!(desk.state("p.loss"), State::Working);
+fn oco_order_tracks_both_legs() {
+    let mut fixture = oco_fixture();
+    fixture.poll("p", oco_report(OPEN, OPEN));
+    assert_eq!(fixture.state("p.loss"), OrderState::Working);
     // The stop was reached; the other is told to be over before that.
-    desk.looks("p", both((0, Standing::Canceled), OPEN));
-    assert_eq!(desk.state("p"), State::Working);
-    desk.looks("p", both((0, Standing::Canceled), (5, Standing::Filled)));
-    assert_eq!(desk.state("p"), State::Canceled);
-    assert_eq!(desk.state("p.loss"), State::Filled);
-    let told: Vec<&str> = desk.told.iter().map(|news| &*news.id).collect();
-    assert_eq!(told, ["p.loss:5"]);
+    fixture.poll("p", oco_report((0, BrokerStatus::Canceled), OPEN));
+    assert_eq!(fixture.state("p"), OrderState::Working);
+    fixture.poll(
+        "p",
+        oco_report((0, BrokerStatus::Canceled), (5, BrokerStatus::Filled)),
+    );
+    assert_eq!(fixture.state("p"), OrderState::Canceled);
+    assert_eq!(fixture.state("p.loss"), OrderState::Filled);
+    let notified: Vec<&str> = fixture
+        .notified
+        .iter()
+        .map(|notification| &*notification.id)
+        .collect();
+    assert_eq!(notified, ["p.loss:5"]);
 
     // Nothing closes them any more.
-    let mut desk = pair();
-    let over = (0, Standing::Canceled);
-    desk.looks("p", both(OPEN, OPEN));
-    desk.looks("p", both(over, over));
-    assert_eq!(acts(&mut desk), Step::Warn(number(5)));
+    let mut fixture = oco_fixture();
+    let over = (0, BrokerStatus::Canceled);
+    fixture.poll("p", oco_report(OPEN, OPEN));
+    fixture.poll("p", oco_report(over, over));
+    assert_eq!(
+        next_non_poll_action(&mut fixture),
+        OrderAction::CheckUnprotected(dec(5))
+    );
 }
 
 /// Schwab: «live until one of the orders receives a partial or complete execution. When this occurs, a request to cancel
 /// the other order is sent» (help of StreetSmart Central, Advanced Order Types).
 #[test]
-fn a_part_of_the_profit_may_cost_the_rest_its_stop() {
-    let mut desk = pair();
-    desk.looks("p", both(OPEN, OPEN));
-    let part = both((2, Standing::Open), (0, Standing::Canceled));
-    desk.looks("p", part.clone());
+fn partial_take_profit_fill_may_cancel_the_stop() {
+    let mut fixture = oco_fixture();
+    fixture.poll("p", oco_report(OPEN, OPEN));
+    let part = oco_report((2, BrokerStatus::Open), (0, BrokerStatus::Canceled));
+    fixture.poll("p", part.clone());
     // The rest may have been sold at the same moment.
-    desk.looks("p", part);
-    assert_eq!(acts(&mut desk), Step::Warn(number(3)));
+    fixture.poll("p", part);
+    assert_eq!(
+        next_non_poll_action(&mut fixture),
+        OrderAction::CheckUnprotected(dec(3))
+    );
 
     // Others take from the stop what is sold.
-    let mut desk = pair();
-    desk.looks("p", both(OPEN, OPEN));
-    let mut part = both((2, Standing::Open), OPEN);
-    part.legs[0].now = now(3, None);
-    desk.looks("p", part);
-    assert_eq!(desk.book.order("p.loss").unwrap().left(), number(3));
-    assert!(desk.book.unprotected(desk.now).next().is_none());
+    let mut fixture = oco_fixture();
+    fixture.poll("p", oco_report(OPEN, OPEN));
+    let mut part = oco_report((2, BrokerStatus::Open), OPEN);
+    part.legs[0].current_terms = terms_at_broker(3, None);
+    fixture.poll("p", part);
+    assert_eq!(
+        fixture.book.order("p.loss").unwrap().remaining_quantity(),
+        dec(3)
+    );
+    assert!(fixture.book.unprotected(fixture.now).next().is_none());
 }
 
 /// Schwab gives a new order a number of its own, and the old one may have been filled in part a moment before.
 #[test]
-fn a_stop_that_the_broker_has_replaced_is_followed_and_its_old_self_counts() {
-    let mut desk = pair();
-    desk.looks("p", both(OPEN, OPEN));
-    desk.wants("p.loss", stop_at(9), 5);
-    assert_eq!(acts(&mut desk), Step::Change);
-    desk.looks("p.loss", moved(view("l", 0, 0, Standing::Replaced)));
-    let loss = desk.book.order("p.loss").unwrap();
-    assert_eq!(loss.wish.kind.stop(), Some(number(9)));
-    assert!(loss.state == State::Working && loss.wants.is_none() && !loss.is_changing());
-    assert!(["l", "n"].iter().all(|id| desk.book.taken().contains(*id)));
+fn replaced_stop_is_followed_and_its_late_fills_count() {
+    let mut fixture = oco_fixture();
+    fixture.poll("p", oco_report(OPEN, OPEN));
+    fixture.request_replace("p.loss", stop_at(9), 5);
+    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Modify);
+    fixture.poll(
+        "p.loss",
+        moved_stop(report("l", 0, 0, BrokerStatus::Replaced)),
+    );
+    let loss = fixture.book.order("p.loss").unwrap();
+    assert_eq!(loss.request.kind.stop(), Some(dec(9)));
+    assert!(
+        loss.state == OrderState::Working && loss.pending_replace.is_none() && !loss.is_modifying()
+    );
+    assert!(
+        ["l", "n"]
+            .iter()
+            .all(|id| fixture.book.claimed_broker_ids().contains(*id))
+    );
     // An older answer about both changes nothing.
-    desk.looks("p", both((0, Standing::Open), (0, Standing::Replaced)));
-    assert_eq!(desk.state("p.loss"), State::Working);
-    assert_eq!(desk.told, []);
+    fixture.poll(
+        "p",
+        oco_report((0, BrokerStatus::Open), (0, BrokerStatus::Replaced)),
+    );
+    assert_eq!(fixture.state("p.loss"), OrderState::Working);
+    assert_eq!(fixture.notified, []);
 
-    let late = view("l", 2, 8, Standing::Replaced);
-    let event = desk.book.recalled("p.loss", 0, Some(late), desk.now);
-    desk.happens("p.loss", event.unwrap());
-    assert_eq!(desk.told.last().unwrap().id, "p.loss:2");
+    let late = report("l", 2, 8, BrokerStatus::Replaced);
+    let event = fixture
+        .book
+        .on_predecessor_poll("p.loss", 0, Some(late), fixture.now);
+    fixture.apply("p.loss", event.unwrap());
+    assert_eq!(fixture.notified.last().unwrap().id, "p.loss:2");
     // Both together would sell seven.
-    assert_eq!(acts(&mut desk), Step::Change);
-    let loss = desk.book.order("p.loss").unwrap();
-    assert_eq!(loss.wanted_quantity(), number(3));
+    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Modify);
+    let loss = fixture.book.order("p.loss").unwrap();
+    assert_eq!(loss.replacement_quantity(), dec(3));
 }
 
 #[test]
-fn an_exit_that_has_nothing_left_to_close_is_canceled() {
-    let drops = |desk: &Desk| desk.book.left_over().map(|order| order.id.clone()).next();
-    let mut desk = pair();
-    desk.looks("p", both(OPEN, OPEN));
-    desk.looks("p", both((5, Standing::Filled), OPEN));
-    assert_eq!(drops(&desk), None, "the broker does that by itself");
-    desk.now += 10_000;
-    assert_eq!(drops(&desk), None, "it may have done it since");
-    desk.looks("p.loss", view("l", 0, 0, Standing::Open));
-    assert_eq!(drops(&desk), Some("p.loss".into()));
-    assert_eq!(acts(&mut desk), Step::Drop);
-    desk.happens("p.loss", Event::CancelWanted);
-    assert_eq!(acts(&mut desk), Step::Cancel);
-    desk.looks("p.loss", view("l", 0, 0, Standing::Canceled));
-    assert_eq!((drops(&desk), desk.told.len()), (None, 1));
+fn orphaned_exit_is_canceled() {
+    let orphan_id = |fixture: &Fixture| {
+        fixture
+            .book
+            .orphaned_exits()
+            .map(|order| order.id.clone())
+            .next()
+    };
+    let mut fixture = oco_fixture();
+    fixture.poll("p", oco_report(OPEN, OPEN));
+    fixture.poll("p", oco_report((5, BrokerStatus::Filled), OPEN));
+    assert_eq!(orphan_id(&fixture), None, "the broker does that by itself");
+    fixture.now += 10_000;
+    assert_eq!(orphan_id(&fixture), None, "it may have done it since");
+    fixture.poll("p.loss", report("l", 0, 0, BrokerStatus::Open));
+    assert_eq!(orphan_id(&fixture), Some("p.loss".into()));
+    assert_eq!(
+        next_non_poll_action(&mut fixture),
+        OrderAction::CancelOrphan
+    );
+    fixture.apply("p.loss", OrderEvent::CancelRequested);
+    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Cancel);
+    fixture.poll("p.loss", report("l", 0, 0, BrokerStatus::Canceled));
+    assert_eq!((orphan_id(&fixture), fixture.notified.len()), (None, 1));
 
     // Whoever gives up the profit gives up the stop.
-    let mut desk = pair();
-    desk.looks("p", both(OPEN, OPEN));
-    desk.happens("p", Event::CancelWanted);
-    desk.looks("p", both((0, Standing::Canceled), OPEN));
-    assert_eq!(desk.state("p"), State::Canceled);
-    desk.now += 10_000;
-    desk.looks("p.loss", view("l", 0, 0, Standing::Open));
-    assert_eq!(drops(&desk), Some("p.loss".into()));
+    let mut fixture = oco_fixture();
+    fixture.poll("p", oco_report(OPEN, OPEN));
+    fixture.apply("p", OrderEvent::CancelRequested);
+    fixture.poll("p", oco_report((0, BrokerStatus::Canceled), OPEN));
+    assert_eq!(fixture.state("p"), OrderState::Canceled);
+    fixture.now += 10_000;
+    fixture.poll("p.loss", report("l", 0, 0, BrokerStatus::Open));
+    assert_eq!(orphan_id(&fixture), Some("p.loss".into()));
 }
 
 #[test]
-fn a_stop_that_is_being_moved_ends_with_the_profit() {
-    let mut desk = pair();
-    desk.looks("p", both(OPEN, OPEN));
-    desk.wants("p.loss", stop_at(9), 5);
-    desk.looks("p", both((5, Standing::Filled), (0, Standing::Canceled)));
-    assert_eq!(desk.state("p.loss"), State::Canceled);
-    assert_eq!(desk.told.len(), 1, "{:?}", desk.told);
+fn take_profit_fill_cancels_stop_with_pending_replace() {
+    let mut fixture = oco_fixture();
+    fixture.poll("p", oco_report(OPEN, OPEN));
+    fixture.request_replace("p.loss", stop_at(9), 5);
+    fixture.poll(
+        "p",
+        oco_report((5, BrokerStatus::Filled), (0, BrokerStatus::Canceled)),
+    );
+    assert_eq!(fixture.state("p.loss"), OrderState::Canceled);
+    assert_eq!(fixture.notified.len(), 1, "{:?}", fixture.notified);
 }
 
 /// For another quantity both are canceled, and sent anew.
 #[test]
-fn a_pair_that_the_broker_does_not_take_again_is_missed() {
-    let mut desk = pair();
-    desk.looks("p", both(OPEN, OPEN));
-    let mut moved = both(OPEN, OPEN);
-    moved.legs[0].now = now(5, Some(9));
-    desk.looks("p", moved);
+fn rejected_oco_replacement_reports_unprotected_position() {
+    let mut fixture = oco_fixture();
+    fixture.poll("p", oco_report(OPEN, OPEN));
+    let mut moved_stop = oco_report(OPEN, OPEN);
+    moved_stop.legs[0].current_terms = terms_at_broker(5, Some(9));
+    fixture.poll("p", moved_stop);
     // A price is changed in place, and the old one stays if the broker does not want the new one.
-    desk.wants("p", limit_at(13), 5);
-    assert_eq!(acts(&mut desk), Step::Change);
-    desk.book.is_unchanged("p", "not now".into());
-    assert_eq!(acts(&mut desk), Step::Change);
+    fixture.request_replace("p", limit_at(13), 5);
+    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Modify);
+    fixture.book.on_modify_rejected("p", "not now".into());
+    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Modify);
 
-    desk.wants("p", EXITS.profit, 4);
-    assert_eq!(acts(&mut desk), Step::Cancel);
-    desk.happens("p", Event::Ending);
-    let over = (0, Standing::Canceled);
-    desk.looks("p", both(over, over));
-    assert_eq!(acts(&mut desk), Step::Send);
-    let order = desk.book.order("p").unwrap();
-    let stop = order.wish.or_stop.and_then(Kind::stop);
-    assert_eq!(stop, Some(number(9)), "as it was moved");
-    assert_eq!(order.first_wish().or_stop, Some(EXITS.loss));
-    desk.happens("p", Event::Sending);
-    desk.happens("p", Event::Rejected("not today".into()));
-    let told: Vec<&NewsKind> = desk.told.iter().map(|news| &news.what).collect();
+    fixture.request_replace("p", EXITS.take_profit, 4);
+    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Cancel);
+    fixture.apply("p", OrderEvent::CancelingForReplace);
+    let over = (0, BrokerStatus::Canceled);
+    fixture.poll("p", oco_report(over, over));
+    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Send);
+    let order = fixture.book.order("p").unwrap();
+    let stop = order.request.oco_stop.and_then(OrderType::stop);
+    assert_eq!(stop, Some(dec(9)), "as it was moved");
+    assert_eq!(order.original_request().oco_stop, Some(EXITS.stop_loss));
+    fixture.apply("p", OrderEvent::Sending);
+    fixture.apply("p", OrderEvent::Rejected("not today".into()));
+    let notified: Vec<&NotificationKind> = fixture
+        .notified
+        .iter()
+        .map(|notification| &notification.kind)
+        .collect();
     let expected = [
-        &NewsKind::Failed("not today".into()),
-        &NewsKind::Unprotected(number(4)),
+        &NotificationKind::Failed("not today".into()),
+        &NotificationKind::Unprotected(dec(4)),
     ];
-    assert_eq!(told, expected);
+    assert_eq!(notified, expected);
 }

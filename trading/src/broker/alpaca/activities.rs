@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::Alpaca;
 use crate::{
-    broker::{Failure, perhaps},
+    broker::{BrokerError, parse_decimal},
     fill::{Fill, FillPage},
     instrument::{AssetClass, Instrument, US_OPTION_MULTIPLIER, option_right},
     order_types::Side,
@@ -25,9 +25,11 @@ impl Alpaca {
         types: &str,
         since_ms: u64,
         page: Option<&str>,
-    ) -> Result<(Vec<Value>, Option<String>), Failure> {
+    ) -> Result<(Vec<Value>, Option<String>), BrokerError> {
         // The documents give whole seconds, and do not say whether the bound is exclusive.
-        let after = timestamp::written(timestamp::at(since_ms.saturating_sub(1) / 1_000 * 1_000));
+        let after = timestamp::format_rfc3339(timestamp::from_ms(
+            since_ms.saturating_sub(1) / 1_000 * 1_000,
+        ));
         let query = form_urlencoded::Serializer::new(String::new())
             .append_pair("activity_types", types)
             .append_pair("after", &after)
@@ -35,10 +37,10 @@ impl Alpaca {
             .append_pair("page_size", &PAGE_SIZE.to_string())
             .extend_pairs(page.map(|token| ("page_token", token)))
             .finish();
-        self.limit.ready().await;
+        self.rate_limiter.ready().await;
         let path = format!("/v2/account/activities?{query}");
-        let Value::Array(rows) = self.ask(Method::GET, &path, None).await? else {
-            return Err(Failure::Unclear(
+        let Value::Array(rows) = self.request(Method::GET, &path, None).await? else {
+            return Err(BrokerError::Indeterminate(
                 "the response is no list of activities".into(),
             ));
         };
@@ -52,31 +54,31 @@ impl Alpaca {
         &self,
         since_ms: u64,
         page: Option<&str>,
-    ) -> Result<FillPage, Failure> {
+    ) -> Result<FillPage, BrokerError> {
         let (rows, next) = self.activities("FILL", since_ms, page).await?;
-        let fills = rows.iter().filter_map(fill).collect();
+        let fills = rows.iter().filter_map(parse_fill).collect();
         Ok(FillPage { fills, next })
     }
 }
 
-fn fill(row: &Value) -> Option<Fill> {
+fn parse_fill(row: &Value) -> Option<Fill> {
     let text = |name: &str| row[name].as_str();
     let symbol = text("symbol")?;
     Some(Fill {
         id: text("id")?.to_owned(),
         order: text("order_id")?.to_owned(),
         client_id: None,
-        at: timestamp::ms(timestamp::read(text("transaction_time")?)?),
+        at: timestamp::to_ms(timestamp::parse_rfc3339(text("transaction_time")?)?),
         symbol: symbol.to_owned(),
-        instrument: instrument(symbol),
+        instrument: instrument_from_symbol(symbol),
         side: Side::from_broker(text("side")?)?,
-        quantity: perhaps(&row["qty"])?.abs(),
-        price: perhaps(&row["price"])?,
+        quantity: parse_decimal(&row["qty"])?.abs(),
+        price: parse_decimal(&row["price"])?,
     })
 }
 
 /// A fill has no asset class, but a pair of coins has a slash and an option an OCC symbol.
-fn instrument(symbol: &str) -> Instrument {
+fn instrument_from_symbol(symbol: &str) -> Instrument {
     match (symbol.split_once('/'), option_right(symbol)) {
         (Some((_, currency)), _) => Instrument {
             class: AssetClass::Crypto,
@@ -100,13 +102,13 @@ mod tests {
 
     /// The row is the example of `TradingActivities` in Alpaca's OpenAPI document of the Trading API.
     #[test]
-    fn a_fill_has_the_brokers_time_and_its_instrument() {
+    fn parses_fill_time_and_instrument() {
         let mut row = json!({
             "activity_type": "FILL", "id": "20220202135509981::2d7be4ff", "type": "fill",
             "transaction_time": "2022-02-02T18:55:09.981482Z", "price": "174.78", "qty": "2", "side": "buy",
             "symbol": "AAPL", "leaves_qty": "0", "cum_qty": "2", "order_id": "b5abe576", "order_status": "filled",
         });
-        let read = fill(&row).unwrap();
+        let read = parse_fill(&row).unwrap();
         assert_eq!((read.at, read.side), (1_643_828_109_981, Side::Buy));
         assert_eq!(read.quantity * read.price, Decimal::new(34_956, 2));
         assert!(read.instrument.is_tradable());
@@ -117,7 +119,7 @@ mod tests {
             ("QS240301C00006500", AssetClass::Option),
         ] {
             row["symbol"] = json!(symbol);
-            let read = fill(&row).unwrap();
+            let read = parse_fill(&row).unwrap();
             assert_eq!((read.side, read.instrument.class), (Side::Sell, class));
         }
     }

@@ -6,18 +6,18 @@ use serde_json::Value;
 
 use super::Alpaca;
 use crate::{
-    broker::{Failure, decimal, perhaps},
-    fees::{Charge, Reason},
+    broker::{BrokerError, decimal_or_zero, parse_decimal},
+    fees::{Charge, ChargeKind},
     timestamp,
 };
 
 impl Alpaca {
     /// What was booked since then.
-    pub(super) async fn charged(&self, since: u64) -> Result<Vec<Charge>, Failure> {
+    pub(super) async fn fetch_charges(&self, since: u64) -> Result<Vec<Charge>, BrokerError> {
         let (mut all, mut page) = (vec![], None);
         loop {
             let (rows, next) = self.activities("FEE,CFEE", since, page.as_deref()).await?;
-            all.extend(rows.iter().filter_map(charge));
+            all.extend(rows.iter().filter_map(parse_charge));
             if next.is_none() {
                 return Ok(all);
             }
@@ -26,26 +26,26 @@ impl Alpaca {
     }
 }
 
-fn charge(row: &Value) -> Option<Charge> {
+fn parse_charge(row: &Value) -> Option<Charge> {
     let text = |name: &str| row[name].as_str();
     // A date, or midnight of it.
     let date = text("date").or_else(|| text("created_at"))?.get(..10)?;
-    let noon = timestamp::read(&format!("{date}T12:00:00Z"))?;
-    let paid = -perhaps(&row["net_amount"])?;
+    let noon = timestamp::parse_rfc3339(&format!("{date}T12:00:00Z"))?;
+    let paid = -parse_decimal(&row["net_amount"])?;
     let fee = match text("status") {
         Some("canceled") => Decimal::ZERO,
         // Those for crypto are taken in coins.
-        _ if paid.is_zero() => -decimal(&row["qty"]) * decimal(&row["price"]),
+        _ if paid.is_zero() => -decimal_or_zero(&row["qty"]) * decimal_or_zero(&row["price"]),
         _ => paid,
     };
     // Older ones say it only in a sentence: "TAF fee for proceed of 56 shares (3 trades) on …".
-    let said = text("description").and_then(|said| said.split_once(" fee "));
-    let kind = text("activity_sub_type").or(said.map(|(kind, _)| kind));
+    let description = text("description").and_then(|description| description.split_once(" fee "));
+    let kind = text("activity_sub_type").or(description.map(|(kind, _)| kind));
     Some(Charge {
         id: text("id")?.to_owned(),
-        at: timestamp::ms(noon),
+        at: timestamp::to_ms(noon),
         fee: Some(fee.normalize()),
-        reason: Reason::Account {
+        reason: ChargeKind::Account {
             kind: kind.or(text("activity_type"))?.to_owned(),
             symbol: text("symbol").map(str::to_owned),
         },
@@ -59,17 +59,17 @@ mod tests {
     use super::*;
 
     fn read(row: Value) -> (String, String, String) {
-        let charge = charge(&row).unwrap();
-        let Reason::Account { kind, .. } = charge.reason else {
+        let charge = parse_charge(&row).unwrap();
+        let ChargeKind::Account { kind, .. } = charge.reason else {
             panic!("it is for no trade");
         };
-        let day = crate::ledger::day(charge.at).to_string();
+        let day = crate::ledger::trading_day(charge.at).to_string();
         (day, kind, charge.fee.unwrap().to_string())
     }
 
     /// The first two are recorded, in November 2026 on paper and in June 2021.
     #[test]
-    fn a_fee_is_for_its_day_whenever_it_was_booked() {
+    fn fee_is_dated_by_trading_day_not_booking_time() {
         let paper = json!({
             "id": "20261124000000000::b4b04a3c", "activity_type": "FEE", "activity_sub_type": "REG",
             "date": "2026-11-24", "created_at": "2026-11-25T01:15:47.59161Z", "net_amount": "-0.05",
@@ -93,6 +93,9 @@ mod tests {
         ] {
             assert_eq!(read(row), (day.into(), kind.into(), fee.into()));
         }
-        assert_eq!(charge(&json!({"id": "5", "date": "2026-11-24"})), None);
+        assert_eq!(
+            parse_charge(&json!({"id": "5", "date": "2026-11-24"})),
+            None
+        );
     }
 }

@@ -3,10 +3,10 @@
 
 use hyper::Method;
 
-use super::parse::understood;
+use super::parse::parse_response;
 use crate::{
-    broker::{Credentials, Failure, NoTokens},
-    client::Client,
+    broker::{BrokerError, Credentials, TokenError},
+    client::HttpClient,
 };
 
 /// Orders, and the prices that limits need.
@@ -32,12 +32,12 @@ fn origin<'a>(api_url: &'a str, at_alpaca: &'a str) -> &'a str {
 
 /// Exchanges the code of a login for an access token.
 pub(crate) async fn access_token(
-    client: &Client,
+    client: &HttpClient,
     api_url: &str,
     application: &Credentials,
     code: &str,
     redirect: &str,
-) -> Result<String, NoTokens> {
+) -> Result<String, TokenError> {
     let form = [
         ("grant_type", "authorization_code"),
         ("code", code),
@@ -46,7 +46,7 @@ pub(crate) async fn access_token(
         ("redirect_uri", redirect),
     ];
     let response = client.post_form(&token_url(api_url), &[], &form).await;
-    let response = response.map_err(|error| NoTokens::Other(error.into()))?;
+    let response = response.map_err(|error| TokenError::Other(error.into()))?;
     let (status, body) = (response.status, response.json());
     if let Some(token) = body["access_token"]
         .as_str()
@@ -57,22 +57,22 @@ pub(crate) async fn access_token(
     let reason = ["message", "error"].iter().find_map(|it| body[it].as_str());
     let reason = reason.map_or_else(|| status.to_string(), str::to_owned);
     Err(match status.is_client_error() {
-        true => NoTokens::Refused(reason),
-        false => NoTokens::Other(Failure::Unclear(reason)),
+        true => TokenError::Rejected(reason),
+        false => TokenError::Other(BrokerError::Indeterminate(reason)),
     })
 }
 
 /// The number of the account that a token reaches at `api_url`.
 pub(crate) async fn account_number(
-    client: &Client,
+    client: &HttpClient,
     api_url: &str,
     token: &str,
-) -> Result<String, Failure> {
+) -> Result<String, BrokerError> {
     let (url, bearer) = (format!("{api_url}/v2/account"), format!("Bearer {token}"));
     let headers = [("Authorization", &*bearer)];
-    let account = understood(&client.send(Method::GET, &url, &headers, None).await?)?;
+    let account = parse_response(&client.send(Method::GET, &url, &headers, None).await?)?;
     let number = account["account_number"].as_str().map(str::to_owned);
-    number.ok_or_else(|| Failure::Unclear("the response is no account".into()))
+    number.ok_or_else(|| BrokerError::Indeterminate("the response is no account".into()))
 }
 
 #[cfg(test)]

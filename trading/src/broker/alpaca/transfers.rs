@@ -7,21 +7,23 @@ use time::Date;
 
 use super::Alpaca;
 use crate::{
-    broker::{Failure, perhaps},
-    hours::in_new_york,
+    broker::{BrokerError, parse_decimal},
+    hours::to_new_york,
     timestamp,
 };
 
 /// The newest cash deposits, withdrawals, journal entries and account transfers.
-const PATH: &str =
+const TRANSFERS_PATH: &str =
     "/v2/account/activities?activity_types=CSD,CSW,JNLC,ACATC&direction=desc&page_size=100";
 
 impl Alpaca {
-    pub(super) async fn net_deposits(&self, now_ms: u64) -> Result<Decimal, Failure> {
-        self.limit.ready().await;
-        let activities = self.ask(Method::GET, PATH, None).await?;
-        let unreadable = || Failure::Unclear("the response is no list of transfers".into());
-        net_amount(&activities, in_new_york(timestamp::at(now_ms)).date()).ok_or_else(unreadable)
+    pub(super) async fn net_deposits(&self, now_ms: u64) -> Result<Decimal, BrokerError> {
+        self.rate_limiter.ready().await;
+        let activities = self.request(Method::GET, TRANSFERS_PATH, None).await?;
+        let unreadable =
+            || BrokerError::Indeterminate("the response is no list of transfers".into());
+        net_amount(&activities, to_new_york(timestamp::from_ms(now_ms)).date())
+            .ok_or_else(unreadable)
     }
 }
 
@@ -31,7 +33,7 @@ fn net_amount(activities: &Value, day: Date) -> Option<Decimal> {
         let date = row["date"].as_str().unwrap_or_default();
         date.starts_with(&day) && row["status"] != "canceled"
     });
-    booked.map(|row| perhaps(&row["net_amount"])).sum()
+    booked.map(|row| parse_decimal(&row["net_amount"])).sum()
 }
 
 #[cfg(test)]
@@ -42,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_was_booked_on_the_day_counts() {
+    fn net_amount_counts_only_transfers_of_the_day() {
         let row =
             |date, amount, status| json!({"date": date, "net_amount": amount, "status": status});
         let day = Date::from_calendar_date(2026, Month::March, 3).unwrap();

@@ -17,290 +17,311 @@ use tokio::{
 };
 
 use super::{
-    Failure, PLAY,
-    auth::{Program, Session},
+    BrokerError, SIMULATED_HEADER,
+    auth::{Authenticator, IbkrCredentials},
 };
 use crate::{
-    broker::rate_limit::Limit,
-    client::{Client, ClientResponse, NoAnswer, Socket},
+    broker::rate_limit::RequestLimiter,
+    client::{ClientResponse, HttpClient, TransportError, WebSocket},
     locks::lock,
 };
 
 /// Some lists can be had once in this time.
-const RARE: Duration = Duration::from_secs(5);
+const PACING_INTERVAL: Duration = Duration::from_secs(5);
 /// Whoever asks too often is shut out for so long.
-const SHUT_OUT: Duration = Duration::from_secs(15 * 60);
+const RATE_LIMIT_PENALTY: Duration = Duration::from_secs(15 * 60);
 /// A session is ready within so many seconds.
-const PATIENCE: u32 = 10;
+const SESSION_READY_TIMEOUT_SECS: u32 = 10;
 /// Where none can be had, the next try is so much later.
-const AWAY: Duration = Duration::from_secs(20);
+const SESSION_RETRY_DELAY: Duration = Duration::from_secs(20);
 /// The user has one session for all programs: what keeps us out, and how that ends.
-const ELSEWHERE: [&str; 2] = [
+const COMPETING_SESSION: [&str; 2] = [
     "the user is logged in elsewhere, in the broker's app for instance, and that session is not taken away",
     "log out there",
 ];
-const NOBODY: [&str; 2] = ["nobody is logged in at the broker", "log in there"];
+const NOT_LOGGED_IN: [&str; 2] = ["nobody is logged in at the broker", "log in there"];
 
-pub(super) struct Link {
-    client: Client,
+pub(super) struct IbkrClient {
+    http: HttpClient,
     url: String,
-    session: Session,
+    session: Authenticator,
     /// One at a time begins it.
-    state: Mutex<State>,
+    state: Mutex<SessionState>,
     /// How often one was begun: what another one has listed says nothing of this one.
-    begun: AtomicU32,
+    session_count: AtomicU32,
     /// Any other request makes an open question void.
-    questions: RwLock<()>,
+    confirmation_lock: RwLock<()>,
     /// The account that requests are about, if the login has several.
-    account: std::sync::Mutex<Option<String>>,
+    selected_account: std::sync::Mutex<Option<String>>,
     /// Whether this session may ask for portfolios: it must list their accounts before.
-    has_portfolios: AtomicBool,
-    portfolios: Rare,
-    pub(super) limit: Limit,
+    portfolio_accounts_listed: AtomicBool,
+    portfolios: Pacer,
+    pub(super) rate_limiter: RequestLimiter,
     /// Whether it is an exchange with play money.
-    is_play: AtomicBool,
+    is_simulated: AtomicBool,
 }
 
 /// What is known of the session.
 #[derive(Debug, Default)]
-enum State {
+enum SessionState {
     #[default]
     Unknown,
     /// It was begun then.
     Open(Instant),
     /// There was none then, and why.
-    Away(Instant, Failure),
+    Unavailable(Instant, BrokerError),
 }
 
 /// Asks while all others wait.
-pub(super) struct Alone<'a> {
-    link: &'a Link,
-    _others: RwLockWriteGuard<'a, ()>,
+pub(super) struct ExclusiveClient<'a> {
+    client: &'a IbkrClient,
+    _guard: RwLockWriteGuard<'a, ()>,
 }
 
-impl Alone<'_> {
-    pub(super) async fn post(&self, path: &str, body: &Value) -> Result<Value, Failure> {
-        self.link.answered(Method::POST, path, body).await
+impl ExclusiveClient<'_> {
+    pub(super) async fn post(&self, path: &str, body: &Value) -> Result<Value, BrokerError> {
+        self.client
+            .request_with_reauth(Method::POST, path, body)
+            .await
     }
 }
 
-impl Link {
+impl IbkrClient {
     pub(super) fn new(
-        client: Client,
+        client: HttpClient,
         url: &str,
-        program: Option<Program>,
+        credentials: Option<IbkrCredentials>,
         rate: NonZeroU32,
     ) -> Self {
         let url = url.trim_end_matches('/').to_owned();
         Self {
-            session: Session::new(client.clone(), &url, program),
-            client,
+            session: Authenticator::new(client.clone(), &url, credentials),
+            http: client,
             url,
             state: Mutex::default(),
-            begun: AtomicU32::new(0),
-            questions: RwLock::default(),
-            account: std::sync::Mutex::default(),
-            has_portfolios: AtomicBool::new(false),
-            portfolios: Rare::default(),
+            session_count: AtomicU32::new(0),
+            confirmation_lock: RwLock::default(),
+            selected_account: std::sync::Mutex::default(),
+            portfolio_accounts_listed: AtomicBool::new(false),
+            portfolios: Pacer::default(),
             // Seconds count here.
-            limit: Limit::new(
+            rate_limiter: RequestLimiter::new(
                 NonZeroU32::new(rate.get() / 60).unwrap_or(NonZeroU32::MIN),
                 Duration::from_secs(1),
             ),
-            is_play: AtomicBool::new(false),
+            is_simulated: AtomicBool::new(false),
         }
     }
 
-    pub(super) fn is_play(&self) -> bool {
-        self.is_play.load(Relaxed)
+    pub(super) fn is_simulated(&self) -> bool {
+        self.is_simulated.load(Relaxed)
     }
 
     /// How many sessions were begun, so that two can be told apart.
-    pub(super) fn sessions(&self) -> u32 {
-        self.begun.load(Acquire)
+    pub(super) fn session_generation(&self) -> u32 {
+        self.session_count.load(Acquire)
     }
 
-    pub(super) async fn get(&self, path: &str) -> Result<Value, Failure> {
-        self.ask(Method::GET, path, &Value::Null).await
+    pub(super) async fn get(&self, path: &str) -> Result<Value, BrokerError> {
+        self.request(Method::GET, path, &Value::Null).await
     }
 
-    pub(super) async fn ask(
+    pub(super) async fn request(
         &self,
         method: Method,
         path: &str,
         body: &Value,
-    ) -> Result<Value, Failure> {
-        let _answered = self.questions.read().await;
-        self.answered(method, path, body).await
+    ) -> Result<Value, BrokerError> {
+        let _guard = self.confirmation_lock.read().await;
+        self.request_with_reauth(method, path, body).await
     }
 
     /// Has all others wait, once they have their answers.
-    pub(super) async fn alone(&self) -> Alone<'_> {
-        Alone {
-            _others: self.questions.write().await,
-            link: self,
+    pub(super) async fn exclusive(&self) -> ExclusiveClient<'_> {
+        ExclusiveClient {
+            _guard: self.confirmation_lock.write().await,
+            client: self,
         }
     }
 
-    async fn answered(&self, method: Method, path: &str, body: &Value) -> Result<Value, Failure> {
-        let (mut refused, mut is_second) = (None, false);
+    async fn request_with_reauth(
+        &self,
+        method: Method,
+        path: &str,
+        body: &Value,
+    ) -> Result<Value, BrokerError> {
+        let (mut rejected_token, mut is_retry) = (None, false);
         loop {
-            let asked = Instant::now();
-            let token = self.session.token(refused.as_deref()).await?;
-            let answer = self
-                .once(method.clone(), path, body, token.as_deref())
+            let requested_at = Instant::now();
+            let token = self.session.token(rejected_token.as_deref()).await?;
+            let response = self
+                .send_once(method.clone(), path, body, token.as_deref())
                 .await?;
-            let found = answer.json();
+            let found = response.json();
             let error = found["error"].as_str().unwrap_or_default();
-            let is_unknown = answer.status == StatusCode::UNAUTHORIZED;
-            let lacks = ["no bridge", "query /accounts first", "not authenticated"];
-            let wants_session = lacks.iter().any(|text| error.contains(text));
-            match answer.status {
+            let is_unauthorized = response.status == StatusCode::UNAUTHORIZED;
+            let session_errors = ["no bridge", "query /accounts first", "not authenticated"];
+            let needs_session = session_errors.iter().any(|text| error.contains(text));
+            match response.status {
                 // Nothing was done: the session is new, or has ended.
-                _ if (is_unknown || wants_session) && !is_second => {
-                    is_second = true;
-                    refused = token.filter(|_| is_unknown);
-                    self.begin(asked, refused.as_deref()).await?;
-                    self.limit.ready().await;
+                _ if (is_unauthorized || needs_session) && !is_retry => {
+                    is_retry = true;
+                    rejected_token = token.filter(|_| is_unauthorized);
+                    self.ensure_session(requested_at, rejected_token.as_deref())
+                        .await?;
+                    self.rate_limiter.ready().await;
                 }
-                _ if is_unknown || wants_session => return Err(away(NOBODY)),
+                _ if is_unauthorized || needs_session => {
+                    return Err(action_required(NOT_LOGGED_IN));
+                }
                 StatusCode::TOO_MANY_REQUESTS => {
-                    self.limit.pause(SHUT_OUT);
-                    return Err(Failure::Busy(SHUT_OUT));
+                    self.rate_limiter.pause(RATE_LIMIT_PENALTY);
+                    return Err(BrokerError::RateLimited(RATE_LIMIT_PENALTY));
                 }
                 status if status.is_success() => return Ok(found),
                 StatusCode::BAD_REQUEST if !error.is_empty() => {
-                    return Err(Failure::Rejected(error.to_owned()));
+                    return Err(BrokerError::Rejected(error.to_owned()));
                 }
                 status => {
                     // Some errors are the status itself.
                     let more = error.strip_prefix(status.canonical_reason().unwrap_or_default());
                     let more = more.unwrap_or(error);
                     let text = format!("the broker answers {status} {more}");
-                    return Err(Failure::Unclear(text.trim_end().to_owned()));
+                    return Err(BrokerError::Indeterminate(text.trim_end().to_owned()));
                 }
             }
         }
     }
 
     /// The accounts of the login.
-    pub(super) async fn accounts(&self) -> Result<Value, Failure> {
+    pub(super) async fn accounts(&self) -> Result<Value, BrokerError> {
         let accounts = self.get("/iserver/accounts").await?;
-        self.selected(&accounts);
+        self.record_selected_account(&accounts);
         Ok(accounts)
     }
 
-    fn selected(&self, accounts: &Value) {
+    fn record_selected_account(&self, accounts: &Value) {
         let has_several = accounts["accounts"]
             .as_array()
             .is_some_and(|all| all.len() > 1);
         let selected = accounts["selectedAccount"].as_str().filter(|_| has_several);
-        *lock(&self.account) = selected.map(str::to_owned);
+        *lock(&self.selected_account) = selected.map(str::to_owned);
     }
 
     /// Has requests be about this account, where a login has several: each session begins with one of them.
-    pub(super) async fn select(&self, account: &str) -> Result<(), Failure> {
-        let selected = lock(&self.account).clone();
+    pub(super) async fn select_account(&self, account: &str) -> Result<(), BrokerError> {
+        let selected = lock(&self.selected_account).clone();
         if selected.is_none_or(|selected| selected == account) {
             return Ok(());
         }
         let body = json!({ "acctId": account });
-        self.ask(Method::POST, "/iserver/account", &body).await?;
-        *lock(&self.account) = Some(account.to_owned());
+        self.request(Method::POST, "/iserver/account", &body)
+            .await?;
+        *lock(&self.selected_account) = Some(account.to_owned());
         Ok(())
     }
 
     /// Begins a session, unless somebody else has since.
-    async fn begin(&self, asked: Instant, refused: Option<&str>) -> Result<(), Failure> {
+    async fn ensure_session(
+        &self,
+        requested_at: Instant,
+        rejected_token: Option<&str>,
+    ) -> Result<(), BrokerError> {
         let mut state = self.state.lock().await;
         match &*state {
-            State::Open(at) if *at > asked => return Ok(()),
-            State::Away(at, why) if at.elapsed() < AWAY => return Err(why.clone()),
+            SessionState::Open(at) if *at > requested_at => return Ok(()),
+            SessionState::Unavailable(at, reason) if at.elapsed() < SESSION_RETRY_DELAY => {
+                return Err(reason.clone());
+            }
             _ => {}
         }
-        let begun = self.open(refused).await;
-        match &begun {
+        let result = self.open_session(rejected_token).await;
+        match &result {
             Ok(()) => {
-                *state = State::Open(Instant::now());
-                self.begun.fetch_add(1, AcqRel);
-                self.has_portfolios.store(false, Relaxed);
+                *state = SessionState::Open(Instant::now());
+                self.session_count.fetch_add(1, AcqRel);
+                self.portfolio_accounts_listed.store(false, Relaxed);
             }
-            Err(why @ Failure::Person { .. }) => *state = State::Away(Instant::now(), why.clone()),
+            Err(reason @ BrokerError::ActionRequired { .. }) => {
+                *state = SessionState::Unavailable(Instant::now(), reason.clone())
+            }
             Err(_) => {}
         }
-        begun
+        result
     }
 
     /// Opens a session; one that the user has elsewhere is not taken away.
-    async fn open(&self, refused: Option<&str>) -> Result<(), Failure> {
-        let token = self.session.token(refused).await?;
-        let ask = async |method, path: &str, body: Value| {
-            self.limit.ready().await;
-            let answer = self.once(method, path, &body, token.as_deref()).await?;
-            Ok::<Value, Failure>(answer.json())
+    async fn open_session(&self, rejected_token: Option<&str>) -> Result<(), BrokerError> {
+        let token = self.session.token(rejected_token).await?;
+        let request = async |method, path: &str, body: Value| {
+            self.rate_limiter.ready().await;
+            let response = self
+                .send_once(method, path, &body, token.as_deref())
+                .await?;
+            Ok::<Value, BrokerError>(response.json())
         };
         let init = json!({"publish": true, "compete": false});
-        let mut status = ask(Method::POST, "/iserver/auth/ssodh/init", init).await?;
-        for _ in 0..PATIENCE {
+        let mut status = request(Method::POST, "/iserver/auth/ssodh/init", init).await?;
+        for _ in 0..SESSION_READY_TIMEOUT_SECS {
             // It says so with status 200.
             if status["competing"] == true {
-                return Err(away(ELSEWHERE));
+                return Err(action_required(COMPETING_SESSION));
             }
             if status["authenticated"] == true {
                 // Without it, nothing about orders is answered.
-                let accounts = ask(Method::GET, "/iserver/accounts", Value::Null).await?;
-                self.selected(&accounts);
+                let accounts = request(Method::GET, "/iserver/accounts", Value::Null).await?;
+                self.record_selected_account(&accounts);
                 return Ok(());
             }
             sleep(Duration::from_secs(1)).await;
-            status = ask(Method::POST, "/iserver/auth/status", json!({})).await?;
+            status = request(Method::POST, "/iserver/auth/status", json!({})).await?;
         }
-        Err(away(NOBODY))
+        Err(action_required(NOT_LOGGED_IN))
     }
 
     /// Ready once portfolios can be asked for. Gives their accounts, if that was asked just now.
-    pub(super) async fn portfolios(&self) -> Result<Option<Value>, Failure> {
-        if self.has_portfolios.load(Relaxed) {
+    pub(super) async fn portfolios(&self) -> Result<Option<Value>, BrokerError> {
+        if self.portfolio_accounts_listed.load(Relaxed) {
             return Ok(None);
         }
-        let _turn = self.portfolios.turn().await;
+        let _permit = self.portfolios.acquire().await;
         let accounts = self.get("/portfolio/accounts").await?;
-        self.has_portfolios.store(true, Relaxed);
-        self.limit.ready().await;
+        self.portfolio_accounts_listed.store(true, Relaxed);
+        self.rate_limiter.ready().await;
         Ok(Some(accounts))
     }
 
-    async fn once(
+    async fn send_once(
         &self,
         method: Method,
         path: &str,
         body: &Value,
         token: Option<&str>,
-    ) -> Result<ClientResponse, Failure> {
+    ) -> Result<ClientResponse, BrokerError> {
         let url = format!("{}{path}", self.url);
         let bearer = token.map(|token| format!("Bearer {token}"));
         let mut headers = vec![("User-Agent", "tidings-trader")];
         headers.extend(bearer.as_deref().map(|bearer| ("Authorization", bearer)));
         let body = Some(body).filter(|body| !body.is_null());
-        let answer = self.client.send(method, &url, &headers, body).await?;
-        self.is_play
-            .store(answer.headers.contains_key(PLAY), Relaxed);
-        Ok(answer)
+        let response = self.http.send(method, &url, &headers, body).await?;
+        self.is_simulated
+            .store(response.headers.contains_key(SIMULATED_HEADER), Relaxed);
+        Ok(response)
     }
 
     /// Says that the session is wanted. It may have ended, and the broker says so with status 200.
-    pub(super) async fn tickle(&self) -> Result<Value, Failure> {
-        let asked = Instant::now();
-        let session = self.ask(Method::POST, "/tickle", &json!({})).await?;
+    pub(super) async fn tickle(&self) -> Result<Value, BrokerError> {
+        let requested_at = Instant::now();
+        let session = self.request(Method::POST, "/tickle", &json!({})).await?;
         if session["iserver"]["authStatus"]["authenticated"] == false {
-            let _answered = self.questions.read().await;
-            self.begin(asked, None).await?;
+            let _guard = self.confirmation_lock.read().await;
+            self.ensure_session(requested_at, None).await?;
         }
         Ok(session)
     }
 
     /// Opens the stream of a session.
-    pub(super) async fn stream(&self) -> Result<Socket, Failure> {
+    pub(super) async fn open_stream(&self) -> Result<WebSocket, BrokerError> {
         let session = self.tickle().await?;
         let session = session["session"].as_str().unwrap_or_default();
         let (cookie, query) = match self.session.token(None).await? {
@@ -312,42 +333,42 @@ impl Link {
             ),
         };
         let url = format!("{}/ws{query}", self.url);
-        let opened = self.client.socket(&url, Some(&cookie)).await;
-        opened.map_err(|error: NoAnswer| error.into())
+        let opened = self.http.connect_websocket(&url, Some(&cookie)).await;
+        opened.map_err(|error: TransportError| error.into())
     }
 }
 
-fn away([what, how]: [&str; 2]) -> Failure {
-    Failure::Person {
-        what: what.into(),
-        how: how.into(),
+fn action_required([problem, remedy]: [&str; 2]) -> BrokerError {
+    BrokerError::ActionRequired {
+        problem: problem.into(),
+        remedy: remedy.into(),
     }
 }
 
 /// What can be had once in a while.
-pub(super) struct Rare(Mutex<Instant>);
+pub(super) struct Pacer(Mutex<Instant>);
 
 /// Is held until the answer is there: how long a request took to reach the broker is not known.
-pub(super) struct Turn<'a>(tokio::sync::MutexGuard<'a, Instant>);
+pub(super) struct PacerGuard<'a>(tokio::sync::MutexGuard<'a, Instant>);
 
-impl Drop for Turn<'_> {
+impl Drop for PacerGuard<'_> {
     fn drop(&mut self) {
         *self.0 = Instant::now();
     }
 }
 
-impl Default for Rare {
+impl Default for Pacer {
     /// Somebody may have had it a moment before the start.
     fn default() -> Self {
         Self(Mutex::new(Instant::now()))
     }
 }
 
-impl Rare {
+impl Pacer {
     /// Ready once it can be had again; also a request that fails counts.
-    pub(super) async fn turn(&self) -> Turn<'_> {
+    pub(super) async fn acquire(&self) -> PacerGuard<'_> {
         let last = self.0.lock().await;
-        sleep_until((*last + RARE).into()).await;
-        Turn(last)
+        sleep_until((*last + PACING_INTERVAL).into()).await;
+        PacerGuard(last)
     }
 }

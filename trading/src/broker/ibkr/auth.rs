@@ -14,20 +14,20 @@ use rustls_pki_types::PrivateKeyDer;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
-use super::Failure;
-use crate::{client::Client, clock::Clock, timestamp::now_ms};
+use super::BrokerError;
+use crate::{client::HttpClient, clock::BrokerClock, timestamp::now_ms};
 
 /// A signed text holds so long, in s.
-const SIGNED: u64 = 60;
+const JWT_LIFETIME_SECS: u64 = 60;
 /// A login is renewed after this.
-const LASTS: Duration = Duration::from_secs(20 * 3_600);
+const TOKEN_LIFETIME: Duration = Duration::from_secs(20 * 3_600);
 
 /// What the broker has agreed with a program.
 #[derive(Clone, Debug)]
-pub(crate) struct Program {
-    pub(crate) id: String,
+pub(crate) struct IbkrCredentials {
+    pub(crate) client_id: String,
     /// The private key, in PEM.
-    pub(crate) key: String,
+    pub(crate) private_key: String,
     pub(crate) key_id: String,
     /// The user's name at the broker.
     pub(crate) user: String,
@@ -35,114 +35,124 @@ pub(crate) struct Program {
     pub(crate) ip: String,
 }
 
-pub(super) struct Session {
-    client: Client,
+pub(super) struct Authenticator {
+    client: HttpClient,
     /// Where both kinds of tokens are had.
     origin: String,
     /// Without one, a person logs in at the gateway.
-    program: Option<Program>,
+    credentials: Option<IbkrCredentials>,
     token: Mutex<Option<(String, Instant)>>,
     /// Signed texts hold for a minute of the broker's time.
-    clock: Clock,
+    clock: BrokerClock,
 }
 
-impl Session {
-    pub(super) fn new(client: Client, url: &str, program: Option<Program>) -> Self {
+impl Authenticator {
+    pub(super) fn new(client: HttpClient, url: &str, credentials: Option<IbkrCredentials>) -> Self {
         Self {
             client,
             origin: url.trim_end_matches("/v1/api").to_owned(),
-            program,
+            credentials,
             token: Mutex::default(),
-            clock: Clock::default(),
+            clock: BrokerClock::default(),
         }
     }
 
     /// What requests carry, if they carry anything; another one, if the broker has refused this.
-    pub(super) async fn token(&self, refused: Option<&str>) -> Result<Option<String>, Failure> {
-        let Some(program) = &self.program else {
+    pub(super) async fn token(
+        &self,
+        rejected_token: Option<&str>,
+    ) -> Result<Option<String>, BrokerError> {
+        let Some(credentials) = &self.credentials else {
             return Ok(None);
         };
         let mut token = self.token.lock().await;
         if let Some((token, until)) = &*token
             && *until > Instant::now()
-            && refused != Some(token)
+            && rejected_token != Some(token)
         {
             return Ok(Some(token.clone()));
         }
-        let knew = self.clock.differs();
-        let new = match self.log_in(program).await {
+        let knew_skew = self.clock.is_skewed();
+        let new = match self.log_in(credentials).await {
             // Its answer has shown that our clock is wrong.
-            Err(Failure::Login(_)) if !knew && self.clock.differs() => self.log_in(program).await?,
+            Err(BrokerError::Unauthorized(_)) if !knew_skew && self.clock.is_skewed() => {
+                self.log_in(credentials).await?
+            }
             new => new?,
         };
-        *token = Some((new.clone(), Instant::now() + LASTS));
+        *token = Some((new.clone(), Instant::now() + TOKEN_LIFETIME));
         Ok(Some(new))
     }
 
-    async fn log_in(&self, program: &Program) -> Result<String, Failure> {
-        let key = key(&program.key).map_err(Failure::Login)?;
+    async fn log_in(&self, credentials: &IbkrCredentials) -> Result<String, BrokerError> {
+        let key = parse_private_key(&credentials.private_key).map_err(BrokerError::Unauthorized)?;
         let now = self.clock.now() / 1_000;
-        let sign = |claims: Value| signed(&key, &program.key_id, &claims).map_err(Failure::Login);
-        let proof = sign(json!({
-            "iss": program.id, "sub": program.id, "aud": "/token", "iat": now, "exp": now + SIGNED,
+        let sign = |claims: Value| {
+            sign_jwt(&key, &credentials.key_id, &claims).map_err(BrokerError::Unauthorized)
+        };
+        let assertion = sign(json!({
+            "iss": credentials.client_id, "sub": credentials.client_id, "aud": "/token", "iat": now, "exp": now + JWT_LIFETIME_SECS,
         }))?;
         let form = form_urlencoded::Serializer::new(String::new())
             .append_pair("grant_type", "client_credentials")
             .append_pair("scope", "sso-sessions.write")
-            .append_pair("client_id", &program.id)
+            .append_pair("client_id", &credentials.client_id)
             .append_pair(
                 "client_assertion_type",
                 "urn:ietf:params:oauth:client-assertion-type:jwt-bearer",
             )
-            .append_pair("client_assertion", &proof)
+            .append_pair("client_assertion", &assertion)
             .finish();
         let kind = "application/x-www-form-urlencoded";
-        let first = self.trade("/oauth2/api/v1/token", kind, form, None).await?;
+        let first = self
+            .request_token("/oauth2/api/v1/token", kind, form, None)
+            .await?;
         let user = sign(json!({
-            "ip": program.ip, "credential": program.user, "iss": program.id, "iat": now, "exp": now + SIGNED,
+            "ip": credentials.ip, "credential": credentials.user, "iss": credentials.client_id, "iat": now, "exp": now + JWT_LIFETIME_SECS,
         }))?;
         let path = "/gw/api/v1/sso-sessions";
-        self.trade(path, "application/jwt", user, Some(&first))
+        self.request_token(path, "application/jwt", user, Some(&first))
             .await
     }
 
-    async fn trade(
+    async fn request_token(
         &self,
         path: &str,
         kind: &str,
         body: String,
         token: Option<&str>,
-    ) -> Result<String, Failure> {
+    ) -> Result<String, BrokerError> {
         let mut request = Request::post(format!("{}{path}", self.origin));
         request = request.header(header::CONTENT_TYPE, kind);
         if let Some(token) = token {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
         }
         let request = request.body(Full::new(Bytes::from(body)));
-        let request = request.map_err(|error| Failure::Unclear(error.to_string()))?;
-        let left = now_ms();
-        let answer = self.client.ask(request).await?;
-        self.clock.hear(&answer.headers, left);
-        let said = answer.json();
-        let token = said["access_token"].as_str().map(str::to_owned);
+        let request = request.map_err(|error| BrokerError::Indeterminate(error.to_string()))?;
+        let sent_at = now_ms();
+        let response = self.client.execute(request).await?;
+        self.clock.observe(&response.headers, sent_at);
+        let payload = response.json();
+        let token = payload["access_token"].as_str().map(str::to_owned);
         token.ok_or_else(|| {
-            let why = said["error"].as_str().unwrap_or("it gives no reason");
-            Failure::Login(format!("{} ({why})", answer.status))
+            let reason = payload["error"].as_str().unwrap_or("it gives no reason");
+            BrokerError::Unauthorized(format!("{} ({reason})", response.status))
         })
     }
 }
 
-fn key(pem: &str) -> Result<RsaKeyPair, String> {
-    let key = tidings_base::pem::private_key(pem).map_err(|error| format!("secret: {error}"))?;
-    let pair = match &key {
-        PrivateKeyDer::Pkcs1(key) => RsaKeyPair::from_der(key.secret_pkcs1_der()),
-        key => RsaKeyPair::from_pkcs8(key.secret_der()),
+fn parse_private_key(pem: &str) -> Result<RsaKeyPair, String> {
+    let rsa_key =
+        tidings_base::pem::private_key(pem).map_err(|error| format!("secret: {error}"))?;
+    let pair = match &rsa_key {
+        PrivateKeyDer::Pkcs1(rsa_key) => RsaKeyPair::from_der(rsa_key.secret_pkcs1_der()),
+        rsa_key => RsaKeyPair::from_pkcs8(rsa_key.secret_der()),
     };
     pair.map_err(|error| format!("secret is no RSA key of 2048 to 4096 bits ({error})"))
 }
 
 /// A JSON Web Token.
-fn signed(key: &RsaKeyPair, key_id: &str, claims: &Value) -> Result<String, String> {
+fn sign_jwt(key: &RsaKeyPair, key_id: &str, claims: &Value) -> Result<String, String> {
     let head = json!({"alg": "RS256", "typ": "JWT", "kid": key_id});
     let parts = [&head, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
     let text = parts.join(".");

@@ -2,41 +2,42 @@
 
 use serde_json::Value;
 
-use crate::limits::Limits;
+use crate::limits::RiskLimits;
 
 /// Questions that are answered with yes: about market data, percentages, sizes and how stops work.
-const HARMLESS: [&str; 10] = [
+const AUTO_CONFIRMED_IDS: [&str; 10] = [
     "o163", "o354", "o382", "o383", "o403", "o451", "o10151", "o10152", "o10153", "o10331",
 ];
 
 /// An order waits for a yes.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Question {
+pub(super) struct ConfirmationPrompt {
     /// What the answer names.
     pub(super) id: String,
     /// What it is about, in the broker's numbers.
-    pub(super) kinds: Vec<String>,
+    pub(super) message_ids: Vec<String>,
     pub(super) text: String,
 }
 
-impl Question {
-    pub(super) fn read(question: &Value) -> Option<Self> {
-        let texts = |name: &str| {
-            let texts = question[name].as_array().into_iter().flatten();
-            texts.filter_map(|text| text.as_str().map(str::to_owned))
+impl ConfirmationPrompt {
+    pub(super) fn parse(prompt: &Value) -> Option<Self> {
+        let strings = |name: &str| {
+            let strings = prompt[name].as_array().into_iter().flatten();
+            strings.filter_map(|text| text.as_str().map(str::to_owned))
         };
         Some(Self {
-            id: question["id"].as_str()?.to_owned(),
-            kinds: texts("messageIds").collect(),
-            text: texts("message").collect::<Vec<_>>().join(" "),
+            id: prompt["id"].as_str()?.to_owned(),
+            message_ids: strings("messageIds").collect(),
+            text: strings("message").collect::<Vec<_>>().join(" "),
         })
     }
 
     /// Whether the answer is yes, by the limits that the account has and by whether the order only closes a position.
-    pub(super) fn is_answered_with_yes(&self, limits: &Limits, only_closes: bool) -> bool {
-        let is_harmless =
-            |kind: &String| HARMLESS.contains(&&**kind) && limits.answers(kind, only_closes);
-        !self.kinds.is_empty() && self.kinds.iter().all(is_harmless)
+    pub(super) fn should_confirm(&self, limits: &RiskLimits, only_closes: bool) -> bool {
+        let is_harmless = |kind: &String| {
+            AUTO_CONFIRMED_IDS.contains(&&**kind) && limits.allows_confirmation(kind, only_closes)
+        };
+        !self.message_ids.is_empty() && self.message_ids.iter().all(is_harmless)
     }
 }
 
@@ -47,20 +48,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_known_questions_are_answered_with_yes() {
-        let asked = |kinds: &[&str], limits: &Limits| {
-            let question = json!({"id": "q", "message": ["Are you sure?"], "messageIds": kinds});
-            Question::read(&question)
+    fn only_known_prompts_are_confirmed() {
+        let should_confirm = |message_ids: &[&str], limits: &RiskLimits| {
+            let prompt =
+                json!({"id": "q", "message": ["Are you sure?"], "messageIds": message_ids});
+            ConfirmationPrompt::parse(&prompt)
                 .unwrap()
-                .is_answered_with_yes(limits, false)
+                .should_confirm(limits, false)
         };
-        let is_yes = |kinds: &[&str]| asked(kinds, &Limits::default());
-        assert!(is_yes(&["o354"]));
-        assert!(!is_yes(&["o354", "o9"]));
-        assert!(!is_yes(&[]));
+        let confirms = |message_ids: &[&str]| should_confirm(message_ids, &RiskLimits::default());
+        assert!(confirms(&["o354"]));
+        assert!(!confirms(&["o354", "o9"]));
+        assert!(!confirms(&[]));
         // Who limits the shares of an order has not said how far from the last price it may be.
-        let limits: Limits = toml::from_str("order_shares = 100").unwrap();
-        assert!(asked(&["o383", "o354"], &limits));
-        assert!(!asked(&["o163"], &limits));
+        let limits: RiskLimits = toml::from_str("order_shares = 100").unwrap();
+        assert!(should_confirm(&["o383", "o354"], &limits));
+        assert!(!should_confirm(&["o163"], &limits));
     }
 }

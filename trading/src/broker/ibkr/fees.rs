@@ -4,46 +4,51 @@
 use serde_json::Value;
 
 use crate::{
-    broker::{Failure, decimal, id_text, perhaps},
-    fees::{Charge, Reason},
+    broker::{BrokerError, decimal_or_zero, parse_decimal, parse_id},
+    fees::{Charge, ChargeKind},
 };
 
 /// Until then, 0 may stand for a commission that is not known yet, unless another part of the order has one: the first
 /// pays the least that an order costs. In ms.
-const SURE: u64 = 24 * 3_600_000;
+const COMMISSION_FINAL_AFTER_MS: u64 = 24 * 3_600_000;
 
 /// What is charged for the trades of an account.
-pub(super) fn charges(trades: &Value, account: &str, now: u64) -> Result<Vec<Charge>, Failure> {
+pub(super) fn parse_charges(
+    trades: &Value,
+    account: &str,
+    now: u64,
+) -> Result<Vec<Charge>, BrokerError> {
     let rows = trades.as_array().ok_or_else(|| {
-        let why = "the broker's list of trades is none";
-        Failure::Unclear(why.into())
+        let reason = "the broker's list of trades is none";
+        BrokerError::Indeterminate(reason.into())
     })?;
     // A login may have several accounts.
-    let ours = rows
+    let own = rows
         .iter()
         .filter(|row| row["account"].as_str().is_none_or(|of| of == account));
-    let mut named: Vec<(&str, &Value)> = ours
+    let mut named: Vec<(&str, &Value)> = own
         .filter_map(|row| Some((row["execution_id"].as_str()?, row)))
         .collect();
     // So that the last correction counts.
     named.sort_by_key(|(id, _)| *id);
     let paid = named
         .iter()
-        .filter(|(_, row)| !decimal(&row["commission"]).is_zero());
+        .filter(|(_, row)| !decimal_or_zero(&row["commission"]).is_zero());
     let paid: Vec<&Value> = paid.map(|(_, row)| &row["order_id"]).collect();
     let charges = named.iter().map(|(id, row)| {
         let at = row["trade_time_r"].as_u64().unwrap_or_default();
         let order = &row["order_id"];
-        let is_sure = at + SURE < now || !order.is_null() && paid.contains(&order);
-        let fee = perhaps(&row["commission"]);
+        let is_final =
+            at + COMMISSION_FINAL_AFTER_MS < now || !order.is_null() && paid.contains(&order);
+        let fee = parse_decimal(&row["commission"]);
         Charge {
-            id: lasting(id).to_owned(),
+            id: base_execution_id(id).to_owned(),
             at,
-            fee: fee.filter(|fee| !fee.is_zero() || is_sure),
-            reason: Reason::Shares {
-                order: id_text(order),
-                name: row["order_ref"].as_str().map(str::to_owned),
-                quantity: decimal(&row["size"]),
+            fee: fee.filter(|fee| !fee.is_zero() || is_final),
+            reason: ChargeKind::Execution {
+                order: parse_id(order),
+                client_id: row["order_ref"].as_str().map(str::to_owned),
+                quantity: decimal_or_zero(&row["size"]),
             },
         }
     });
@@ -52,9 +57,11 @@ pub(super) fn charges(trades: &Value, account: &str, now: u64) -> Result<Vec<Cha
 
 /// What a trade is called, however often it is corrected: that changes "only the digits after the final period" (TWS API,
 /// `Execution.ExecId`).
-pub(super) fn lasting(id: &str) -> &str {
+pub(super) fn base_execution_id(id: &str) -> &str {
     match id.rsplit_once('.') {
-        Some((lasting, _)) if lasting.matches('.').count() == 2 => lasting,
+        Some((base_execution_id, _)) if base_execution_id.matches('.').count() == 2 => {
+            base_execution_id
+        }
         _ => id,
     }
 }
@@ -68,21 +75,21 @@ mod tests {
 
     /// The first is the example of the Web API's OpenAPI 2.28.
     #[test]
-    fn a_commission_is_known_once_it_is_said() {
+    fn commission_is_unknown_until_reported() {
         let trade = json!({
             "execution_id": "0000e0d5.6576fd38.01.01", "side": "S", "trade_time_r": 1_702_317_649_000_u64, "size": 5.0,
             "price": "192.26", "order_ref": "Order123", "commission": "1.01", "net_amount": 961.3, "account": "U1234567",
             "order_id": 17_437_897_932_u64,
         });
         let read = |rows: Value, days: u64| {
-            let now = 1_702_317_649_000 + days * SURE;
-            charges(&rows, "U1234567", now).unwrap()
+            let now = 1_702_317_649_000 + days * COMMISSION_FINAL_AFTER_MS;
+            parse_charges(&rows, "U1234567", now).unwrap()
         };
         let known = read(json!([trade]), 0).remove(0);
         assert_eq!(known.id, "0000e0d5.6576fd38.01");
-        let reason = Reason::Shares {
+        let reason = ChargeKind::Execution {
             order: Some("17437897932".into()),
-            name: Some("Order123".into()),
+            client_id: Some("Order123".into()),
             quantity: 5.into(),
         };
         assert_eq!(known.reason, reason);
@@ -96,8 +103,8 @@ mod tests {
             fee.map(|fee| fee.to_string())
         };
         // Recorded trades have a number.
-        for told in [json!("1.01"), json!(1.01)] {
-            assert_eq!(fee(told, 0).as_deref(), Some("1.01"));
+        for value in [json!("1.01"), json!(1.01)] {
+            assert_eq!(fee(value, 0).as_deref(), Some("1.01"));
         }
         // So the TWS API writes what it does not know.
         for unknown in [
@@ -123,6 +130,6 @@ mod tests {
         let mut others = trade;
         others["account"] = json!("U7654321");
         assert!(read(json!([others]), 0).is_empty());
-        assert!(charges(&json!({}), "U1234567", 0).is_err());
+        assert!(parse_charges(&json!({}), "U1234567", 0).is_err());
     }
 }

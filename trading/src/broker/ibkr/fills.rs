@@ -4,9 +4,9 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 
-use super::{Ibkr, fees::lasting, portfolio::instrument};
+use super::{Ibkr, fees::base_execution_id, portfolio::parse_instrument};
 use crate::{
-    broker::{Failure, id_text, perhaps},
+    broker::{BrokerError, parse_decimal, parse_id},
     fill::Fill,
     instrument::AssetClass,
     order_types::Side,
@@ -17,23 +17,25 @@ use crate::{
 const LOOKUP_RETRY_MS: u64 = 24 * 3_600_000;
 
 impl Ibkr {
-    pub(super) async fn recent_fills(&self) -> Result<Vec<Fill>, Failure> {
+    pub(super) async fn recent_fills(&self) -> Result<Vec<Fill>, BrokerError> {
         let account = &self.account().await?.0;
         let Value::Array(rows) = self.trades().await? else {
-            return Err(Failure::Unclear("the response is no list of trades".into()));
+            return Err(BrokerError::Indeterminate(
+                "the response is no list of trades".into(),
+            ));
         };
         // A login may have several accounts.
         let is_own = |row: &&Value| row["account"].as_str().is_none_or(|of| of == account);
-        let mut fills: Vec<Fill> = rows.iter().filter(is_own).filter_map(fill).collect();
+        let mut fills: Vec<Fill> = rows.iter().filter(is_own).filter_map(parse_fill).collect();
         // A row has no currency, so only its contract tells a US stock from another with its symbol.
         let symbols = fills.iter().filter(|it| it.instrument.is_tradable());
         let symbols: HashSet<String> = symbols.map(|fill| fill.symbol.clone()).collect();
         for symbol in symbols {
             let is_of_symbol = |fill: &Fill| fill.symbol == symbol && fill.instrument.is_tradable();
-            let contract = match self.contract(&symbol).await {
-                Err(Failure::Rejected(_)) => None,
+            let contract = match self.contract_id(&symbol).await {
+                Err(BrokerError::Rejected(_)) => None,
                 // The broker omits delisted symbols for good, and others for a moment.
-                Err(Failure::Unclear(_)) => {
+                Err(BrokerError::Indeterminate(_)) => {
                     fills
                         .retain(|fill| !is_of_symbol(fill) || fill.at + LOOKUP_RETRY_MS < now_ms());
                     None
@@ -51,13 +53,13 @@ impl Ibkr {
     }
 }
 
-fn fill(row: &Value) -> Option<Fill> {
+fn parse_fill(row: &Value) -> Option<Fill> {
     let text = |name: &str| row[name].as_str().filter(|text| !text.is_empty());
-    let (id, symbol) = (lasting(text("execution_id")?), text("symbol")?);
-    let instrument = instrument(row);
+    let (id, symbol) = (base_execution_id(text("execution_id")?), text("symbol")?);
+    let instrument = parse_instrument(row);
     Some(Fill {
         id: id.to_owned(),
-        order: id_text(&row["order_id"]).unwrap_or_default(),
+        order: parse_id(&row["order_id"]).unwrap_or_default(),
         client_id: text("order_ref").map(str::to_owned),
         at: row["trade_time_r"].as_u64()?,
         symbol: match (instrument.class, text("contract_description_2")) {
@@ -68,8 +70,8 @@ fn fill(row: &Value) -> Option<Fill> {
         },
         instrument,
         side: Side::from_broker(text("side")?)?,
-        quantity: perhaps(&row["size"])?.abs(),
-        price: perhaps(&row["price"])?,
+        quantity: parse_decimal(&row["size"])?.abs(),
+        price: parse_decimal(&row["price"])?,
     })
 }
 
@@ -81,20 +83,20 @@ mod tests {
 
     /// The row is the example of `/iserver/account/trades` in the Web API's OpenAPI document.
     #[test]
-    fn an_option_is_not_its_stock() {
+    fn option_fill_is_distinct_from_its_underlying() {
         let mut row = json!({
             "execution_id": "0000e0d5.6576fd38.01.01", "symbol": "AAPL", "side": "S", "size": 5.0, "price": "192.26",
             "trade_time_r": 1_702_317_649_000_u64, "order_ref": "Order123", "contract_description_1": "AAPL",
             "sec_type": "STK", "conid": 265_598, "order_id": 17_437_897_932_u64,
         });
-        let stock = fill(&row).unwrap();
+        let stock = parse_fill(&row).unwrap();
         assert_eq!((&*stock.symbol, stock.side), ("AAPL", Side::Sell));
         assert_eq!(
             (&*stock.order, stock.at),
             ("17437897932", 1_702_317_649_000)
         );
         row["sec_type"] = json!("OPT");
-        let option = fill(&row).unwrap();
+        let option = parse_fill(&row).unwrap();
         assert_eq!(option.symbol, "AAPL OPT");
         assert!(stock.instrument.is_tradable() && !option.instrument.is_tradable());
     }

@@ -10,43 +10,43 @@ use serde_json::Value;
 
 use super::{
     Ibkr,
-    api_client::Rare,
-    orders::{Orders, known_id, unlisted, view},
-    reconcile::{Proof, Verdict},
+    api_client::Pacer,
+    orders::{OrderList, known_broker_id, list_not_ready, parse_report},
+    reconcile::{LookupResult, OrderEvidence},
 };
 use crate::{
-    broker::Failure,
+    broker::BrokerError,
     locks::lock,
-    order::{LATE, Order, View},
+    order::{MAX_IN_FLIGHT_MS, Order, OrderReport},
     timestamp::now_ms,
 };
 
 /// A list is asked for again after this.
-const FRESH: Duration = Duration::from_secs(5);
+const ORDER_LIST_TTL: Duration = Duration::from_secs(5);
 /// The first answers of a session say nothing. So many are waited for at once.
-const TRIES: usize = 2;
+const MAX_LIST_ATTEMPTS: usize = 2;
 
 /// What the broker has said that is needed again.
 #[derive(Default)]
-pub(super) struct Lists {
+pub(super) struct ListCache {
     /// The last list of orders, and when it was had. One at a time asks for another.
-    orders: tokio::sync::Mutex<Option<(Instant, Arc<Orders>)>>,
-    orders_turn: Rare,
-    trades_turn: Rare,
+    orders: tokio::sync::Mutex<Option<(Instant, Arc<OrderList>)>>,
+    orders_pacer: Pacer,
+    trades_pacer: Pacer,
     /// The session that has asked for trades before.
-    trades_of: Mutex<Option<u32>>,
+    trades_session: Mutex<Option<u32>>,
     /// Why exits were refused, by the names of their entries, until it is known which they are.
-    refused: Mutex<HashMap<String, Vec<String>>>,
+    leg_errors: Mutex<HashMap<String, Vec<String>>>,
 }
 
-impl Lists {
+impl ListCache {
     /// Exits of this order are refused.
-    pub(super) fn refuse(&self, entry: String, reasons: Vec<String>) {
-        lock(&self.refused).insert(entry, reasons);
+    pub(super) fn record_leg_errors(&self, entry: String, reasons: Vec<String>) {
+        lock(&self.leg_errors).insert(entry, reasons);
     }
 
     /// An order has changed: what is known is older.
-    pub(super) async fn forget(&self) {
+    pub(super) async fn invalidate(&self) {
         self.orders.lock().await.take();
     }
 }
@@ -56,40 +56,40 @@ impl Ibkr {
     /// again while it may lack something.
     pub(super) async fn orders(
         &self,
-        is_enough: impl Fn(&Orders) -> bool + Send,
-    ) -> Result<Arc<Orders>, Failure> {
+        is_sufficient: impl Fn(&OrderList) -> bool + Send,
+    ) -> Result<Arc<OrderList>, BrokerError> {
         let account = &self.account().await?.0;
-        let mut last = self.lists.orders.lock().await;
+        let mut last = self.list_cache.orders.lock().await;
         if let Some((at, orders)) = &*last
-            && at.elapsed() < FRESH
-            && is_enough(orders)
+            && at.elapsed() < ORDER_LIST_TTL
+            && is_sufficient(orders)
         {
             return Ok(orders.clone());
         }
-        let mut tries = 0;
+        let mut attempts = 0;
         loop {
-            tries += 1;
-            let _turn = self.lists.orders_turn.turn().await;
-            self.link.limit.ready().await;
+            attempts += 1;
+            let _permit = self.list_cache.orders_pacer.acquire().await;
+            self.client.rate_limiter.ready().await;
             // `force=true` would have it forget what it knows, and answer nothing.
             let path = format!("/iserver/account/orders?accountId={account}");
-            let answer = self.link.get(&path).await?;
-            let orders = Arc::new(Orders::read(&answer, account)?);
+            let response = self.client.get(&path).await?;
+            let orders = Arc::new(OrderList::parse(&response, account)?);
             *last = Some((Instant::now(), orders.clone()));
-            if orders.is_whole || is_enough(&orders) || tries == TRIES {
+            if orders.is_complete || is_sufficient(&orders) || attempts == MAX_LIST_ATTEMPTS {
                 return Ok(orders);
             }
         }
     }
 
     /// The trades of the last days.
-    pub(super) async fn trades(&self) -> Result<Value, Failure> {
+    pub(super) async fn trades(&self) -> Result<Value, BrokerError> {
         loop {
-            let _turn = self.lists.trades_turn.turn().await;
-            self.link.limit.ready().await;
-            let trades = self.link.get("/iserver/account/trades?days=7").await?;
-            let session = self.link.sessions();
-            let before = lock(&self.lists.trades_of).replace(session);
+            let _permit = self.list_cache.trades_pacer.acquire().await;
+            self.client.rate_limiter.ready().await;
+            let trades = self.client.get("/iserver/account/trades?days=7").await?;
+            let session = self.client.session_generation();
+            let before = lock(&self.list_cache.trades_session).replace(session);
             let has_some = trades.as_array().is_some_and(|trades| !trades.is_empty());
             if has_some || before == Some(session) {
                 return Ok(trades);
@@ -98,57 +98,63 @@ impl Ibkr {
     }
 
     /// An order by itself. None, if the broker does not tell: that proves nothing.
-    async fn status(&self, id: &str) -> Result<Option<View>, Failure> {
+    async fn fetch_order_status(&self, id: &str) -> Result<Option<OrderReport>, BrokerError> {
         let path = format!("/iserver/account/order/status/{id}");
-        match self.link.get(&path).await {
-            Ok(found) => view(&found).map(Some),
-            Err(Failure::Unclear(_) | Failure::Rejected(_)) => Ok(None),
-            Err(failure) => Err(failure),
+        match self.client.get(&path).await {
+            Ok(found) => parse_report(&found).map(Some),
+            Err(BrokerError::Indeterminate(_) | BrokerError::Rejected(_)) => Ok(None),
+            Err(error) => Err(error),
         }
     }
 
     /// What the broker has of an order. None, if it says that it does not have it.
-    pub(super) async fn find(
+    pub(super) async fn find_order(
         &self,
         order: &Order,
-        taken: &HashSet<String>,
-    ) -> Result<Option<View>, Failure> {
+        claimed: &HashSet<String>,
+    ) -> Result<Option<OrderReport>, BrokerError> {
         self.account().await?;
-        let alone = match known_id(order).filter(|id| is_number(id)) {
-            Some(id) => self.status(id).await?,
+        let status_report = match known_broker_id(order).filter(|id| is_order_id(id)) {
+            Some(id) => self.fetch_order_status(id).await?,
             None => None,
         };
-        let refused = lock(&self.lists.refused).get(&order.name()).cloned();
-        let mut proof = Proof {
+        let leg_errors = lock(&self.list_cache.leg_errors)
+            .get(&order.client_id())
+            .cloned();
+        let mut evidence = OrderEvidence {
             order,
-            alone,
+            status_report,
             orders: None,
             trades: None,
-            taken,
-            refused: refused.unwrap_or_default(),
-            is_late: now_ms() > order.sent + LATE,
+            claimed,
+            leg_errors: leg_errors.unwrap_or_default(),
+            are_exits_overdue: now_ms() > order.sent_at + MAX_IN_FLIGHT_MS,
         };
         loop {
-            match proof.verdict()? {
-                Verdict::There(view) => {
-                    lock(&self.lists.refused).remove(&order.name());
-                    return self.with_stop(order, view).await.map(Some);
+            match evidence.evaluate()? {
+                LookupResult::Found(report) => {
+                    lock(&self.list_cache.leg_errors).remove(&order.client_id());
+                    return self.refresh_oco_stop(order, report).await.map(Some);
                 }
-                Verdict::WithoutExits(view) => return Ok(Some(view)),
-                Verdict::Absent => return Ok(None),
-                Verdict::Unclear => return Err(unlisted()),
-                Verdict::AskOrders => {
-                    let is_enough =
-                        |orders: &Orders| matches!(proof.with(Some(orders)), Ok(Verdict::There(_)));
-                    let orders = match self.orders(is_enough).await {
+                LookupResult::FoundWithoutExits(report) => return Ok(Some(report)),
+                LookupResult::Absent => return Ok(None),
+                LookupResult::Inconclusive => return Err(list_not_ready()),
+                LookupResult::NeedsOrderList => {
+                    let is_sufficient = |orders: &OrderList| {
+                        matches!(
+                            evidence.evaluate_with(Some(orders)),
+                            Ok(LookupResult::Found(_))
+                        )
+                    };
+                    let orders = match self.orders(is_sufficient).await {
                         Ok(orders) => orders,
                         // What is known already is not held back.
-                        Err(_) if proof.alone.is_some() => Arc::default(),
-                        Err(failure) => return Err(failure),
+                        Err(_) if evidence.status_report.is_some() => Arc::default(),
+                        Err(error) => return Err(error),
                     };
-                    proof.orders = Some(orders);
+                    evidence.orders = Some(orders);
                 }
-                Verdict::AskTrades => proof.trades = Some(self.trades().await?),
+                LookupResult::NeedsTrades => evidence.trades = Some(self.trades().await?),
             }
         }
     }
@@ -157,25 +163,29 @@ impl Ibkr {
 impl Ibkr {
     /// The same with what has become of the stop that goes with it, if it takes the profit of held shares: that tells
     /// why it has ended.
-    async fn with_stop(&self, order: &Order, mut view: View) -> Result<View, Failure> {
-        let is_pair = order.wish.or_stop.is_some();
-        for stop in view.legs.iter_mut().filter(|it| is_pair && it.is_open()) {
-            self.link.limit.ready().await;
-            if let Some(known) = self.status(&stop.id).await? {
+    async fn refresh_oco_stop(
+        &self,
+        order: &Order,
+        mut report: OrderReport,
+    ) -> Result<OrderReport, BrokerError> {
+        let is_oco = order.request.oco_stop.is_some();
+        for stop in report.legs.iter_mut().filter(|it| is_oco && it.is_open()) {
+            self.client.rate_limiter.ready().await;
+            if let Some(known) = self.fetch_order_status(&stop.id).await? {
                 *stop = known;
                 continue;
             }
             // It is of an earlier session.
-            let orders = self.orders(|orders| orders.numbered(&stop.id).is_some());
-            if let Some(row) = orders.await?.numbered(&stop.id) {
-                *stop = self::view(row)?;
+            let orders = self.orders(|orders| orders.find_by_id(&stop.id).is_some());
+            if let Some(row) = orders.await?.find_by_id(&stop.id) {
+                *stop = self::parse_report(row)?;
             }
         }
-        Ok(view)
+        Ok(report)
     }
 }
 
 /// Whether it is the broker's own name for an order; -1 would stand for all.
-pub(super) fn is_number(id: &str) -> bool {
+pub(super) fn is_order_id(id: &str) -> bool {
     !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_digit())
 }

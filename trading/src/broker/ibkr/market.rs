@@ -9,76 +9,88 @@ use tokio::time::sleep;
 
 use super::Ibkr;
 use crate::{
-    broker::{Failure, decimal, perhaps},
-    hours::{Hours, Session, new_york},
+    broker::{BrokerError, decimal_or_zero, parse_decimal},
+    hours::{MarketHours, TradingSession, from_new_york},
 };
 
 /// The market is not closed for longer.
-const DAYS: i64 = 8;
-const ZONE: &str = "America/New_York";
+const MAX_CLOSED_DAYS: i64 = 8;
+const EXCHANGE_TIME_ZONE: &str = "America/New_York";
 
 /// The field of the last price.
-const LAST: &str = "31";
+const LAST_PRICE_FIELD: &str = "31";
 /// The first answer about a contract only begins to collect its data; from one to the next.
-const TRIES: (u32, Duration) = (4, Duration::from_millis(500));
+const SNAPSHOT_ATTEMPTS_AND_DELAY: (u32, Duration) = (4, Duration::from_millis(500));
 
 impl Ibkr {
     /// What a share was last traded for.
-    pub(super) async fn last_price(&self, symbol: &str) -> Result<Option<Decimal>, Failure> {
+    pub(super) async fn fetch_last_price(
+        &self,
+        symbol: &str,
+    ) -> Result<Option<Decimal>, BrokerError> {
         // Data is refused to a session that has not listed its accounts.
         self.account().await?;
-        let contract = self.contract(symbol).await?;
-        let path = format!("/iserver/marketdata/snapshot?conids={contract}&fields={LAST}");
-        for _ in 0..TRIES.0 {
-            let found = self.link.get(&path).await?;
-            if let Some(price) = traded(&found[0]) {
+        let contract = self.contract_id(symbol).await?;
+        let path =
+            format!("/iserver/marketdata/snapshot?conids={contract}&fields={LAST_PRICE_FIELD}");
+        for _ in 0..SNAPSHOT_ATTEMPTS_AND_DELAY.0 {
+            let found = self.client.get(&path).await?;
+            if let Some(price) = parse_last_price(&found[0]) {
                 return Ok(Some(price));
             }
-            sleep(TRIES.1).await;
-            self.link.limit.ready().await;
+            sleep(SNAPSHOT_ATTEMPTS_AND_DELAY.1).await;
+            self.client.rate_limiter.ready().await;
         }
         Ok(None)
     }
 
     /// What new positions may cost; none, if the broker does not say it.
     pub(super) async fn buying_power(&self, account: &str) -> Option<Decimal> {
-        self.link.limit.ready().await;
+        self.client.rate_limiter.ready().await;
         let summary = self
-            .link
+            .client
             .get(&format!("/portfolio/{account}/summary"))
             .await;
-        perhaps(&summary.ok()?["buyingpower"]["amount"])
+        parse_decimal(&summary.ok()?["buyingpower"]["amount"])
     }
 
     /// The hours of the shares of an exchange that everybody knows: they are those of all.
-    pub(super) async fn market_hours(&self) -> Result<Option<Hours>, Failure> {
+    pub(super) async fn fetch_market_hours(&self) -> Result<Option<MarketHours>, BrokerError> {
         let path = "/trsrv/secdef/schedule?assetClass=STK&symbol=AAPL&exchange=NASDAQ&exchangeFilter=NASDAQ";
-        let found = self.link.get(path).await?;
+        let found = self.client.get(path).await?;
         let now = OffsetDateTime::now_utc();
-        Ok(Hours::of(sessions(&found, now.date()), now))
+        Ok(MarketHours::from_sessions(
+            parse_sessions(&found, now.date()),
+            now,
+        ))
     }
 }
 
 /// The sessions of the days from this one on. A day of January 2000 stands for all days of its name, and any other
 /// for itself: a holiday, or half a day.
-fn sessions(found: &Value, from: Date) -> Vec<Session> {
+fn parse_sessions(found: &Value, from: Date) -> Vec<TradingSession> {
     let venues = found.as_array().into_iter().flatten();
-    let mut ours = venues.filter(|it| it["timezone"].as_str().is_none_or(|zone| zone == ZONE));
-    let all = ours.next().and_then(|venue| venue["schedules"].as_array());
+    let mut own = venues.filter(|it| {
+        it["timezone"]
+            .as_str()
+            .is_none_or(|zone| zone == EXCHANGE_TIME_ZONE)
+    });
+    let all = own.next().and_then(|venue| venue["schedules"].as_array());
     let all = all.map(Vec::as_slice).unwrap_or_default();
-    let number = |value: &Value| decimal(value).to_u32();
+    let number = |value: &Value| decimal_or_zero(value).to_u32();
     let named = |number_: u32| {
         all.iter()
             .find(|it| number(&it["tradingScheduleDate"]) == Some(number_))
     };
-    let days = (0..DAYS).map(|day| from + time::Duration::days(day));
-    let sessions = days.filter_map(|date| {
+    let days = (0..MAX_CLOSED_DAYS).map(|day| from + time::Duration::days(day));
+    let trading_sessions = days.filter_map(|date| {
         let (year, month, day) = date.to_calendar_date();
-        let itself =
+        let exact_date =
             year.unsigned_abs() * 10_000 + u32::from(u8::from(month)) * 100 + u32::from(day);
         // It was a Saturday.
-        let any = 20_000_101 + u32::from((date.weekday().number_days_from_monday() + 2) % 7);
-        let schedule = named(itself).or_else(|| named(any))?;
+        let weekday_date =
+            20_000_101 + u32::from((date.weekday().number_days_from_monday() + 2) % 7);
+        let schedule = named(exact_date).or_else(|| named(weekday_date))?;
         let names = ["sessions", "tradingtimes", "tradingTimes"];
         let hours = names.iter().map(|name| match &schedule[*name] {
             // Both are seen.
@@ -93,19 +105,19 @@ fn sessions(found: &Value, from: Date) -> Vec<Session> {
             Time::from_hms(part(clock / 100)?, part(clock % 100)?, 0).ok()
         };
         let (opens, closes) = (time("openingTime")?, time("closingTime")?);
-        (opens < closes).then(|| (new_york(date, opens), new_york(date, closes)))
+        (opens < closes).then(|| (from_new_york(date, opens), from_new_york(date, closes)))
     });
-    sessions.collect()
+    trading_sessions.collect()
 }
 
 /// A letter before it says that it is yesterday's, or that trading is halted.
-fn traded(found: &Value) -> Option<Decimal> {
-    let price = match &found[LAST] {
+fn parse_last_price(found: &Value) -> Option<Decimal> {
+    let price = match &found[LAST_PRICE_FIELD] {
         Value::String(text) => {
             let text = text.trim_start_matches(|c: char| c.is_ascii_alphabetic());
-            decimal(&Value::String(text.replace(',', "")))
+            decimal_or_zero(&Value::String(text.replace(',', "")))
         }
-        other => decimal(other),
+        other => decimal_or_zero(other),
     };
     Some(price).filter(|price| *price > Decimal::ZERO)
 }
@@ -117,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_day_of_its_own_goes_before_the_days_of_its_name() {
+    fn dated_schedule_overrides_weekday_schedule() {
         let day = |date: u32, opens: &str, closes: &str| {
             json!({"tradingScheduleDate": date.to_string(), "clearingCycleEndTime": "0000",
                    "sessions": [{"openingTime": opens, "closingTime": closes, "prop": "LIQUID"}],
@@ -129,9 +141,9 @@ mod tests {
             .collect();
         all.push(day(20_261_224, "0930", "1300"));
         all.push(day(20_261_225, "0000", "0000"));
-        let found = json!([{"id": "p102082", "tradeVenueId": "v13133", "timezone": ZONE, "schedules": all}]);
+        let found = json!([{"id": "p102082", "tradeVenueId": "v13133", "timezone": EXCHANGE_TIME_ZONE, "schedules": all}]);
         let from = Date::from_calendar_date(2026, time::Month::December, 23).unwrap();
-        let closes: Vec<String> = sessions(&found, from)
+        let closes: Vec<String> = parse_sessions(&found, from)
             .iter()
             .map(|it| it.1.to_string())
             .collect();
@@ -144,14 +156,14 @@ mod tests {
             "12-30 21:00",
         ];
         assert_eq!(closes, expected);
-        assert_eq!(sessions(&Value::Null, from), []);
+        assert_eq!(parse_sessions(&Value::Null, from), []);
     }
 
     #[test]
-    fn a_price_may_have_a_letter_before_it_and_is_not_in_the_first_answer() {
-        let price = |text: &str| traded(&json!({"conid": 265_598, "31": text}));
+    fn last_price_may_be_prefixed_or_absent() {
+        let price = |text: &str| parse_last_price(&json!({"conid": 265_598, "31": text}));
         assert_eq!(price("C1,150.25"), Some(Decimal::new(115_025, 2)));
         assert_eq!(price("150.25"), Some(Decimal::new(15_025, 2)));
-        assert_eq!(traded(&json!({"conid": 265_598})), None);
+        assert_eq!(parse_last_price(&json!({"conid": 265_598})), None);
     }
 }

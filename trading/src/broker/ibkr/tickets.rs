@@ -3,42 +3,42 @@
 use serde_json::{Value, json};
 
 use crate::{
-    json_fields::shown,
+    json_fields::decimal_to_json,
     order::Order,
-    order_types::{Kind, Side, TimeInForce, Trail},
+    order_types::{OrderType, Side, TimeInForce, TrailOffset},
 };
 
 /// The broker takes names of up to 64 characters. An order in the place of another one has a few more, and so has the
 /// stop of a pair.
-const LONGEST: (usize, usize) = (60, 55);
+const MAX_ID_LENGTHS: (usize, usize) = (60, 55);
 
 /// An order as it is sent, with its exits; an error, if the broker does not know such orders.
-pub(super) fn tickets(order: &Order, account: &str, contract: u64) -> Result<Value, String> {
-    let wish = &order.wish;
-    let longest = match wish.or_stop {
-        None => LONGEST.0,
-        Some(_) => LONGEST.1,
+pub(super) fn order_body(order: &Order, account: &str, contract: u64) -> Result<Value, String> {
+    let request = &order.request;
+    let max_length = match request.oco_stop {
+        None => MAX_ID_LENGTHS.0,
+        Some(_) => MAX_ID_LENGTHS.1,
     };
-    if order.id.len() > longest {
+    if order.id.len() > max_length {
         return Err(format!(
-            "ids have at most {longest} characters for such an order at this broker"
+            "ids have at most {max_length} characters for such an order at this broker"
         ));
     }
     let ticket = |side, kind| ticket(order, side, kind, account, contract);
-    let mut all = vec![ticket(wish.side, wish.kind)?];
-    all[0]["cOID"] = json!(order.name());
-    let exits = wish.exits.into_iter();
-    for kind in exits.flat_map(|exits| [exits.profit, exits.loss]) {
-        let mut exit = ticket(wish.side.other(), kind)?;
-        exit["parentId"] = json!(order.name());
+    let mut all = vec![ticket(request.side, request.kind)?];
+    all[0]["cOID"] = json!(order.client_id());
+    let exits = request.exits.into_iter();
+    for kind in exits.flat_map(|exits| [exits.take_profit, exits.stop_loss]) {
+        let mut exit = ticket(request.side.opposite(), kind)?;
+        exit["parentId"] = json!(order.client_id());
         all.push(exit);
     }
-    if let Some(kind) = wish.or_stop {
+    if let Some(kind) = request.oco_stop {
         // A group without an entry: each order has a name of its own, as in the broker's «How to Code an OCA Order in the
         // Web API». What one has filled, the broker takes from the other («partial completion causes the group to
         // rebalance»).
-        let mut stop = ticket(wish.side, kind)?;
-        stop["cOID"] = json!(order.stop_name());
+        let mut stop = ticket(request.side, kind)?;
+        stop["cOID"] = json!(order.oco_stop_client_id());
         all.push(stop);
         all.iter_mut()
             .for_each(|ticket| ticket["isSingleGroup"] = json!(true));
@@ -52,19 +52,19 @@ pub(super) fn tickets(order: &Order, account: &str, contract: u64) -> Result<Val
 /// had neither a name, nor a parent, nor a group. They are left out: with the group, «OCA group revision is not allowed»
 /// (nautechsystems/nautilus_trader#2978), and with a parent that is filled, none «with id» is found
 /// (erdewit/ib_insync#647), as people report of the same orders through the broker's other API.
-pub(super) fn changed(
+pub(super) fn modify_body(
     order: &Order,
-    kind: Kind,
+    kind: OrderType,
     account: &str,
     contract: u64,
 ) -> Result<Value, String> {
-    ticket(order, order.wish.side, kind, account, contract)
+    ticket(order, order.request.side, kind, account, contract)
 }
 
 fn ticket(
     order: &Order,
     side: Side,
-    kind: Kind,
+    kind: OrderType,
     account: &str,
     contract: u64,
 ) -> Result<Value, String> {
@@ -72,62 +72,62 @@ fn ticket(
     if !quantity.fract().is_zero() {
         return Err("this broker trades whole shares only".into());
     }
-    let holds = match order.wish.holds {
+    let time_in_force = match order.request.time_in_force {
         TimeInForce::Day => "DAY",
-        TimeInForce::UntilCanceled => "GTC",
-        TimeInForce::AtOnce => "IOC",
-        TimeInForce::AllAtOnce => return Err("this broker has no fok".into()),
+        TimeInForce::GoodTillCanceled => "GTC",
+        TimeInForce::ImmediateOrCancel => "IOC",
+        TimeInForce::FillOrKill => return Err("this broker has no fok".into()),
     };
     let mut ticket = json!({
         "acctId": account,
         "conid": contract,
-        "orderType": name(kind),
+        "orderType": order_type_name(kind),
         "side": side.name().to_uppercase(),
-        "tif": holds,
+        "tif": time_in_force,
         "quantity": u64::try_from(quantity.trunc()).unwrap_or_default(),
     });
     let (price, other) = match kind {
-        Kind::Market | Kind::Trail(_) => (None, None),
-        Kind::Limit { limit } => (Some(limit), None),
-        Kind::Stop { stop } => (Some(stop), None),
-        Kind::StopLimit { stop, limit } => (Some(limit), Some(stop)),
+        OrderType::Market | OrderType::TrailingStop(_) => (None, None),
+        OrderType::Limit { limit } => (Some(limit), None),
+        OrderType::Stop { stop } => (Some(stop), None),
+        OrderType::StopLimit { stop, limit } => (Some(limit), Some(stop)),
     };
     for (name, price) in [("price", price), ("auxPrice", other)] {
         if let Some(price) = price {
-            ticket[name] = shown(price);
+            ticket[name] = decimal_to_json(price);
         }
     }
     if let Some(trail) = kind.trail() {
-        let (name, far) = match trail {
-            Trail::Amount(far) => ("amt", far),
-            Trail::Percent(far) => ("%", far),
+        let (name, distance) = match trail {
+            TrailOffset::Amount(distance) => ("amt", distance),
+            TrailOffset::Percent(distance) => ("%", distance),
         };
         ticket["trailingType"] = json!(name);
-        ticket["trailingAmt"] = shown(far);
+        ticket["trailingAmt"] = decimal_to_json(distance);
     }
     Ok(ticket)
 }
 
-fn name(kind: Kind) -> &'static str {
+fn order_type_name(kind: OrderType) -> &'static str {
     match kind {
-        Kind::Market => "MKT",
-        Kind::Limit { .. } => "LMT",
-        Kind::Stop { .. } => "STP",
-        Kind::StopLimit { .. } => "STOP_LIMIT",
-        Kind::Trail(_) => "TRAIL",
+        OrderType::Market => "MKT",
+        OrderType::Limit { .. } => "LMT",
+        OrderType::Stop { .. } => "STP",
+        OrderType::StopLimit { .. } => "STOP_LIMIT",
+        OrderType::TrailingStop(_) => "TRAIL",
     }
 }
 
 /// The share that a symbol stands for among the broker's companies: those of other countries have the same symbols.
-pub(super) fn contract(symbol: &str, companies: &Value) -> Result<u64, String> {
+pub(super) fn find_us_contract(symbol: &str, companies: &Value) -> Result<u64, String> {
     let companies = companies.as_array().into_iter().flatten();
     let shares =
         companies.filter(|company| company["assetClass"].as_str().unwrap_or("STK") == "STK");
     let mut found: Vec<(u64, &str)> = vec![];
     for company in shares {
         let contracts = company["contracts"].as_array().into_iter().flatten();
-        for contract in contracts.filter(|contract| contract["isUS"] == true) {
-            let number = contract["conid"].as_u64();
+        for us_contract in contracts.filter(|us_contract| us_contract["isUS"] == true) {
+            let number = us_contract["conid"].as_u64();
             if let Some(number) = number.filter(|new| found.iter().all(|(old, _)| old != new)) {
                 found.push((number, company["name"].as_str().unwrap_or("?")));
             }
@@ -149,14 +149,14 @@ mod tests {
     use rust_decimal::Decimal;
 
     use super::{
-        super::orders::tests::{order, pair},
+        super::orders::tests::{oco_order, order},
         *,
     };
     use crate::order_types::stop_at;
 
     #[test]
-    fn a_symbol_is_refused_unless_one_share_is_left() {
-        let contract = |companies: Value| super::contract("AAPL", &companies);
+    fn symbol_must_match_exactly_one_us_stock() {
+        let contract = |companies: Value| super::find_us_contract("AAPL", &companies);
         // As a paper account was answered in 2026.
         let real = json!([
             {"name": "APPLE INC", "assetClass": "STK", "contracts": [
@@ -169,45 +169,45 @@ mod tests {
         assert_eq!(contract(real.clone()), Ok(265_598));
         let mut two = real;
         two[1]["contracts"][0]["isUS"] = json!(true);
-        let refused = contract(two).unwrap_err();
-        assert!(refused.contains("APPLE INC, APPLE INC-CDR"), "{refused}");
+        let error = contract(two).unwrap_err();
+        assert!(error.contains("APPLE INC, APPLE INC-CDR"), "{error}");
         let foreign = json!([{"name": "A", "contracts": [{"conid": 1, "isUS": false}]}]);
         assert!(contract(foreign).is_err());
     }
 
     /// Both fields, as the documents have them.
     #[test]
-    fn a_stop_that_trails_says_how_far() {
-        for (trail, kind, far) in [
-            (Trail::Amount(Decimal::new(25, 1)), "amt", 2.5),
-            (Trail::Percent(3.into()), "%", 3.0),
+    fn trailing_stop_has_type_and_amount() {
+        for (trail, kind, distance) in [
+            (TrailOffset::Amount(Decimal::new(25, 1)), "amt", 2.5),
+            (TrailOffset::Percent(3.into()), "%", 3.0),
         ] {
             let mut order = order("one", 1);
-            order.wish.kind = Kind::Trail(trail);
-            let ticket = tickets(&order, "U1", 1).unwrap()["orders"][0].take();
+            order.request.kind = OrderType::TrailingStop(trail);
+            let ticket = order_body(&order, "U1", 1).unwrap()["orders"][0].take();
             assert_eq!(ticket["orderType"], "TRAIL");
             assert_eq!(ticket["trailingType"], kind);
-            assert_eq!(ticket["trailingAmt"], far);
+            assert_eq!(ticket["trailingAmt"], distance);
             assert!(ticket["price"].is_null());
         }
     }
 
     #[test]
-    fn a_name_that_the_broker_would_cut_is_refused() {
-        for (order, longest) in [(order("", 1), 60), (pair(), 55)] {
-            let tickets = |length| {
+    fn overlong_client_id_is_rejected() {
+        for (order, max_length) in [(order("", 1), 60), (oco_order(), 55)] {
+            let order_body = |length| {
                 let mut order = order.clone();
                 order.id = "x".repeat(length);
-                tickets(&order, "U1", 1)
+                order_body(&order, "U1", 1)
             };
-            assert!(tickets(longest).is_ok() && tickets(longest + 1).is_err());
+            assert!(order_body(max_length).is_ok() && order_body(max_length + 1).is_err());
         }
     }
 
     /// As two orders rested together on a paper account in 2026.
     #[test]
-    fn a_profit_and_a_stop_of_held_shares_are_one_group() {
-        let sent = tickets(&pair(), "U1", 7).unwrap();
+    fn oco_legs_are_sent_as_one_group() {
+        let sent = order_body(&oco_order(), "U1", 7).unwrap();
         let ticket = |kind, name, price| {
             json!({"acctId": "U1", "conid": 7, "orderType": kind, "side": "SELL", "tif": "GTC", "quantity": 5,
                    "price": price, "cOID": name, "isSingleGroup": true})
@@ -220,10 +220,10 @@ mod tests {
     }
 
     #[test]
-    fn an_order_that_is_changed_stays_in_its_group_unnamed() {
+    fn modify_body_omits_client_id_and_group() {
         let stop = stop_at(160);
-        let order = pair().exits(0).remove(0);
-        let sent = changed(&order, stop, "U1", 7).unwrap();
+        let order = oco_order().exit_orders(0).remove(0);
+        let sent = modify_body(&order, stop, "U1", 7).unwrap();
         let expected = json!({"acctId": "U1", "conid": 7, "orderType": "STP", "side": "SELL", "tif": "GTC",
                               "quantity": 5, "price": 160.0});
         assert_eq!(sent, expected);

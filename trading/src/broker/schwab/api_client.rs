@@ -10,183 +10,198 @@ use hyper::{Method, StatusCode};
 use serde_json::Value;
 use tokio::sync::Mutex;
 
-use super::{super::rate_limit::Limit, Credentials, Failure, parse::failure};
+use super::{super::rate_limit::RequestLimiter, BrokerError, Credentials, parse::parse_error};
 use crate::{
-    broker::NoTokens,
-    client::{Client, ClientResponse},
-    clock::Clock,
-    logins::Login,
+    broker::TokenError,
+    client::{ClientResponse, HttpClient},
+    clock::BrokerClock,
+    logins::BrokerLogin,
     timestamp::now_ms,
 };
 
 /// Tells the accounts of a login.
-const NUMBERS: &str = "/trader/v1/accounts/accountNumbers";
+const ACCOUNT_NUMBERS_PATH: &str = "/trader/v1/accounts/accountNumbers";
 /// A token is renewed so long before its end.
-const EARLY: Duration = Duration::from_secs(60);
+const TOKEN_REFRESH_MARGIN: Duration = Duration::from_secs(60);
 
-pub(super) struct Link {
-    pub(super) client: Client,
+pub(super) struct SchwabClient {
+    pub(super) http: HttpClient,
     url: String,
-    program: Credentials,
+    credentials: Credentials,
     /// The user's.
-    pub(super) login: Arc<Login>,
-    access: Mutex<Option<(String, Instant)>>,
-    pub(super) limit: Limit,
-    pub(super) clock: Clock,
+    pub(super) login: Arc<BrokerLogin>,
+    access_token: Mutex<Option<(String, Instant)>>,
+    pub(super) rate_limiter: RequestLimiter,
+    pub(super) clock: BrokerClock,
 }
 
-impl Link {
+impl SchwabClient {
     pub(super) fn new(
-        client: Client,
+        client: HttpClient,
         url: &str,
-        program: Credentials,
-        login: Arc<Login>,
-        limit: Limit,
+        credentials: Credentials,
+        login: Arc<BrokerLogin>,
+        rate_limiter: RequestLimiter,
     ) -> Self {
         Self {
-            client,
+            http: client,
             url: url.trim_end_matches('/').to_owned(),
-            program,
+            credentials,
             login,
-            access: Mutex::default(),
-            limit,
-            clock: Clock::default(),
+            access_token: Mutex::default(),
+            rate_limiter,
+            clock: BrokerClock::default(),
         }
     }
 
     /// What requests are made with. One at a time renews it: a second renewal would end the first.
-    pub(super) async fn access(&self, refused: Option<&str>) -> Result<String, Failure> {
-        let mut access = self.access.lock().await;
-        if let Some((token, until)) = &*access
+    pub(super) async fn access_token(
+        &self,
+        rejected_token: Option<&str>,
+    ) -> Result<String, BrokerError> {
+        let mut access_token = self.access_token.lock().await;
+        if let Some((token, until)) = &*access_token
             && *until > Instant::now()
-            && refused != Some(token)
+            && rejected_token != Some(token)
         {
             return Ok(token.clone());
         }
-        let renewal = self.login.token()?;
+        let refresh_token = self.login.token()?;
         let form = [
             ("grant_type", "refresh_token"),
-            ("refresh_token", &*renewal),
+            ("refresh_token", &*refresh_token),
         ];
-        let tokens = tokens(&self.client, &self.url, &self.program, &form).await;
-        let tokens = tokens.map_err(|why| match why {
-            NoTokens::Refused(why) => self.login.is_over(&why),
-            NoTokens::Other(failure) => failure,
+        let tokens = request_tokens(&self.http, &self.url, &self.credentials, &form).await;
+        let tokens = tokens.map_err(|reason| match reason {
+            TokenError::Rejected(reason) => self.login.mark_revoked(&reason),
+            TokenError::Other(error) => error,
         })?;
-        let until = Instant::now() + tokens.lasts.saturating_sub(EARLY);
-        *access = Some((tokens.access.clone(), until));
-        if let Some(new) = tokens.renewal.filter(|new| *new != renewal) {
+        let until = Instant::now() + tokens.lifetime.saturating_sub(TOKEN_REFRESH_MARGIN);
+        *access_token = Some((tokens.access_token.clone(), until));
+        if let Some(new) = tokens.refresh_token.filter(|new| *new != refresh_token) {
             // It is the same login: its week goes on.
-            self.login.renewed(&renewal, &new);
+            self.login.rotate_token(&refresh_token, &new);
         }
-        Ok(tokens.access)
+        Ok(tokens.access_token)
     }
 
-    pub(super) async fn ask(
+    pub(super) async fn request(
         &self,
         method: Method,
         path: &str,
         body: Option<&Value>,
-    ) -> Result<ClientResponse, Failure> {
-        let mut refused = None;
+    ) -> Result<ClientResponse, BrokerError> {
+        let mut rejected_token = None;
         loop {
-            let token = self.access(refused.as_deref()).await.map_err(unsent)?;
+            let token = self
+                .access_token(rejected_token.as_deref())
+                .await
+                .map_err(into_unsent)?;
             let url = format!("{}{path}", self.url);
             let login = [("Authorization", &*format!("Bearer {token}"))];
-            let left = now_ms();
-            let answer = self.client.send(method.clone(), &url, &login, body);
-            let answer = answer.await?;
-            self.clock.hear(&answer.headers, left);
-            match answer.status {
+            let sent_at = now_ms();
+            let response = self.http.send(method.clone(), &url, &login, body);
+            let response = response.await?;
+            self.clock.observe(&response.headers, sent_at);
+            match response.status {
                 // Nothing was done: the token has ended early.
-                StatusCode::UNAUTHORIZED if refused.is_none() => refused = Some(token),
-                status if status.is_success() => return Ok(answer),
+                StatusCode::UNAUTHORIZED if rejected_token.is_none() => {
+                    rejected_token = Some(token)
+                }
+                status if status.is_success() => return Ok(response),
                 _ => {
-                    let failure = failure(&answer);
-                    if let Failure::Busy(pause) = &failure {
-                        self.limit.pause(*pause);
+                    let error = parse_error(&response);
+                    if let BrokerError::RateLimited(delay) = &error {
+                        self.rate_limiter.pause(*delay);
                     }
-                    return Err(failure);
+                    return Err(error);
                 }
             }
         }
     }
 
-    pub(super) async fn json(&self, path: &str) -> Result<Value, Failure> {
-        let answer = self.ask(Method::GET, path, None).await?;
-        serde_json::from_slice(&answer.body).map_err(|error| Failure::Unclear(error.to_string()))
+    pub(super) async fn get_json(&self, path: &str) -> Result<Value, BrokerError> {
+        let response = self.request(Method::GET, path, None).await?;
+        serde_json::from_slice(&response.body)
+            .map_err(|error| BrokerError::Indeterminate(error.to_string()))
     }
 
     /// The numbers of the accounts that the login reaches, with what stands for each in paths.
-    pub(super) async fn numbers(&self) -> Result<Vec<(String, String)>, Failure> {
-        Ok(numbers(&self.json(NUMBERS).await?))
+    pub(super) async fn account_numbers(&self) -> Result<Vec<(String, String)>, BrokerError> {
+        Ok(parse_account_numbers(
+            &self.get_json(ACCOUNT_NUMBERS_PATH).await?,
+        ))
     }
 }
 
 /// What has failed before an order could leave.
-pub(super) fn unsent(failure: Failure) -> Failure {
-    match failure {
-        Failure::Unclear(why) | Failure::Rejected(why) => Failure::Unsent(why),
+pub(super) fn into_unsent(error: BrokerError) -> BrokerError {
+    match error {
+        BrokerError::Indeterminate(reason) | BrokerError::Rejected(reason) => {
+            BrokerError::Unsent(reason)
+        }
         other => other,
     }
 }
 
 /// What a login brings, or its renewal.
 pub(crate) struct Tokens {
-    pub(crate) access: String,
-    pub(crate) renewal: Option<String>,
-    lasts: Duration,
+    pub(crate) access_token: String,
+    pub(crate) refresh_token: Option<String>,
+    lifetime: Duration,
 }
 
 /// Trades a code or an older token for new ones.
-pub(crate) async fn tokens(
-    client: &Client,
+pub(crate) async fn request_tokens(
+    client: &HttpClient,
     url: &str,
-    program: &Credentials,
+    credentials: &Credentials,
     form: &[(&str, &str)],
-) -> Result<Tokens, NoTokens> {
-    let basic = STANDARD.encode(format!("{}:{}", program.key, program.secret));
-    let unclear = |why: String| NoTokens::Other(Failure::Unclear(why));
+) -> Result<Tokens, TokenError> {
+    let basic = STANDARD.encode(format!("{}:{}", credentials.key, credentials.secret));
+    let indeterminate = |reason: String| TokenError::Other(BrokerError::Indeterminate(reason));
     let url = format!("{}/v1/oauth/token", url.trim_end_matches('/'));
     let login = [("Authorization", &*format!("Basic {basic}"))];
-    let answer = client.post_form(&url, &login, form).await;
-    let answer = answer.map_err(|error| NoTokens::Other(error.into()))?;
-    let said = answer.json();
-    let text = |name: &str| said[name].as_str().map(str::to_owned);
-    let why = || text("error").unwrap_or_else(|| "it gives no reason".into());
-    match (answer.status.as_u16(), text("access_token")) {
-        (200, Some(access)) => Ok(Tokens {
-            access,
-            renewal: text("refresh_token"),
-            lasts: Duration::from_secs(said["expires_in"].as_u64().unwrap_or(1_800).min(86_400)),
+    let response = client.post_form(&url, &login, form).await;
+    let response = response.map_err(|error| TokenError::Other(error.into()))?;
+    let payload = response.json();
+    let text = |name: &str| payload[name].as_str().map(str::to_owned);
+    let reason = || text("error").unwrap_or_else(|| "it gives no reason".into());
+    match (response.status.as_u16(), text("access_token")) {
+        (200, Some(access_token)) => Ok(Tokens {
+            access_token,
+            refresh_token: text("refresh_token"),
+            lifetime: Duration::from_secs(
+                payload["expires_in"].as_u64().unwrap_or(1_800).min(86_400),
+            ),
         }),
         // Nobody's login is wrong: the program's own key is.
-        (401, _) => Err(NoTokens::Other(Failure::Login(why()))),
+        (401, _) => Err(TokenError::Other(BrokerError::Unauthorized(reason()))),
         (400, _) if text("error").as_deref() == Some("invalid_client") => {
-            Err(NoTokens::Other(Failure::Login(why())))
+            Err(TokenError::Other(BrokerError::Unauthorized(reason())))
         }
-        (400, _) => Err(NoTokens::Refused(why())),
-        (status, _) => Err(unclear(format!("the login is answered {status}"))),
+        (400, _) => Err(TokenError::Rejected(reason())),
+        (status, _) => Err(indeterminate(format!("the login is answered {status}"))),
     }
 }
 
 /// The numbers of the accounts that a login reaches.
-pub(crate) async fn accounts(
-    client: &Client,
+pub(crate) async fn fetch_account_numbers(
+    client: &HttpClient,
     url: &str,
-    access: &str,
-) -> Result<Vec<String>, Failure> {
-    let url = format!("{}{NUMBERS}", url.trim_end_matches('/'));
-    let login = [("Authorization", &*format!("Bearer {access}"))];
-    let answer = client.send(Method::GET, &url, &login, None).await?;
-    if !answer.status.is_success() {
-        return Err(failure(&answer));
+    access_token: &str,
+) -> Result<Vec<String>, BrokerError> {
+    let url = format!("{}{ACCOUNT_NUMBERS_PATH}", url.trim_end_matches('/'));
+    let login = [("Authorization", &*format!("Bearer {access_token}"))];
+    let response = client.send(Method::GET, &url, &login, None).await?;
+    if !response.status.is_success() {
+        return Err(parse_error(&response));
     }
-    let all = numbers(&answer.json()).into_iter();
+    let all = parse_account_numbers(&response.json()).into_iter();
     Ok(all.map(|(number, _)| number).collect())
 }
 
-fn numbers(found: &Value) -> Vec<(String, String)> {
+fn parse_account_numbers(found: &Value) -> Vec<(String, String)> {
     let all = found.as_array().into_iter().flatten();
     let text = |one: &Value, name: &str| one[name].as_str().map(str::to_owned);
     let both = all.filter_map(|one| text(one, "accountNumber").zip(text(one, "hashValue")));

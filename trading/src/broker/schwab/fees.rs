@@ -5,24 +5,24 @@ use serde_json::Value;
 
 use super::{Schwab, parse};
 use crate::{
-    broker::{Failure, decimal},
-    fees::{Charge, Reason},
+    broker::{BrokerError, decimal_or_zero},
+    fees::{Charge, ChargeKind},
 };
 
 impl Schwab {
     /// What was charged for trades since then, as far as the broker still tells it.
-    pub(super) async fn charged(&self, since: u64) -> Result<Vec<Charge>, Failure> {
-        let (mut all, mut next) = (vec![], Some(self.link.clock.theirs(since)));
+    pub(super) async fn fetch_charges(&self, since: u64) -> Result<Vec<Charge>, BrokerError> {
+        let (mut all, mut next) = (vec![], Some(self.client.clock.to_broker_time(since)));
         while let Some(from_ms) = next {
             let rows;
             (rows, next) = self.trade_rows(from_ms).await?;
-            all.extend(rows.iter().filter_map(charge));
+            all.extend(rows.iter().filter_map(parse_charge));
         }
         Ok(all)
     }
 }
 
-fn charge(transaction: &Value) -> Option<Charge> {
+fn parse_charge(transaction: &Value) -> Option<Charge> {
     let name = |name: &str| match &transaction[name] {
         Value::Number(number) => Some(number.to_string()),
         other => other.as_str().map(str::to_owned),
@@ -38,22 +38,24 @@ fn charge(transaction: &Value) -> Option<Charge> {
     };
     Some(Charge {
         id: name("activityId")?,
-        at: parse::moment(&transaction["time"])?,
-        fee: is_final.then(|| fees.into_iter().map(cost).sum()),
-        reason: Reason::Shares {
+        at: parse::parse_time(&transaction["time"])?,
+        fee: is_final.then(|| fees.into_iter().map(fee_amount).sum()),
+        reason: ChargeKind::Execution {
             order: Some(name("orderId")?),
-            name: None,
-            quantity: shares.map(|item| decimal(&item["amount"]).abs()).sum(),
+            client_id: None,
+            quantity: shares
+                .map(|item| decimal_or_zero(&item["amount"]).abs())
+                .sum(),
         },
     })
 }
 
 /// What a fee has cost: `cost` is what it has changed the account by.
-fn cost(item: &Value) -> Decimal {
-    let cost = decimal(&item["cost"]);
-    match cost.is_zero() {
-        true => decimal(&item["amount"]).abs(),
-        false => -cost,
+fn fee_amount(item: &Value) -> Decimal {
+    let fee_amount = decimal_or_zero(&item["cost"]);
+    match fee_amount.is_zero() {
+        true => decimal_or_zero(&item["amount"]).abs(),
+        false => -fee_amount,
     }
 }
 
@@ -65,7 +67,7 @@ mod tests {
 
     /// As recorded in May 2024, but for the numbers of the account and what nobody uses.
     #[test]
-    fn all_fees_of_a_transaction_are_its_trades() {
+    fn transaction_fees_are_summed() {
         let fee = |kind: &str, amount: f64| {
             json!({"instrument": {"assetType": "CURRENCY", "symbol": "CURRENCY_USD"},
                    "amount": amount, "cost": -amount, "feeType": kind})
@@ -78,18 +80,18 @@ mod tests {
                 {"instrument": {"assetType": "OPTION"}, "amount": -1, "cost": 650, "price": 6.5},
             ],
         });
-        let read = charge(&sale).unwrap();
+        let read = parse_charge(&sale).unwrap();
         assert_eq!(read.fee, Some("0.67".parse().unwrap()));
         assert_eq!((&*read.id, read.at), ("80963406939", 1_714_762_639_000));
-        let reason = Reason::Shares {
+        let reason = ChargeKind::Execution {
             order: Some("1000450380337".into()),
-            name: None,
+            client_id: None,
             quantity: Decimal::ONE,
         };
         assert_eq!(read.reason, reason);
         sale["status"] = json!("PENDING");
-        assert_eq!(charge(&sale).unwrap().fee, None);
+        assert_eq!(parse_charge(&sale).unwrap().fee, None);
         sale["status"] = json!("INVALID");
-        assert_eq!(charge(&sale), None);
+        assert_eq!(parse_charge(&sale), None);
     }
 }

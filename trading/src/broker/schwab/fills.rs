@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 
-use super::{Schwab, moment, parse};
+use super::{Schwab, format_query_time, parse};
 use crate::{
-    broker::{Failure, id_text, perhaps},
+    broker::{BrokerError, parse_decimal, parse_id},
     fill::{Fill, FillPage},
     order_types::Side,
 };
@@ -23,28 +23,36 @@ impl Schwab {
     pub(super) async fn trade_rows(
         &self,
         from_ms: u64,
-    ) -> Result<(Vec<Value>, Option<u64>), Failure> {
-        self.link.limit.ready().await;
-        let account = self.account().await?;
-        let end_ms = self.link.clock.now() + 1_000;
+    ) -> Result<(Vec<Value>, Option<u64>), BrokerError> {
+        self.client.rate_limiter.ready().await;
+        let account = self.account_path().await?;
+        let end_ms = self.client.clock.now() + 1_000;
         let mut span_ms = end_ms.saturating_sub(from_ms).min(MAX_SPAN_MS);
         loop {
             let to_ms = from_ms + span_ms;
-            let span = format!("startDate={}&endDate={}", moment(from_ms), moment(to_ms));
+            let span = format!(
+                "startDate={}&endDate={}",
+                format_query_time(from_ms),
+                format_query_time(to_ms)
+            );
             let path = format!("{account}/transactions?{span}&types=TRADE");
-            let rows = match self.link.json(&path).await {
+            let rows = match self.client.get_json(&path).await {
                 Ok(Value::Array(rows)) => rows,
-                Ok(_) => return Err(Failure::Unclear("the response is no list of trades".into())),
-                Err(Failure::Rejected(_)) if from_ms + HISTORY_MS < end_ms - 3_600_000 => {
+                Ok(_) => {
+                    return Err(BrokerError::Indeterminate(
+                        "the response is no list of trades".into(),
+                    ));
+                }
+                Err(BrokerError::Rejected(_)) if from_ms + HISTORY_MS < end_ms - 3_600_000 => {
                     return Ok((Vec::new(), Some(end_ms - HISTORY_MS)));
                 }
-                Err(failure) => return Err(failure),
+                Err(error) => return Err(error),
             };
             if rows.len() < MAX_ROWS || span_ms < 2 * MIN_SPAN_MS {
                 return Ok((rows, (to_ms < end_ms).then_some(to_ms)));
             }
             span_ms /= 2;
-            self.link.limit.ready().await;
+            self.client.rate_limiter.ready().await;
         }
     }
 
@@ -52,18 +60,18 @@ impl Schwab {
         &self,
         since_ms: u64,
         page: Option<&str>,
-    ) -> Result<FillPage, Failure> {
+    ) -> Result<FillPage, BrokerError> {
         let from_ms = page.and_then(|token| token.parse().ok());
         let (rows, next) = self.trade_rows(from_ms.unwrap_or(since_ms)).await?;
         Ok(FillPage {
-            fills: rows.iter().filter_map(fill).collect(),
+            fills: rows.iter().filter_map(parse_fill).collect(),
             next: next.map(|ms| ms.to_string()),
         })
     }
 }
 
 /// A row without an order is no fill, but a transfer.
-fn fill(row: &Value) -> Option<Fill> {
+fn parse_fill(row: &Value) -> Option<Fill> {
     let mut items = row["transferItems"].as_array()?.iter();
     let is_traded = |item: &&Value| {
         !item["feeType"].is_string() && item["instrument"]["assetType"] != "CURRENCY"
@@ -71,20 +79,20 @@ fn fill(row: &Value) -> Option<Fill> {
     let item = items
         .find(is_traded)
         .filter(|_| row["status"] != "INVALID")?;
-    let amount = perhaps(&item["amount"])?;
+    let amount = parse_decimal(&item["amount"])?;
     Some(Fill {
-        id: id_text(&row["activityId"])?,
-        order: id_text(&row["orderId"])?,
+        id: parse_id(&row["activityId"])?,
+        order: parse_id(&row["orderId"])?,
         client_id: None,
-        at: parse::moment(&row["time"])?,
-        symbol: parse::ours(item["instrument"]["symbol"].as_str()?),
-        instrument: parse::instrument(&item["instrument"]),
+        at: parse::parse_time(&row["time"])?,
+        symbol: parse::from_schwab_symbol(item["instrument"]["symbol"].as_str()?),
+        instrument: parse::parse_instrument(&item["instrument"]),
         side: match amount.is_sign_negative() {
             true => Side::Sell,
             false => Side::Buy,
         },
         quantity: amount.abs(),
-        price: perhaps(&item["price"])?,
+        price: parse_decimal(&item["price"])?,
     })
 }
 
@@ -99,7 +107,7 @@ mod tests {
     /// The fields are those of `Transaction` in Schwab's OpenAPI document. That fees come first and
     /// that a sale has a negative amount is from recordings (schwab_rb, `transactions_response_body.json`).
     #[test]
-    fn a_fill_is_the_item_that_is_no_fee() {
+    fn fill_is_parsed_from_non_fee_item() {
         let mut row = json!({
             "activityId": 100_209_943_191_u64, "time": "2025-07-25T16:02:06+0000", "type": "TRADE", "status": "VALID",
             "orderId": 1_003_807_445_992_u64,
@@ -109,12 +117,12 @@ mod tests {
                  "amount": -1, "cost": 81, "price": 0.81},
             ],
         });
-        let read = fill(&row).unwrap();
+        let read = parse_fill(&row).unwrap();
         assert_eq!((read.at, read.side), (1_753_459_326_000, Side::Sell));
         assert_eq!((read.quantity, read.price), (1.into(), Decimal::new(81, 2)));
         assert_eq!(read.instrument.class, AssetClass::Option);
         assert_eq!(read.instrument.multiplier, Some(100.into()));
         row["orderId"].take();
-        assert_eq!(fill(&row), None);
+        assert_eq!(parse_fill(&row), None);
     }
 }

@@ -11,19 +11,22 @@ use rust_decimal::Decimal;
 use serde_json::{Value, json};
 
 use super::{
-    parse::{all, front, id, is_pair, moment, ours, view},
-    search::is_at,
+    parse::{
+        flatten_orders, from_schwab_symbol, is_oco, order_id, parse_report, parse_time,
+        primary_order,
+    },
+    search::has_price,
 };
 use crate::{
-    broker::price,
-    order::{Order, Standing},
-    order_types::Kind,
+    broker::parse_price,
+    order::{BrokerStatus, Order},
+    order_types::OrderType,
 };
 
 /// The new orders are entered when the old ones end, give or take so much, in ms.
-const CLOSE: u64 = 5_000;
+const MAX_REPLACEMENT_GAP_MS: u64 = 5_000;
 /// What is said of an order again.
-const SAID: [&str; 8] = [
+const COPIED_FIELDS: [&str; 8] = [
     "orderStrategyType",
     "orderType",
     "session",
@@ -37,73 +40,82 @@ const SAID: [&str; 8] = [
 /// What is wanted of an order in a group.
 pub(super) struct GroupChange<'a> {
     /// Which one it is.
-    pub(super) number: &'a str,
-    pub(super) kind: Kind,
+    pub(super) order_id: &'a str,
+    pub(super) kind: OrderType,
     /// Of each order of the group: they are about the same shares.
     pub(super) quantity: Decimal,
 }
 
 /// An order, all below it, and what holds these together.
-fn nodes(order: &Value) -> Vec<&Value> {
-    let below = order["childOrderStrategies"].as_array();
-    let below = below.into_iter().flatten().flat_map(nodes);
-    [order].into_iter().chain(below).collect()
+fn tree_nodes(order: &Value) -> Vec<&Value> {
+    let children = order["childOrderStrategies"].as_array();
+    let children = children.into_iter().flatten().flat_map(tree_nodes);
+    [order].into_iter().chain(children).collect()
 }
 
 /// An order by its number. What holds a pair together has the number of one of both, so who asks for that one may get
 /// either (recorded at the API that Schwab took over, and kept among the tests of schwab-py).
-pub(super) fn numbered<'a>(found: &'a Value, number: &str) -> Option<&'a Value> {
-    let mut all = all(found).into_iter();
-    all.find(|order| id(order).as_deref() == Some(number))
+pub(super) fn find_by_id<'a>(found: &'a Value, number: &str) -> Option<&'a Value> {
+    let mut all = flatten_orders(found).into_iter();
+    all.find(|order| order_id(order).as_deref() == Some(number))
 }
 
 /// The pair that an order is in.
-pub(super) fn pair_of<'a>(found: &'a [Value], number: &str) -> Option<&'a Value> {
-    let mut pairs = found.iter().flat_map(nodes).filter(|node| is_pair(node));
-    pairs.find(|pair| numbered(pair, number).is_some())
+pub(super) fn find_oco_parent<'a>(found: &'a [Value], number: &str) -> Option<&'a Value> {
+    let mut pairs = found
+        .iter()
+        .flat_map(tree_nodes)
+        .filter(|node| is_oco(node));
+    pairs.find(|pair| find_by_id(pair, number).is_some())
 }
 
 /// All that has to be replaced together with an order. An entry that is filled stays.
-pub(super) fn group<'a>(order: &'a Value, number: &str) -> Option<&'a Value> {
-    numbered(order, number)?;
-    let is_over = view(order).is_ok_and(|view| !view.is_open()) && !is_pair(order);
-    let below = order["childOrderStrategies"].as_array();
-    let mut below = below.into_iter().flatten();
+pub(super) fn replaceable_group<'a>(order: &'a Value, number: &str) -> Option<&'a Value> {
+    find_by_id(order, number)?;
+    let is_over = parse_report(order).is_ok_and(|report| !report.is_open()) && !is_oco(order);
+    let children = order["childOrderStrategies"].as_array();
+    let mut children = children.into_iter().flatten();
     match is_over {
-        true => below.find_map(|order| group(order, number)).or(Some(order)),
+        true => children
+            .find_map(|order| replaceable_group(order, number))
+            .or(Some(order)),
         false => Some(order),
     }
 }
 
 /// The same group with other prices of one of its orders; why not, if that could trade anything twice.
-pub(super) fn changed(group: &Value, wanted: &GroupChange<'_>) -> Result<Value, String> {
-    if wanted.quantity <= Decimal::ZERO {
+pub(super) fn replacement_body(group: &Value, change: &GroupChange<'_>) -> Result<Value, String> {
+    if change.quantity <= Decimal::ZERO {
         return Err("as much is filled already".into());
     }
-    for order in all(group) {
-        let order = view(order).map_err(|why| why.to_string())?;
+    for order in flatten_orders(group) {
+        let order = parse_report(order).map_err(|reason| reason.to_string())?;
         if !order.filled.is_zero() {
             return Err("a part of it is filled".into());
         }
         if !order.is_open() {
-            let (id, status) = (order.id, order.status);
+            let (id, status) = (order.id, order.raw_status);
             return Err(format!("order {id}, which belongs to it, is {status}"));
         }
     }
-    Ok(again(group, wanted))
+    Ok(copy_with_change(group, change))
 }
 
-fn again(order: &Value, wanted: &GroupChange<'_>) -> Value {
+fn copy_with_change(order: &Value, change: &GroupChange<'_>) -> Value {
     let mut new = json!({});
-    for name in SAID {
+    for name in COPIED_FIELDS {
         if !order[name].is_null() {
             new[name] = order[name].clone();
         }
     }
-    let is_it = order["status"].is_string() && id(order).as_deref() == Some(wanted.number);
-    let (limit, stop) = match is_it {
-        true => (wanted.kind.limit(), wanted.kind.stop()),
-        false => (price(&order["price"]), price(&order["stopPrice"])),
+    let is_target =
+        order["status"].is_string() && order_id(order).as_deref() == Some(change.order_id);
+    let (limit, stop) = match is_target {
+        true => (change.kind.limit(), change.kind.stop()),
+        false => (
+            parse_price(&order["price"]),
+            parse_price(&order["stopPrice"]),
+        ),
     };
     for (name, price) in [("price", limit), ("stopPrice", stop)] {
         if let Some(price) = price {
@@ -113,96 +125,109 @@ fn again(order: &Value, wanted: &GroupChange<'_>) -> Value {
     let leg = |leg: &Value| {
         json!({
             "instruction": leg["instruction"],
-            "quantity": u64::try_from(wanted.quantity.trunc()).unwrap_or_default(),
+            "quantity": u64::try_from(change.quantity.trunc()).unwrap_or_default(),
             "instrument": {"symbol": leg["instrument"]["symbol"], "assetType": leg["instrument"]["assetType"]},
         })
     };
     if let Some(legs) = order["orderLegCollection"].as_array() {
         new["orderLegCollection"] = legs.iter().map(leg).collect();
     }
-    if let Some(below) = order["childOrderStrategies"].as_array() {
-        let below = below.iter().map(|order| again(order, wanted));
-        new["childOrderStrategies"] = below.collect();
+    if let Some(children) = order["childOrderStrategies"].as_array() {
+        let children = children.iter().map(|order| copy_with_change(order, change));
+        new["childOrderStrategies"] = children.collect();
     }
     new
 }
 
 /// An order that the broker calls replaced.
-pub(super) struct Replaced<'a> {
+pub(super) struct ReplacementSearch<'a> {
     pub(super) order: &'a Order,
     /// As the broker has it.
     pub(super) old: &'a Value,
     /// Those that are known to be others.
-    pub(super) taken: &'a HashSet<String>,
+    pub(super) claimed: &'a HashSet<String>,
     /// What the broker has named as the new one, if this program has asked for it.
-    pub(super) named: Option<String>,
+    pub(super) announced_id: Option<String>,
 }
 
-impl Replaced<'_> {
+impl ReplacementSearch<'_> {
     /// The order that stands in its place, as far as these show it.
-    pub(super) fn by<'a>(&self, found: &'a [Value]) -> Option<&'a Value> {
-        let all = found.iter().flat_map(|whole| {
-            let is_named = nodes(whole).iter().any(|node| id(node) == self.named);
-            let is_named = is_named && self.named.is_some();
-            nodes(whole).into_iter().map(move |node| (node, is_named))
+    pub(super) fn find<'a>(&self, found: &'a [Value]) -> Option<&'a Value> {
+        let all = found.iter().flat_map(|root| {
+            let is_named = tree_nodes(root)
+                .iter()
+                .any(|node| order_id(node) == self.announced_id);
+            let is_named = is_named && self.announced_id.is_some();
+            tree_nodes(root)
+                .into_iter()
+                .map(move |node| (node, is_named))
         });
-        let like = all.filter(|(node, _)| self.is_like(node));
-        let rank =
-            |(node, is_named): &(&Value, bool)| (!is_named, !self.is_wanted(node), self.away(node));
+        let like = all.filter(|(node, _)| self.is_candidate(node));
+        let rank = |(node, is_named): &(&Value, bool)| {
+            (
+                !is_named,
+                !self.has_requested_prices(node),
+                self.time_gap_ms(node),
+            )
+        };
         let (node, is_named) = like.min_by_key(rank)?;
-        let is_it = is_named || self.is_wanted(node) || self.away(node) <= CLOSE;
-        is_it.then_some(node)
+        let is_target = is_named
+            || self.has_requested_prices(node)
+            || self.time_gap_ms(node) <= MAX_REPLACEMENT_GAP_MS;
+        is_target.then_some(node)
     }
 
     /// Whether it may be that: it is open or was, and of the same kind.
-    fn is_like(&self, node: &Value) -> bool {
-        let wish = &self.order.wish;
-        let (new, old) = (front(node), front(self.old));
+    fn is_candidate(&self, node: &Value) -> bool {
+        let request = &self.order.request;
+        let (new, old) = (primary_order(node), primary_order(self.old));
         let leg = |order: &Value| order["orderLegCollection"][0].clone();
         let (new_leg, old_leg) = (leg(new), leg(old));
-        let symbol = new_leg["instrument"]["symbol"].as_str().map(ours);
-        let is_other = |id: String| !self.taken.contains(&id);
-        is_pair(node) == wish.or_stop.is_some()
-            && (node["orderStrategyType"] == "TRIGGER") == wish.exits.is_some()
-            && symbol.as_ref() == Some(&wish.symbol)
+        let symbol = new_leg["instrument"]["symbol"]
+            .as_str()
+            .map(from_schwab_symbol);
+        let is_other = |id: String| !self.claimed.contains(&id);
+        is_oco(node) == request.oco_stop.is_some()
+            && (node["orderStrategyType"] == "TRIGGER") == request.exits.is_some()
+            && symbol.as_ref() == Some(&request.symbol)
             && new_leg["instruction"] == old_leg["instruction"]
             && new["orderType"] == old["orderType"]
-            && id(new).is_some_and(is_other)
-            && view(new).is_ok_and(|new| new.standing != Standing::Replaced)
-            && entered(new)
-                .zip(entered(old))
+            && order_id(new).is_some_and(is_other)
+            && parse_report(new).is_ok_and(|new| new.status != BrokerStatus::Replaced)
+            && entered_at(new)
+                .zip(entered_at(old))
                 .is_none_or(|(new, old)| new >= old)
     }
 
     /// Whether it has the prices that it is to have.
-    fn is_wanted(&self, node: &Value) -> bool {
-        let wants = self.order.wants.as_ref();
-        let kind = wants.map_or(self.order.wish.kind, |wants| wants.kind);
-        let new = front(node);
-        is_at(new, "price", kind.limit()) && is_at(new, "stopPrice", kind.stop())
+    fn has_requested_prices(&self, node: &Value) -> bool {
+        let pending = self.order.pending_replace.as_ref();
+        let kind = pending.map_or(self.order.request.kind, |pending| pending.kind);
+        let new = primary_order(node);
+        has_price(new, "price", kind.limit()) && has_price(new, "stopPrice", kind.stop())
     }
 
     /// How long after the end of the old one it was entered, or before, in ms.
-    fn away(&self, node: &Value) -> u64 {
-        let both = moment(&self.old["closeTime"]).zip(entered(front(node)));
+    fn time_gap_ms(&self, node: &Value) -> u64 {
+        let both = parse_time(&self.old["closeTime"]).zip(entered_at(primary_order(node)));
         both.map_or(0, |(ended, entered)| ended.abs_diff(entered))
     }
 }
 
-fn entered(order: &Value) -> Option<u64> {
-    moment(&order["enteredTime"])
+fn entered_at(order: &Value) -> Option<u64> {
+    parse_time(&order["enteredTime"])
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::{
-        order::{Terms, Wish},
+        order::{OrderRequest, ReplaceRequest},
         order_types::{Side, stop_at},
     };
 
     /// One of a pair that closes ten shares.
-    fn part(number: u64, kind: &str, name: &str, price: f64, status: &str, time: &str) -> Value {
+    fn oco_leg(number: u64, kind: &str, name: &str, price: f64, status: &str, time: &str) -> Value {
         json!({
             "orderStrategyType": "SINGLE", "orderId": number, "status": status, "orderType": kind, name: price,
             "session": "NORMAL", "duration": "GOOD_TILL_CANCEL", "quantity": 10.0, "filledQuantity": 0.0,
@@ -213,34 +238,38 @@ mod tests {
     }
 
     /// A pair whose stop has the next number, and so has the pair.
-    fn pair(number: u64, profit: f64, stop: f64, status: &str, time: &str) -> Value {
+    fn oco_pair(number: u64, profit: f64, stop: f64, status: &str, time: &str) -> Value {
         let parts = [
-            part(number, "LIMIT", "price", profit, status, time),
-            part(number + 1, "STOP", "stopPrice", stop, status, time),
+            oco_leg(number, "LIMIT", "price", profit, status, time),
+            oco_leg(number + 1, "STOP", "stopPrice", stop, status, time),
         ];
         json!({"orderStrategyType": "OCO", "orderId": number + 1, "cancelable": true, "editable": false,
                "childOrderStrategies": parts})
     }
 
     /// The stop of such a pair.
-    fn order(kind: Kind) -> Order {
-        Order::new("one.loss", Wish::new("BRK.B", Side::Sell, kind, 10), 0)
+    fn order(kind: OrderType) -> Order {
+        Order::new(
+            "one.loss",
+            OrderRequest::new("BRK.B", Side::Sell, kind, 10),
+            0,
+        )
     }
 
-    fn wanted(number: &str) -> GroupChange<'_> {
+    fn stop_change(order_id: &str) -> GroupChange<'_> {
         GroupChange {
-            number,
+            order_id,
             kind: stop_at(95),
             quantity: Decimal::TEN,
         }
     }
 
     #[test]
-    fn a_stop_is_replaced_together_with_its_profit() {
-        let old = pair(7, 130.0, 90.0, "WORKING", "15:12:14");
-        assert_eq!(numbered(&old, "8").unwrap()["orderType"], "STOP");
-        assert_eq!(group(&old, "8"), Some(&old));
-        let new = changed(&old, &wanted("8")).unwrap();
+    fn stop_is_replaced_together_with_take_profit() {
+        let old = oco_pair(7, 130.0, 90.0, "WORKING", "15:12:14");
+        assert_eq!(find_by_id(&old, "8").unwrap()["orderType"], "STOP");
+        assert_eq!(replaceable_group(&old, "8"), Some(&old));
+        let new = replacement_body(&old, &stop_change("8")).unwrap();
         let leg = json!([{"instruction": "SELL", "quantity": 10,
                           "instrument": {"symbol": "BRK/B", "assetType": "EQUITY"}}]);
         let part = |kind, name: &str, price| {
@@ -257,71 +286,71 @@ mod tests {
 
     /// An entry that waits is replaced, too: without it, its exits would sell what is not held.
     #[test]
-    fn an_entry_belongs_to_its_exits_until_it_is_filled() {
-        let exits = pair(7, 130.0, 90.0, "AWAITING_PARENT_ORDER", "15:12:14");
-        let mut entry = part(6, "LIMIT", "price", 100.0, "WORKING", "15:12:14");
+    fn group_includes_entry_until_filled() {
+        let exits = oco_pair(7, 130.0, 90.0, "AWAITING_PARENT_ORDER", "15:12:14");
+        let mut entry = oco_leg(6, "LIMIT", "price", 100.0, "WORKING", "15:12:14");
         entry["orderStrategyType"] = json!("TRIGGER");
         entry["childOrderStrategies"] = json!([exits]);
-        assert_eq!(group(&entry, "8").unwrap()["orderId"], 6);
-        let new = changed(&entry, &wanted("8")).unwrap();
+        assert_eq!(replaceable_group(&entry, "8").unwrap()["orderId"], 6);
+        let new = replacement_body(&entry, &stop_change("8")).unwrap();
         assert_eq!(new["price"], "100");
         let stop = &new["childOrderStrategies"][0]["childOrderStrategies"][1];
         assert_eq!(stop["stopPrice"], "95");
         (entry["status"], entry["filledQuantity"]) = (json!("FILLED"), json!(10.0));
-        assert_eq!(group(&entry, "8"), Some(&exits));
-        assert_eq!(group(&entry, "9"), None);
+        assert_eq!(replaceable_group(&entry, "8"), Some(&exits));
+        assert_eq!(replaceable_group(&entry, "9"), None);
     }
 
     #[test]
-    fn what_could_be_traded_twice_is_not_replaced() {
+    fn partly_filled_or_closed_group_is_not_replaced() {
         for (name, value) in [
             ("filledQuantity", json!(1.0)),
             ("status", json!("CANCELED")),
         ] {
-            let mut old = pair(7, 130.0, 90.0, "WORKING", "15:12:14");
+            let mut old = oco_pair(7, 130.0, 90.0, "WORKING", "15:12:14");
             old["childOrderStrategies"][0][name] = value;
-            assert!(changed(&old, &wanted("8")).is_err(), "{name}");
+            assert!(replacement_body(&old, &stop_change("8")).is_err(), "{name}");
         }
     }
 
     #[test]
-    fn the_new_order_is_found_though_nothing_names_it() {
-        let mut old = part(8, "STOP", "stopPrice", 90.0, "REPLACED", "15:12:14");
+    fn replacement_is_found_without_explicit_link() {
+        let mut old = oco_leg(8, "STOP", "stopPrice", 90.0, "REPLACED", "15:12:14");
         old["closeTime"] = json!("2024-09-16T15:40:00+0000");
-        let by = |order: &Order, found: &[Value], taken: &[&str], named: Option<&str>| {
-            let taken = taken.iter().map(|id| (*id).to_owned()).collect();
-            let replaced = Replaced {
+        let find = |order: &Order, found: &[Value], claimed: &[&str], named: Option<&str>| {
+            let claimed = claimed.iter().map(|id| (*id).to_owned()).collect();
+            let replaced = ReplacementSearch {
                 order,
                 old: &old,
-                taken: &taken,
-                named: named.map(str::to_owned),
+                claimed: &claimed,
+                announced_id: named.map(str::to_owned),
             };
-            replaced.by(found).and_then(id)
+            replaced.find(found).and_then(order_id)
         };
         let mut moved = order(stop_at(90));
-        moved.wants = Some(Terms {
+        moved.pending_replace = Some(ReplaceRequest {
             kind: stop_at(95),
             quantity: Decimal::TEN,
             valid_until: 0,
         });
         let (before, new) = (
-            pair(5, 130.0, 95.0, "WORKING", "15:00:00"),
-            pair(9, 130.0, 95.0, "WORKING", "15:40:00"),
+            oco_pair(5, 130.0, 95.0, "WORKING", "15:00:00"),
+            oco_pair(9, 130.0, 95.0, "WORKING", "15:40:00"),
         );
-        let gone = pair(7, 130.0, 90.0, "REPLACED", "15:12:14");
+        let gone = oco_pair(7, 130.0, 90.0, "REPLACED", "15:12:14");
         let mut found = vec![gone, before, new];
-        assert_eq!(by(&moved, &found, &["8"], None), Some("10".into()));
-        assert_eq!(by(&moved, &found, &["8", "10"], None), None);
+        assert_eq!(find(&moved, &found, &["8"], None), Some("10".into()));
+        assert_eq!(find(&moved, &found, &["8", "10"], None), None);
         // Two that are alike were moved at once: the broker has named each.
-        found.push(pair(11, 130.0, 95.0, "WORKING", "15:40:00"));
-        assert_eq!(by(&moved, &found, &["8"], Some("12")), Some("12".into()));
+        found.push(oco_pair(11, 130.0, 95.0, "WORKING", "15:40:00"));
+        assert_eq!(find(&moved, &found, &["8"], Some("12")), Some("12".into()));
         // In the broker's own app it got another price.
-        let theirs = [pair(9, 130.0, 80.0, "WORKING", "15:40:01")];
+        let theirs = [oco_pair(9, 130.0, 80.0, "WORKING", "15:40:01")];
         assert_eq!(
-            by(&order(stop_at(90)), &theirs, &["8"], None),
+            find(&order(stop_at(90)), &theirs, &["8"], None),
             Some("10".into())
         );
-        let later = [pair(9, 130.0, 80.0, "WORKING", "16:40:01")];
-        assert_eq!(by(&order(stop_at(90)), &later, &["8"], None), None);
+        let later = [oco_pair(9, 130.0, 80.0, "WORKING", "16:40:01")];
+        assert_eq!(find(&order(stop_at(90)), &later, &["8"], None), None);
     }
 }

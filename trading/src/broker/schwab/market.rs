@@ -4,60 +4,63 @@ use rust_decimal::Decimal;
 use serde_json::Value;
 use time::{Duration, OffsetDateTime};
 
-use super::{Schwab, tickets::theirs};
+use super::{Schwab, tickets::to_schwab_symbol};
 use crate::{
-    broker::{Failure, decimal},
-    hours::{Hours, Session},
+    broker::{BrokerError, decimal_or_zero},
+    hours::{MarketHours, TradingSession},
     timestamp,
 };
 
 /// The market is not closed for longer.
-const DAYS: i64 = 8;
+const MAX_CLOSED_DAYS: i64 = 8;
 
 impl Schwab {
     /// What a share was last traded for.
-    pub(super) async fn last_price(&self, symbol: &str) -> Result<Option<Decimal>, Failure> {
-        let symbol = theirs(symbol);
+    pub(super) async fn fetch_last_price(
+        &self,
+        symbol: &str,
+    ) -> Result<Option<Decimal>, BrokerError> {
+        let symbol = to_schwab_symbol(symbol);
         let query = form_urlencoded::Serializer::new(String::new())
             .append_pair("symbols", &symbol)
             .append_pair("fields", "quote")
             .finish();
         let found = self
-            .link
-            .json(&format!("/marketdata/v1/quotes?{query}"))
+            .client
+            .get_json(&format!("/marketdata/v1/quotes?{query}"))
             .await?;
-        Ok(quoted(&found[&*symbol]))
+        Ok(parse_quote_price(&found[&*symbol]))
     }
 
     /// The broker tells the hours of one day at a time.
-    pub(super) async fn market_hours(&self) -> Result<Option<Hours>, Failure> {
+    pub(super) async fn fetch_market_hours(&self) -> Result<Option<MarketHours>, BrokerError> {
         let now = OffsetDateTime::now_utc();
-        for day in 0..DAYS {
+        for day in 0..MAX_CLOSED_DAYS {
             let date = (now + Duration::days(day)).date();
             let path = format!("/marketdata/v1/markets?markets=equity&date={date}");
-            let found = self.link.json(&path).await?;
-            if let Some(hours) = Hours::of(sessions(&found), now) {
+            let found = self.client.get_json(&path).await?;
+            if let Some(hours) = MarketHours::from_sessions(parse_sessions(&found), now) {
                 return Ok(Some(hours));
             }
-            self.link.limit.ready().await;
+            self.client.rate_limiter.ready().await;
         }
         Ok(None)
     }
 }
 
 /// The sessions of a day; the products of a market have the same.
-fn sessions(found: &Value) -> Vec<Session> {
+fn parse_sessions(found: &Value) -> Vec<TradingSession> {
     let products = found["equity"].as_object().into_iter().flatten();
     let open = products.filter(|(_, product)| product["isOpen"] == true);
     let regular = open.filter_map(|(_, it)| it["sessionHours"]["regularMarket"].as_array());
-    let moment = |value: &Value| value.as_str().and_then(timestamp::read);
-    let session = |it: &Value| moment(&it["start"]).zip(moment(&it["end"]));
+    let timestamp = |value: &Value| value.as_str().and_then(timestamp::parse_rfc3339);
+    let session = |it: &Value| timestamp(&it["start"]).zip(timestamp(&it["end"]));
     regular.flatten().filter_map(session).collect()
 }
 
-fn quoted(found: &Value) -> Option<Decimal> {
+fn parse_quote_price(found: &Value) -> Option<Decimal> {
     let quote = &found["quote"];
-    let prices = [&quote["lastPrice"], &quote["mark"]].map(decimal);
+    let prices = [&quote["lastPrice"], &quote["mark"]].map(decimal_or_zero);
     prices.into_iter().find(|price| *price > Decimal::ZERO)
 }
 
@@ -68,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_regular_session_of_an_open_day_counts() {
+    fn only_regular_session_of_open_day_counts() {
         let day = |is_open: bool| {
             json!({"equity": {"EQ": {
                 "date": "2026-12-24", "marketType": "EQUITY", "product": "EQ", "isOpen": is_open,
@@ -78,21 +81,22 @@ mod tests {
                 },
             }}})
         };
-        let at = |text| timestamp::read(text).unwrap();
+        let at = |text| timestamp::parse_rfc3339(text).unwrap();
         let session = (at("2026-12-24T14:30:00Z"), at("2026-12-24T18:00:00Z"));
-        assert_eq!(sessions(&day(true)), [session]);
-        assert_eq!(sessions(&day(false)), []);
+        assert_eq!(parse_sessions(&day(true)), [session]);
+        assert_eq!(parse_sessions(&day(false)), []);
         // A holiday names no product.
         let holiday = json!({"equity": {"equity": {"isOpen": false}}});
-        assert_eq!(sessions(&holiday), []);
+        assert_eq!(parse_sessions(&holiday), []);
     }
 
     #[test]
-    fn a_share_that_was_not_traded_has_the_price_between_its_quotes() {
-        let quote =
-            |last: f64, mark: f64| quoted(&json!({"quote": {"lastPrice": last, "mark": mark}}));
+    fn price_falls_back_to_mark_without_last_trade() {
+        let quote = |last: f64, mark: f64| {
+            parse_quote_price(&json!({"quote": {"lastPrice": last, "mark": mark}}))
+        };
         assert_eq!(quote(150.25, 151.0), Some(Decimal::new(15_025, 2)));
         assert_eq!(quote(0.0, 151.0), Some(Decimal::new(151, 0)));
-        assert_eq!(quoted(&Value::Null), None);
+        assert_eq!(parse_quote_price(&Value::Null), None);
     }
 }

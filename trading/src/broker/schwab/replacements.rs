@@ -6,140 +6,160 @@ use hyper::{Method, header};
 use serde_json::Value;
 
 use super::{
-    OPEN, Schwab,
-    groups::{GroupChange, Replaced, changed, group, numbered, pair_of},
-    parse::{all, id, moment, view},
+    MAX_ORDER_LIFETIME, Schwab,
+    groups::{
+        GroupChange, ReplacementSearch, find_by_id, find_oco_parent, replaceable_group,
+        replacement_body,
+    },
+    parse::{flatten_orders, order_id, parse_report, parse_time},
 };
 use crate::{
-    broker::{Broker, Failure},
+    broker::{Broker, BrokerError},
     client::ClientResponse,
-    order::{LATE, Order, Standing, View},
-    order_types::Kind,
+    order::{BrokerStatus, MAX_IN_FLIGHT_MS, Order, OrderReport},
+    order_types::OrderType,
 };
 
 /// The number of an order that an answer names.
-pub(super) fn named(answer: &ClientResponse) -> Option<String> {
-    let place = answer.headers.get(header::LOCATION)?.to_str().ok()?;
-    place.rsplit('/').next().map(str::to_owned)
+pub(super) fn order_id_from_location(response: &ClientResponse) -> Option<String> {
+    let location = response.headers.get(header::LOCATION)?.to_str().ok()?;
+    location.rsplit('/').next().map(str::to_owned)
 }
 
 impl Schwab {
     /// What the broker has of an order that it has shown before under this number, or of the one in its place.
-    pub(super) async fn follow(
+    pub(super) async fn follow_replacements(
         &self,
         order: &Order,
         number: &str,
-        taken: &HashSet<String>,
-    ) -> Result<Option<View>, Failure> {
-        let Some(found) = self.order(number).await? else {
+        claimed: &HashSet<String>,
+    ) -> Result<Option<OrderReport>, BrokerError> {
+        let Some(found) = self.get_order(number).await? else {
             return Ok(None);
         };
-        let old = numbered(&found, number).unwrap_or(&found);
-        let mut seen = view(old)?;
-        let is_pair = order.wish.or_stop.is_some();
-        if is_pair {
-            seen.legs = self.stop_of(order, &found, number).await?;
+        let old = find_by_id(&found, number).unwrap_or(&found);
+        let mut report = parse_report(old)?;
+        let is_oco_order = order.request.oco_stop.is_some();
+        if is_oco_order {
+            report.legs = self.oco_stop_report(order, &found, number).await?;
         }
-        let is_replaced = |view: &View| view.standing == Standing::Replaced;
-        let was_open = order.seen.as_ref().is_some_and(View::is_open);
-        let is_moved = is_replaced(&seen) || is_pair && seen.legs.iter().any(is_replaced);
+        let is_replaced = |report: &OrderReport| report.status == BrokerStatus::Replaced;
+        let was_open = order.last_report.as_ref().is_some_and(OrderReport::is_open);
+        let is_moved = is_replaced(&report) || is_oco_order && report.legs.iter().any(is_replaced);
         match was_open && is_moved {
-            true => self.next(order, old, seen, taken).await.map(Some),
-            false => Ok(Some(seen)),
+            true => self
+                .find_replacement(order, old, report, claimed)
+                .await
+                .map(Some),
+            false => Ok(Some(report)),
         }
     }
 
     /// The stop that goes with an order which takes the profit of held shares.
-    async fn stop_of(
+    async fn oco_stop_report(
         &self,
         order: &Order,
         found: &Value,
         number: &str,
-    ) -> Result<Vec<View>, Failure> {
-        if let Some(pair) = pair_of(std::slice::from_ref(found), number) {
-            return Ok(view(pair)?.legs);
+    ) -> Result<Vec<OrderReport>, BrokerError> {
+        if let Some(pair) = find_oco_parent(std::slice::from_ref(found), number) {
+            return Ok(parse_report(pair)?.legs);
         }
         self.ready().await;
-        let known = order.seen.as_ref().and_then(|seen| seen.legs.first());
+        let known = order
+            .last_report
+            .as_ref()
+            .and_then(|report| report.legs.first());
         let Some(stop) = known else {
-            let all = self.last(OPEN).await?;
-            let pair = pair_of(&all, number).map(view).transpose()?;
+            let all = self.recent_orders(MAX_ORDER_LIFETIME).await?;
+            let pair = find_oco_parent(&all, number)
+                .map(parse_report)
+                .transpose()?;
             return Ok(pair.map(|pair| pair.legs).unwrap_or_default());
         };
-        let Some(found) = self.order(&stop.id).await? else {
+        let Some(found) = self.get_order(&stop.id).await? else {
             return Ok(vec![stop.clone()]);
         };
-        let found = numbered(&found, &stop.id).unwrap_or(&found);
-        Ok(vec![view(found)?])
+        let found = find_by_id(&found, &stop.id).unwrap_or(&found);
+        Ok(vec![parse_report(found)?])
     }
 
     /// The order in the place of one that the broker calls replaced, or that one, if there is none.
-    async fn next(
+    async fn find_replacement(
         &self,
         order: &Order,
         old: &Value,
-        seen: View,
-        taken: &HashSet<String>,
-    ) -> Result<View, Failure> {
+        report: OrderReport,
+        claimed: &HashSet<String>,
+    ) -> Result<OrderReport, BrokerError> {
         self.ready().await;
-        let found = self.last(OPEN).await?;
-        let replaced = Replaced {
+        let found = self.recent_orders(MAX_ORDER_LIFETIME).await?;
+        let search = ReplacementSearch {
             order,
             old,
-            taken,
-            named: self.seen_orders.moved(&seen.id),
+            claimed,
+            announced_id: self.seen_orders.replacement_of(&report.id),
         };
-        let Some(new) = replaced.by(&found) else {
-            let is_late = |at: u64| self.link.clock.now() > at + LATE;
-            return match moment(&old["closeTime"]).is_none_or(is_late) {
-                true => Ok(seen),
+        let Some(new) = search.find(&found) else {
+            let is_late = |at: u64| self.client.clock.now() > at + MAX_IN_FLIGHT_MS;
+            return match parse_time(&old["closeTime"]).is_none_or(is_late) {
+                true => Ok(report),
                 // Lists may lag behind.
-                false => Err(Failure::Unclear(format!(
+                false => Err(BrokerError::Indeterminate(format!(
                     "the broker has replaced {}, and does not show by what",
-                    seen.id
+                    report.id
                 ))),
             };
         };
-        let mut new = view(new)?;
-        for (leg, old) in new.legs.iter_mut().zip(&seen.legs) {
-            leg.after = Some(old.clone().into());
+        let mut new = parse_report(new)?;
+        for (leg, old) in new.legs.iter_mut().zip(&report.legs) {
+            leg.predecessor = Some(old.clone().into());
         }
-        new.after = Some(Box::new(View {
+        new.predecessor = Some(Box::new(OrderReport {
             legs: vec![],
-            ..seen
+            ..report
         }));
         Ok(new)
     }
 
     /// Has the broker put the same orders with other prices in the place of one, and of those that belong to it.
-    pub(super) async fn replace(&self, order: &Order, kind: Kind) -> Result<(), Failure> {
-        let missing = || Failure::Unclear("the broker does not show the order".into());
-        let seen = order.seen.as_ref().ok_or_else(missing)?;
-        let found = self.last(OPEN).await?;
-        let group = found.iter().find_map(|found| group(found, &seen.id));
+    pub(super) async fn replace_group(
+        &self,
+        order: &Order,
+        kind: OrderType,
+    ) -> Result<(), BrokerError> {
+        let missing = || BrokerError::Indeterminate("the broker does not show the order".into());
+        let report = order.last_report.as_ref().ok_or_else(missing)?;
+        let found = self.recent_orders(MAX_ORDER_LIFETIME).await?;
+        let group = found
+            .iter()
+            .find_map(|found| replaceable_group(found, &report.id));
         let group = group.ok_or_else(missing)?;
-        let wanted = GroupChange {
-            number: &seen.id,
+        let change = GroupChange {
+            order_id: &report.id,
             kind,
-            quantity: order.wanted_quantity(),
+            quantity: order.replacement_quantity(),
         };
-        let body = changed(group, &wanted).map_err(Failure::Rejected)?;
-        let number = id(group).ok_or_else(missing)?;
-        let path = format!("{}/orders/{number}", self.account().await?);
+        let body = replacement_body(group, &change).map_err(BrokerError::Rejected)?;
+        let number = order_id(group).ok_or_else(missing)?;
+        let path = format!("{}/orders/{number}", self.account_path().await?);
         self.ready().await;
-        let answer = self.link.ask(Method::PUT, &path, Some(&body)).await?;
-        let Some(new) = named(&answer) else {
+        let response = self.client.request(Method::PUT, &path, Some(&body)).await?;
+        let Some(new) = order_id_from_location(&response) else {
             return Ok(());
         };
         self.seen_orders
-            .moves(all(group).into_iter().filter_map(id), &new);
+            .record_replacement(flatten_orders(group).into_iter().filter_map(order_id), &new);
         self.ready().await;
         // It takes all that it can read, and rejects it then.
-        let found = self.order(&new).await?;
-        let rejected = found.iter().flat_map(all).filter_map(|it| view(it).ok());
-        let mut rejected = rejected.filter(|it| it.standing == Standing::Rejected);
+        let found = self.get_order(&new).await?;
+        let rejected = found
+            .iter()
+            .flat_map(flatten_orders)
+            .filter_map(|it| parse_report(it).ok());
+        let mut rejected = rejected.filter(|it| it.status == BrokerStatus::Rejected);
         match rejected.next() {
-            Some(rejected) => Err(Failure::Rejected(rejected.status)),
+            Some(rejected) => Err(BrokerError::Rejected(rejected.raw_status)),
             None => Ok(()),
         }
     }

@@ -9,115 +9,130 @@ use rust_decimal::Decimal;
 use serde_json::{Value, json};
 
 use super::{
-    parse::{front, id, is_pair, moment, ours, parts},
-    seen_orders::Before,
+    parse::{from_schwab_symbol, is_oco, oco_legs, order_id, parse_time, primary_order},
+    seen_orders::SendBaseline,
 };
 use crate::{
-    broker::{Failure, decimal},
-    order::{LATE, Order},
-    order_types::{Kind, Trail},
+    broker::{BrokerError, decimal_or_zero},
+    order::{MAX_IN_FLIGHT_MS, Order},
+    order_types::{OrderType, TrailOffset},
 };
 
 /// An order may be entered so long before we have noted that it was sent, in ms.
-const SKEW: u64 = 5_000;
+const ENTRY_TIME_TOLERANCE_MS: u64 = 5_000;
 /// No clock is further off, in ms.
-pub(super) const AROUND: u64 = 600_000;
+pub(super) const MAX_CLOCK_SKEW_MS: u64 = 600_000;
 
 /// What is looked for.
-pub(super) struct Search<'a> {
+pub(super) struct OrderSearch<'a> {
     pub(super) order: &'a Order,
     /// Those that are known to be others.
-    pub(super) taken: &'a HashSet<String>,
+    pub(super) claimed: &'a HashSet<String>,
     /// When it was sent, and now, by the broker's clock.
-    pub(super) sent: u64,
+    pub(super) sent_at: u64,
     pub(super) now: u64,
 }
 
-impl Search<'_> {
+impl OrderSearch<'_> {
     /// The one that it is, as far as these show it.
-    pub(super) fn of<'a>(
+    pub(super) fn find_in<'a>(
         &self,
         found: &'a [Value],
-        before: &Before<'_>,
-    ) -> Result<Option<&'a Value>, Failure> {
-        let may_be = |number: &String| !self.taken.contains(number) && !before.had(number);
-        let like = found.iter().filter(|found| is_like(found, self.order));
-        let like = like.filter_map(|found| Some((found, id(front(found)).filter(&may_be)?)));
-        let (good, mut odd): (Vec<_>, Vec<_>) = like.partition(|(found, _)| self.fits(found));
+        before: &SendBaseline<'_>,
+    ) -> Result<Option<&'a Value>, BrokerError> {
+        let is_candidate =
+            |number: &String| !self.claimed.contains(number) && !before.was_listed_before(number);
+        let like = found
+            .iter()
+            .filter(|found| matches_order(found, self.order));
+        let like = like.filter_map(|found| {
+            Some((found, order_id(primary_order(found)).filter(&is_candidate)?))
+        });
+        let (in_window, mut out_of_window): (Vec<_>, Vec<_>) =
+            like.partition(|(found, _)| self.is_in_send_window(found));
         // If another run of this program has sent it, nobody knows what was there before.
         let is_certain = before.is_known();
-        odd.retain(|(_, number)| !is_certain || before.is_new(number));
-        match (&good[..], &odd[..]) {
+        out_of_window.retain(|(_, number)| !is_certain || before.is_new(number));
+        match (&in_window[..], &out_of_window[..]) {
             ([(one, _)], _) => Ok(Some(one)),
             ([], []) => Ok(None),
             ([], [(one, _)]) if is_certain => Ok(Some(one)),
             // One that fits may come yet.
-            ([], _) if !is_certain && self.now < self.sent + LATE => Ok(None),
+            ([], _) if !is_certain && self.now < self.sent_at + MAX_IN_FLIGHT_MS => Ok(None),
             ([], several) | (several, _) => {
                 let numbers = several.iter().map(|(_, number)| number.clone());
-                Err(Failure::Several(numbers.collect()))
+                Err(BrokerError::Ambiguous(numbers.collect()))
             }
         }
     }
 
     /// Whether an order was entered when this one was under way.
-    fn fits(&self, found: &Value) -> bool {
-        let entered = moment(&front(found)["enteredTime"]);
+    fn is_in_send_window(&self, found: &Value) -> bool {
+        let entered = parse_time(&primary_order(found)["enteredTime"]);
         // Later ones are others: this one had been given up before they were sent.
-        let may_be = self.sent.saturating_sub(SKEW)..=self.sent + LATE + SKEW;
-        entered.is_none_or(|at| may_be.contains(&at))
+        let window = self.sent_at.saturating_sub(ENTRY_TIME_TOLERANCE_MS)
+            ..=self.sent_at + MAX_IN_FLIGHT_MS + ENTRY_TIME_TOLERANCE_MS;
+        entered.is_none_or(|at| window.contains(&at))
     }
 }
 
 /// Whether an order at the broker asks for the same as one that was sent.
-pub(super) fn is_like(found: &Value, order: &Order) -> bool {
-    let is_for = |found: &Value, kind: Kind| {
+pub(super) fn matches_order(found: &Value, order: &Order) -> bool {
+    let has_type_and_prices = |found: &Value, kind: OrderType| {
         found["orderType"] == kind.name().to_uppercase()
-            && is_at(found, "price", kind.limit())
-            && is_at(found, "stopPrice", kind.stop())
-            && is_at(found, "stopPriceOffset", kind.trail().map(Trail::away))
+            && has_price(found, "price", kind.limit())
+            && has_price(found, "stopPrice", kind.stop())
+            && has_price(
+                found,
+                "stopPriceOffset",
+                kind.trail().map(TrailOffset::value),
+            )
     };
-    let is_whole = found["orderStrategyType"] == json!("TRIGGER");
-    let stop = order.wish.or_stop;
-    is_akin(found, order)
-        && is_whole == order.wish.exits.is_some()
-        && is_for(front(found), order.wish.kind)
-        && stop.is_none_or(|stop| parts(found).iter().any(|part| is_for(part, stop)))
+    let is_bracket = found["orderStrategyType"] == json!("TRIGGER");
+    let stop = order.request.oco_stop;
+    is_same_trade(found, order)
+        && is_bracket == order.request.exits.is_some()
+        && has_type_and_prices(primary_order(found), order.request.kind)
+        && stop.is_none_or(|stop| {
+            oco_legs(found)
+                .iter()
+                .any(|part| has_type_and_prices(part, stop))
+        })
 }
 
 /// Whether an order has a price. What is not said of one, as the price of one at the market, may be anything.
-pub(super) fn is_at(found: &Value, name: &str, price: Option<Decimal>) -> bool {
-    price.is_none_or(|price| decimal(&found[name]) == price)
+pub(super) fn has_price(found: &Value, name: &str, price: Option<Decimal>) -> bool {
+    price.is_none_or(|price| decimal_or_zero(&found[name]) == price)
 }
 
 /// Whether it trades the same shares.
-pub(super) fn is_akin(found: &Value, order: &Order) -> bool {
-    let is_same_group = is_pair(found) == order.wish.or_stop.is_some();
-    let found = front(found);
-    let (wish, leg) = (&order.wish, &found["orderLegCollection"][0]);
+pub(super) fn is_same_trade(found: &Value, order: &Order) -> bool {
+    let is_same_group = is_oco(found) == order.request.oco_stop.is_some();
+    let found = primary_order(found);
+    let (request, leg) = (&order.request, &found["orderLegCollection"][0]);
     let side = leg["instruction"].as_str().unwrap_or_default();
     is_same_group
-        && leg["instrument"]["symbol"].as_str().map(ours).as_ref() == Some(&wish.symbol)
+        && leg["instrument"]["symbol"].as_str().map(from_schwab_symbol).as_ref() == Some(&request.symbol)
         // It may say more than was said to it: SELL_SHORT.
-        && side.starts_with(&wish.side.name().to_uppercase())
-        && decimal(&found["quantity"]) == order.quantity()
+        && side.starts_with(&request.side.name().to_uppercase())
+        && decimal_or_zero(&found["quantity"]) == order.quantity()
 }
 
 #[cfg(test)]
 mod tests {
     use super::{super::seen_orders::SeenOrders, *};
     use crate::{
-        order::Wish,
+        order::OrderRequest,
         order_types::{Side, limit_at},
     };
 
     /// Sent at 2024-09-16T15:12:14Z.
-    const SENT: u64 = 1_726_499_534_000;
+    const SENT_AT: u64 = 1_726_499_534_000;
 
     fn order() -> Order {
-        let wish = Wish::new("BRK.B", Side::Buy, limit_at(100), 1);
-        let mut order = Order::new("one", wish, SENT);
-        order.sent = SENT;
+        let request = OrderRequest::new("BRK.B", Side::Buy, limit_at(100), 1);
+        let mut order = Order::new("one", request, SENT_AT);
+        order.sent_at = SENT_AT;
         order
     }
 
@@ -134,66 +149,73 @@ mod tests {
     }
 
     /// The number of what is found at a time after the order was sent, in s.
-    fn found(seen_orders: &SeenOrders, all: &[Value], after: u64) -> Result<Option<u64>, Failure> {
-        let (order, taken) = (order(), HashSet::from(["9".to_owned()]));
-        let search = Search {
+    fn find_id(
+        seen_orders: &SeenOrders,
+        all: &[Value],
+        after: u64,
+    ) -> Result<Option<u64>, BrokerError> {
+        let (order, claimed) = (order(), HashSet::from(["9".to_owned()]));
+        let search = OrderSearch {
             order: &order,
-            taken: &taken,
-            sent: SENT,
-            now: SENT + after * 1_000,
+            claimed: &claimed,
+            sent_at: SENT_AT,
+            now: SENT_AT + after * 1_000,
         };
-        let it = search.of(all, &seen_orders.before("one"));
+        let it = search.find_in(all, &seen_orders.baseline_for("one"));
         Ok(it?.and_then(|it| it["orderId"].as_u64()))
     }
 
     #[test]
-    fn an_order_is_found_though_the_clocks_differ() {
+    fn order_is_found_despite_clock_skew() {
         let seen_orders = SeenOrders::default();
-        seen_orders.saw_all(["1".to_owned()]);
-        seen_orders.leaves("one");
+        seen_orders.record_full_listing(["1".to_owned()]);
+        seen_orders.record_send("one");
         let old = at_broker(1, "15:12:14");
-        assert_eq!(found(&seen_orders, std::slice::from_ref(&old), 1), Ok(None));
+        assert_eq!(
+            find_id(&seen_orders, std::slice::from_ref(&old), 1),
+            Ok(None)
+        );
         for time in ["15:12:15", "15:11:44", "15:12:44", "15:14:14"] {
             let all = [old.clone(), at_broker(2, time), at_broker(9, time)];
-            assert_eq!(found(&seen_orders, &all, 1), Ok(Some(2)), "{time}");
+            assert_eq!(find_id(&seen_orders, &all, 1), Ok(Some(2)), "{time}");
         }
         // One that fits is preferred.
         let both = [at_broker(2, "15:11:44"), at_broker(3, "15:12:14")];
-        assert_eq!(found(&seen_orders, &both, 1), Ok(Some(3)));
-        let several = Failure::Several(vec!["2".into(), "3".into()]);
+        assert_eq!(find_id(&seen_orders, &both, 1), Ok(Some(3)));
+        let several = BrokerError::Ambiguous(vec!["2".into(), "3".into()]);
         let both = [at_broker(2, "15:12:14"), at_broker(3, "15:12:14")];
-        assert_eq!(found(&seen_orders, &both, 1), Err(several));
+        assert_eq!(find_id(&seen_orders, &both, 1), Err(several));
     }
 
     #[test]
-    fn what_was_made_elsewhere_a_little_earlier_is_another() {
+    fn slightly_earlier_external_order_is_not_matched() {
         let seen_orders = SeenOrders::default();
-        seen_orders.saw_all([]);
-        seen_orders.heard("2");
-        seen_orders.leaves("one");
-        let odd = [at_broker(2, "15:11:44")];
-        assert_eq!(found(&seen_orders, &odd, 1), Ok(None));
-        assert_eq!(found(&seen_orders, &odd, 71), Ok(None));
+        seen_orders.record_full_listing([]);
+        seen_orders.record_streamed("2");
+        seen_orders.record_send("one");
+        let out_of_window = [at_broker(2, "15:11:44")];
+        assert_eq!(find_id(&seen_orders, &out_of_window, 1), Ok(None));
+        assert_eq!(find_id(&seen_orders, &out_of_window, 71), Ok(None));
     }
 
     #[test]
-    fn after_a_restart_a_person_decides_over_odd_times_once_nothing_else_can_come() {
+    fn out_of_window_match_needs_review_after_restart() {
         let seen_orders = SeenOrders::default();
-        seen_orders.saw_all(["2".to_owned()]);
-        let odd = [at_broker(2, "15:11:44")];
-        assert_eq!(found(&seen_orders, &odd, 1), Ok(None));
-        let person = Failure::Several(vec!["2".into()]);
-        assert_eq!(found(&seen_orders, &odd, 71), Err(person));
+        seen_orders.record_full_listing(["2".to_owned()]);
+        let out_of_window = [at_broker(2, "15:11:44")];
+        assert_eq!(find_id(&seen_orders, &out_of_window, 1), Ok(None));
+        let person = BrokerError::Ambiguous(vec!["2".into()]);
+        assert_eq!(find_id(&seen_orders, &out_of_window, 71), Err(person));
         assert_eq!(
-            found(&seen_orders, &[at_broker(2, "15:12:16")], 1),
+            find_id(&seen_orders, &[at_broker(2, "15:12:16")], 1),
             Ok(Some(2))
         );
     }
 
     #[test]
-    fn only_the_same_order_is_like_it() {
-        let good = at_broker(1, "15:12:14");
-        assert!(is_like(&good, &order()));
+    fn match_requires_identical_terms() {
+        let in_window = at_broker(1, "15:12:14");
+        assert!(matches_order(&in_window, &order()));
         for (name, value) in [
             ("orderType", json!("STOP")),
             ("price", json!(100.5)),
@@ -202,9 +224,9 @@ mod tests {
             ("orderLegCollection", leg("SELL", "BRK/B")),
             ("orderLegCollection", leg("BUY", "BRK/A")),
         ] {
-            let mut other = good.clone();
+            let mut other = in_window.clone();
             other[name] = value;
-            assert!(!is_like(&other, &order()), "{name}");
+            assert!(!matches_order(&other, &order()), "{name}");
         }
     }
 }

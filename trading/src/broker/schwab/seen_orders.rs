@@ -11,112 +11,122 @@ use std::{
 use crate::locks::lock;
 
 /// After this, nobody asks any more.
-const KEPT: Duration = Duration::from_secs(2 * 24 * 3_600);
+const RETENTION: Duration = Duration::from_secs(2 * 24 * 3_600);
 
 /// All that was seen since this program began.
 #[derive(Debug, Default)]
-pub(super) struct SeenOrders(Mutex<Seen>);
+pub(super) struct SeenOrders(Mutex<Sightings>);
 
 #[derive(Debug, Default)]
-struct Seen {
+struct Sightings {
     /// When the broker first had an order, as far as its answers showed it.
-    there: HashMap<String, Instant>,
+    first_listed_at: HashMap<String, Instant>,
     /// When its stream first told of one.
-    told: HashMap<String, Instant>,
+    first_streamed_at: HashMap<String, Instant>,
     /// When each order left, by our name.
-    left: HashMap<String, Instant>,
+    sent_at: HashMap<String, Instant>,
     /// What this run has put in the place of which, and when.
-    moved: HashMap<String, (Instant, String)>,
+    replacements: HashMap<String, (Instant, String)>,
     /// Whether there was a whole list.
-    is_whole: bool,
+    has_full_listing: bool,
 }
 
 /// What was before an order left.
 #[derive(Debug)]
-pub(super) struct Before<'a> {
-    seen: MutexGuard<'a, Seen>,
+pub(super) struct SendBaseline<'a> {
+    sightings: MutexGuard<'a, Sightings>,
     /// None, if another run of this program has sent it.
-    left: Option<Instant>,
+    sent_at: Option<Instant>,
 }
 
 impl SeenOrders {
     /// The broker has these.
-    pub(super) fn saw(&self, ids: impl IntoIterator<Item = String>) {
-        let (mut seen, now) = (self.seen(), Instant::now());
+    pub(super) fn record_listed(&self, ids: impl IntoIterator<Item = String>) {
+        let (mut sightings, now) = (self.sightings(), Instant::now());
         for id in ids {
-            seen.there.entry(id).or_insert(now);
+            sightings.first_listed_at.entry(id).or_insert(now);
         }
     }
 
     /// The broker has these of the last day, and no others.
-    pub(super) fn saw_all(&self, ids: impl IntoIterator<Item = String>) {
-        self.saw(ids);
-        self.seen().is_whole = true;
+    pub(super) fn record_full_listing(&self, ids: impl IntoIterator<Item = String>) {
+        self.record_listed(ids);
+        self.sightings().has_full_listing = true;
     }
 
     /// Something has happened to this one.
-    pub(super) fn heard(&self, id: &str) {
+    pub(super) fn record_streamed(&self, id: &str) {
         let now = Instant::now();
-        self.seen().told.entry(id.to_owned()).or_insert(now);
+        self.sightings()
+            .first_streamed_at
+            .entry(id.to_owned())
+            .or_insert(now);
     }
 
     /// Whether it is known what the broker has.
-    pub(super) fn is_whole(&self) -> bool {
-        self.seen().is_whole
+    pub(super) fn has_full_listing(&self) -> bool {
+        self.sightings().has_full_listing
     }
 
     /// An order leaves now.
-    pub(super) fn leaves(&self, name: &str) {
-        let (mut seen, now) = (self.seen(), Instant::now());
-        let is_new = |at: &Instant| now.duration_since(*at) < KEPT;
-        seen.left.retain(|_, at| is_new(at));
-        seen.told.retain(|_, at| is_new(at));
+    pub(super) fn record_send(&self, name: &str) {
+        let (mut sightings, now) = (self.sightings(), Instant::now());
+        let is_new = |at: &Instant| now.duration_since(*at) < RETENTION;
+        sightings.sent_at.retain(|_, at| is_new(at));
+        sightings.first_streamed_at.retain(|_, at| is_new(at));
         // What is listed again after that is told by its time.
-        seen.there.retain(|_, at| is_new(at));
-        seen.left.insert(name.to_owned(), now);
+        sightings.first_listed_at.retain(|_, at| is_new(at));
+        sightings.sent_at.insert(name.to_owned(), now);
     }
 
     /// These are replaced by what the broker has named.
-    pub(super) fn moves(&self, ids: impl Iterator<Item = String>, new: &str) {
-        let (mut seen, now) = (self.seen(), Instant::now());
-        seen.moved
-            .retain(|_, (at, _)| now.duration_since(*at) < KEPT);
-        seen.moved.extend(ids.map(|id| (id, (now, new.to_owned()))));
+    pub(super) fn record_replacement(&self, ids: impl Iterator<Item = String>, new: &str) {
+        let (mut sightings, now) = (self.sightings(), Instant::now());
+        sightings
+            .replacements
+            .retain(|_, (at, _)| now.duration_since(*at) < RETENTION);
+        sightings
+            .replacements
+            .extend(ids.map(|id| (id, (now, new.to_owned()))));
     }
 
     /// What the broker has named in the place of an order.
-    pub(super) fn moved(&self, id: &str) -> Option<String> {
-        self.seen().moved.get(id).map(|(_, new)| new.clone())
+    pub(super) fn replacement_of(&self, id: &str) -> Option<String> {
+        self.sightings()
+            .replacements
+            .get(id)
+            .map(|(_, new)| new.clone())
     }
 
     /// What was before the order of this name left.
-    pub(super) fn before(&self, name: &str) -> Before<'_> {
-        let seen = self.seen();
-        let left = seen.left.get(name).copied();
-        Before { seen, left }
+    pub(super) fn baseline_for(&self, name: &str) -> SendBaseline<'_> {
+        let sightings = self.sightings();
+        let sent_at = sightings.sent_at.get(name).copied();
+        SendBaseline { sightings, sent_at }
     }
 
-    fn seen(&self) -> MutexGuard<'_, Seen> {
+    fn sightings(&self) -> MutexGuard<'_, Sightings> {
         lock(&self.0)
     }
 }
 
-impl Before<'_> {
+impl SendBaseline<'_> {
     /// Whether the broker is known to have had this one already.
-    pub(super) fn had(&self, id: &str) -> bool {
-        let at = self.seen.there.get(id);
-        at.zip(self.left).is_some_and(|(at, left)| *at < left)
+    pub(super) fn was_listed_before(&self, id: &str) -> bool {
+        let at = self.sightings.first_listed_at.get(id);
+        at.zip(self.sent_at)
+            .is_some_and(|(at, sent_at)| *at < sent_at)
     }
 
     /// Whether it is known what was there at all.
     pub(super) fn is_known(&self) -> bool {
-        self.left.is_some()
+        self.sent_at.is_some()
     }
 
     /// Whether neither lists nor the stream have shown this one before.
     pub(super) fn is_new(&self, id: &str) -> bool {
-        let told = self.seen.told.get(id).zip(self.left);
-        !self.had(id) && told.is_none_or(|(at, left)| *at >= left)
+        let streamed = self.sightings.first_streamed_at.get(id).zip(self.sent_at);
+        !self.was_listed_before(id) && streamed.is_none_or(|(at, sent_at)| *at >= sent_at)
     }
 }
 
@@ -125,22 +135,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_there_before_an_order_left_is_not_it() {
+    fn orders_seen_before_send_are_excluded() {
         let seen_orders = SeenOrders::default();
-        assert!(!seen_orders.is_whole());
-        seen_orders.saw_all(["old".to_owned()]);
-        seen_orders.heard("told");
-        seen_orders.leaves("one");
-        seen_orders.saw(["old".to_owned(), "new".to_owned()]);
-        let before = seen_orders.before("one");
-        assert!(before.had("old") && !before.had("new") && !before.had("told"));
+        assert!(!seen_orders.has_full_listing());
+        seen_orders.record_full_listing(["old".to_owned()]);
+        seen_orders.record_streamed("told");
+        seen_orders.record_send("one");
+        seen_orders.record_listed(["old".to_owned(), "new".to_owned()]);
+        let baseline = seen_orders.baseline_for("one");
+        assert!(
+            baseline.was_listed_before("old")
+                && !baseline.was_listed_before("new")
+                && !baseline.was_listed_before("told")
+        );
         assert_eq!(
-            ["old", "told", "new", "other"].map(|id| before.is_new(id)),
+            ["old", "told", "new", "other"].map(|id| baseline.is_new(id)),
             [false, false, true, true]
         );
-        drop(before);
+        drop(baseline);
         // Another run has sent it: nothing is known.
-        let before = seen_orders.before("two");
-        assert!(!before.had("old") && !before.is_known());
+        let baseline = seen_orders.baseline_for("two");
+        assert!(!baseline.was_listed_before("old") && !baseline.is_known());
     }
 }

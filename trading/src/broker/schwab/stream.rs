@@ -7,22 +7,22 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::Message;
 
-use super::{Failure, api_client::Link, seen_orders::SeenOrders};
-use crate::{broker::Changed, order::Touched};
+use super::{BrokerError, api_client::SchwabClient, seen_orders::SeenOrders};
+use crate::{broker::UpdateCallback, order::StreamUpdate};
 
 /// A stream that is silent for longer is dead: its heart beats every ten seconds.
-const SILENCE: Duration = Duration::from_secs(30);
+const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Listens until the connection ends.
-pub(super) async fn listen(
-    link: &Link,
+pub(super) async fn stream_updates(
+    client: &SchwabClient,
     seen_orders: &SeenOrders,
-    changed: &Changed<'_>,
-) -> Result<(), Failure> {
-    let found = link.json("/trader/v1/userPreference").await?;
+    on_update: &UpdateCallback<'_>,
+) -> Result<(), BrokerError> {
+    let found = client.get_json("/trader/v1/userPreference").await?;
     let info = &found["streamerInfo"][0];
     let url = info["streamerSocketUrl"].as_str().unwrap_or_default();
-    let mut stream = link.client.socket(url, None).await?;
+    let mut stream = client.http.connect_websocket(url, None).await?;
     let request = |number: u32, service: &str, command: &str, parameters: Value| {
         let request = json!({
             "requestid": number.to_string(),
@@ -35,35 +35,38 @@ pub(super) async fn listen(
         Message::text(json!({ "requests": [request] }).to_string())
     };
     let login = json!({
-        "Authorization": link.access(None).await?,
+        "Authorization": client.access_token(None).await?,
         "SchwabClientChannel": info["schwabClientChannel"],
         "SchwabClientFunctionId": info["schwabClientFunctionId"],
     });
     stream.send(request(0, "ADMIN", "LOGIN", login)).await?;
-    while let Ok(Some(message)) = timeout(SILENCE, stream.next()).await {
-        let said: Value = serde_json::from_slice(&message?.into_data()).unwrap_or_default();
-        let answer = &said["response"][0];
-        if answer["service"] == "ADMIN" {
-            if answer["content"]["code"] != 0 {
-                let why = answer["content"]["msg"].as_str().unwrap_or_default();
-                return Err(Failure::Login(why.to_owned()));
+    while let Ok(Some(message)) = timeout(STREAM_IDLE_TIMEOUT, stream.next()).await {
+        let payload: Value = serde_json::from_slice(&message?.into_data()).unwrap_or_default();
+        let response = &payload["response"][0];
+        if response["service"] == "ADMIN" {
+            if response["content"]["code"] != 0 {
+                let reason = response["content"]["msg"].as_str().unwrap_or_default();
+                return Err(BrokerError::Unauthorized(reason.to_owned()));
             }
             // Asked for earlier, it would be refused.
-            let wanted = json!({"keys": "Account Activity", "fields": "0,1,2,3"});
-            let wanted = request(1, "ACCT_ACTIVITY", "SUBS", wanted);
-            stream.send(wanted).await?;
+            let subscription = json!({"keys": "Account Activity", "fields": "0,1,2,3"});
+            let subscription = request(1, "ACCT_ACTIVITY", "SUBS", subscription);
+            stream.send(subscription).await?;
         }
-        if answer["service"] == "ACCT_ACTIVITY" {
+        if response["service"] == "ACCT_ACTIVITY" {
             // What happened before is not told.
-            changed(None);
+            on_update(None);
         }
-        for event in said["data"].as_array().into_iter().flatten() {
+        for event in payload["data"].as_array().into_iter().flatten() {
             for event in event["content"].as_array().into_iter().flatten() {
-                let about = event["3"].as_str().unwrap_or_default();
-                let about: Value = serde_json::from_str(about).unwrap_or_default();
-                let id = about["SchwabOrderID"].as_str().unwrap_or_default();
-                seen_orders.heard(id);
-                changed(Some(Touched { name: "", id }));
+                let details = event["3"].as_str().unwrap_or_default();
+                let details: Value = serde_json::from_str(details).unwrap_or_default();
+                let broker_id = details["SchwabOrderID"].as_str().unwrap_or_default();
+                seen_orders.record_streamed(broker_id);
+                on_update(Some(StreamUpdate {
+                    client_id: "",
+                    broker_id,
+                }));
             }
         }
     }

@@ -3,33 +3,33 @@
 use serde_json::{Value, json};
 
 use crate::{
-    json_fields::shown,
-    order::{Order, Wish},
-    order_types::{Kind, Side, TimeInForce, Trail},
+    json_fields::decimal_to_json,
+    order::{Order, OrderRequest},
+    order_types::{OrderType, Side, TimeInForce, TrailOffset},
 };
 
 /// The broker's name for a share: several public clients of its API write BRK/B where we have BRK.B.
-pub(super) fn theirs(symbol: &str) -> String {
+pub(super) fn to_schwab_symbol(symbol: &str) -> String {
     symbol.replace('.', "/")
 }
 
 /// An order as it is sent; an error, if the broker does not know such orders.
-pub(super) fn written(order: &Order) -> Result<Value, String> {
-    let wish = &order.wish;
-    let alone = |side: Side, kind: Kind| -> Result<Value, String> {
+pub(super) fn order_body(order: &Order) -> Result<Value, String> {
+    let request = &order.request;
+    let single = |side: Side, kind: OrderType| -> Result<Value, String> {
         let quantity = order.quantity();
         if !quantity.fract().is_zero() {
             return Err("this broker trades whole shares only".into());
         }
         let leg = json!({
-            "instruction": instruction(wish, side),
+            "instruction": instruction(request, side),
             "quantity": u64::try_from(quantity.trunc()).unwrap_or_default(),
-            "instrument": {"symbol": theirs(&wish.symbol), "assetType": "EQUITY"},
+            "instrument": {"symbol": to_schwab_symbol(&request.symbol), "assetType": "EQUITY"},
         });
         let mut all = json!({
             "orderType": kind.name().to_uppercase(),
             "session": "NORMAL",
-            "duration": holds(wish.holds),
+            "duration": schwab_duration(request.time_in_force),
             "orderStrategyType": "SINGLE",
             "orderLegCollection": [leg],
         });
@@ -40,11 +40,11 @@ pub(super) fn written(order: &Order) -> Result<Value, String> {
         }
         if let Some(trail) = kind.trail() {
             let (kind, offset) = match trail {
-                Trail::Amount(amount) => ("VALUE", amount),
-                Trail::Percent(percent) => ("PERCENT", percent),
+                TrailOffset::Amount(amount) => ("VALUE", amount),
+                TrailOffset::Percent(percent) => ("PERCENT", percent),
             };
             all["stopPriceLinkType"] = json!(kind);
-            all["stopPriceOffset"] = shown(offset);
+            all["stopPriceOffset"] = decimal_to_json(offset);
             // The price at which the shares could be traded: so does the broker's example for a sale.
             all["stopPriceLinkBasis"] = json!(match side {
                 Side::Sell => "BID",
@@ -53,16 +53,19 @@ pub(super) fn written(order: &Order) -> Result<Value, String> {
         }
         Ok(all)
     };
-    let pair = |side, kinds: [Kind; 2]| -> Result<Value, String> {
-        let [profit, loss] = kinds.map(|kind| alone(side, kind));
+    let oco = |side, kinds: [OrderType; 2]| -> Result<Value, String> {
+        let [profit, loss] = kinds.map(|kind| single(side, kind));
         Ok(json!({"orderStrategyType": "OCO", "childOrderStrategies": [profit?, loss?]}))
     };
-    if let Some(stop) = wish.or_stop {
-        return pair(wish.side, [wish.kind, stop]);
+    if let Some(stop) = request.oco_stop {
+        return oco(request.side, [request.kind, stop]);
     }
-    let mut all = alone(wish.side, wish.kind)?;
-    if let Some(exits) = wish.exits {
-        let exits = pair(wish.side.other(), [exits.profit, exits.loss])?;
+    let mut all = single(request.side, request.kind)?;
+    if let Some(exits) = request.exits {
+        let exits = oco(
+            request.side.opposite(),
+            [exits.take_profit, exits.stop_loss],
+        )?;
         all["orderStrategyType"] = json!("TRIGGER");
         all["childOrderStrategies"] = json!([exits]);
     }
@@ -70,8 +73,9 @@ pub(super) fn written(order: &Order) -> Result<Value, String> {
 }
 
 /// The instruction of an order, or of its exit on the other side. `BUY` does not close a short position.
-fn instruction(wish: &Wish, side: Side) -> &'static str {
-    let closes = side != wish.side || wish.close_only == Some(true) || wish.or_stop.is_some();
+fn instruction(request: &OrderRequest, side: Side) -> &'static str {
+    let closes =
+        side != request.side || request.close_only == Some(true) || request.oco_stop.is_some();
     match side {
         Side::Buy if closes => "BUY_TO_COVER",
         Side::Buy => "BUY",
@@ -80,12 +84,12 @@ fn instruction(wish: &Wish, side: Side) -> &'static str {
 }
 
 /// How long an order holds, in the broker's words.
-pub(crate) fn holds(holds: TimeInForce) -> &'static str {
-    match holds {
+pub(crate) fn schwab_duration(ticket_duration: TimeInForce) -> &'static str {
+    match ticket_duration {
         TimeInForce::Day => "DAY",
-        TimeInForce::UntilCanceled => "GOOD_TILL_CANCEL",
-        TimeInForce::AtOnce => "IMMEDIATE_OR_CANCEL",
-        TimeInForce::AllAtOnce => "FILL_OR_KILL",
+        TimeInForce::GoodTillCanceled => "GOOD_TILL_CANCEL",
+        TimeInForce::ImmediateOrCancel => "IMMEDIATE_OR_CANCEL",
+        TimeInForce::FillOrKill => "FILL_OR_KILL",
     }
 }
 
@@ -98,25 +102,25 @@ mod tests {
 
     /// As `equity_buy_to_cover_market` in schwab-py 1.5.1 builds it.
     #[test]
-    fn a_short_position_is_closed_with_buy_to_cover() {
+    fn short_position_is_closed_with_buy_to_cover() {
         for (close_only, expected) in [(Some(true), "BUY_TO_COVER"), (None, "BUY")] {
-            let wish = Wish {
+            let request = OrderRequest {
                 close_only,
-                ..Wish::new("TSLA", Side::Buy, Kind::Market, 30)
+                ..OrderRequest::new("TSLA", Side::Buy, OrderType::Market, 30)
             };
-            let sent = written(&Order::new("one", wish, 0)).unwrap();
+            let sent = order_body(&Order::new("one", request, 0)).unwrap();
             assert_eq!(sent["orderLegCollection"][0]["instruction"], expected);
         }
     }
 
     /// As the broker's documents have it: «Conditional Order: One Cancels Another».
     #[test]
-    fn a_profit_and_a_stop_of_held_shares_are_sent_together() {
-        let wish = Wish {
-            or_stop: Some(stop_at(90)),
-            ..Wish::new("AAPL", Side::Sell, limit_at(130), 10)
+    fn oco_legs_are_sent_together() {
+        let request = OrderRequest {
+            oco_stop: Some(stop_at(90)),
+            ..OrderRequest::new("AAPL", Side::Sell, limit_at(130), 10)
         };
-        let sent = written(&Order::new("one", wish, 0)).unwrap();
+        let sent = order_body(&Order::new("one", request, 0)).unwrap();
         assert_eq!(sent["orderStrategyType"], "OCO");
         assert!(sent["orderType"].is_null() && sent["orderLegCollection"].is_null());
         let [profit, loss] = [0, 1].map(|at| &sent["childOrderStrategies"][at]);
@@ -131,13 +135,13 @@ mod tests {
     }
 
     #[test]
-    fn a_stop_follows_the_price_at_which_it_would_trade() {
+    fn trailing_stop_tracks_bid_or_ask_by_side() {
         let order = |side, trail| {
-            let wish = Wish::new("AAPL", side, Kind::Trail(trail), 10);
-            written(&Order::new("one", wish, 0)).unwrap()
+            let request = OrderRequest::new("AAPL", side, OrderType::TrailingStop(trail), 10);
+            order_body(&Order::new("one", request, 0)).unwrap()
         };
         // As in the broker's own example.
-        let sale = order(Side::Sell, Trail::Amount(Decimal::TEN));
+        let sale = order(Side::Sell, TrailOffset::Amount(Decimal::TEN));
         for (name, value) in [
             ("orderType", json!("TRAILING_STOP")),
             ("stopPriceLinkBasis", json!("BID")),
@@ -147,7 +151,7 @@ mod tests {
         ] {
             assert_eq!(sale[name], value, "{name}");
         }
-        let purchase = order(Side::Buy, Trail::Percent(Decimal::ONE));
+        let purchase = order(Side::Buy, TrailOffset::Percent(Decimal::ONE));
         assert_eq!(purchase["stopPriceLinkBasis"], "ASK");
         assert_eq!(purchase["stopPriceLinkType"], "PERCENT");
     }

@@ -8,36 +8,36 @@ use std::sync::{
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Who ends at once, by a second signal, does so as if it had been the first.
-const INTERRUPTED: i32 = 130;
+const EXIT_INTERRUPTED: i32 = 130;
 
 /// Whether somebody wants the work to stop.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Stop(Arc<AtomicBool>);
+pub(super) struct StopSignal(Arc<AtomicBool>);
 
-impl Stop {
+impl StopSignal {
     /// Takes in signals from now on.
-    pub(super) fn listen() -> Result<Self, String> {
+    pub(super) fn install() -> Result<Self, String> {
         let failed = |error: std::io::Error| error.to_string();
         let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
         let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
         let stop = Self::default();
-        let asked = stop.clone();
+        let flag = stop.clone();
         tokio::spawn(async move {
             loop {
                 tokio::select! {
                     _ = interrupt.recv() => {}
                     _ = terminate.recv() => {}
                 }
-                if asked.0.swap(true, Relaxed) {
-                    std::process::exit(INTERRUPTED);
+                if flag.0.swap(true, Relaxed) {
+                    std::process::exit(EXIT_INTERRUPTED);
                 }
-                say!("stopping: what was begun is taken back; once more leaves it as it is");
+                outln!("stopping: what was begun is taken back; once more leaves it as it is");
             }
         });
         Ok(stop)
     }
 
-    pub(super) fn is_asked(&self) -> bool {
+    pub(super) fn is_requested(&self) -> bool {
         self.0.load(Relaxed)
     }
 }

@@ -5,20 +5,20 @@ use std::time::SystemTime;
 use rust_decimal::Decimal;
 
 use super::{
-    super::order::{Order, Part, Quote, Status},
-    Account, ExchangeRefusal,
+    super::order::{Order, OrderLink, Quote, Status},
+    Account, OrderError,
 };
-use crate::order_types::{Kind, Side};
+use crate::order_types::{OrderType, Side};
 
 impl Account {
     /// Says what the account must keep for each share of an order that is not yet placed.
-    pub(super) fn can_afford(
+    pub(super) fn check_buying_power(
         &self,
         order: &Order,
         quote: Quote,
         now: SystemTime,
-    ) -> Result<Decimal, ExchangeRefusal> {
-        if matches!(order.part, Part::Exit { .. }) {
+    ) -> Result<Decimal, OrderError> {
+        if matches!(order.link, OrderLink::Exit { .. }) {
             return Ok(Decimal::ZERO);
         }
         let held = self
@@ -30,61 +30,66 @@ impl Account {
             Side::Buy => held.quantity < Decimal::ZERO,
             Side::Sell => held.quantity > Decimal::ZERO,
         };
-        let wants = order.quantity;
+        let requested = order.quantity;
         if closes {
-            let takes = self
+            let competing = self
                 .orders
                 .iter()
-                .filter(|other| self.takes(other, order, now));
+                .filter(|other| self.competes_for_shares(other, order, now));
             let held = held.quantity.abs();
-            let has = (held - takes.map(Order::left).sum::<Decimal>()).max(Decimal::ZERO);
-            return match wants > has {
-                true => Err(ExchangeRefusal::Shares {
+            let available =
+                (held - competing.map(Order::remaining).sum::<Decimal>()).max(Decimal::ZERO);
+            return match requested > available {
+                true => Err(OrderError::InsufficientShares {
                     symbol: order.symbol.clone(),
                     held,
-                    has,
-                    wants,
+                    available,
+                    requested,
                 }),
                 false => Ok(Decimal::ZERO),
             };
         }
         let price = match order.kind {
-            Kind::Limit { limit } | Kind::StopLimit { limit, .. } => limit,
-            Kind::Stop { stop } => stop,
-            Kind::Market | Kind::Trail(_) => quote.taken_by(order.side),
+            OrderType::Limit { limit } | OrderType::StopLimit { limit, .. } => limit,
+            OrderType::Stop { stop } => stop,
+            OrderType::Market | OrderType::TrailingStop(_) => quote.taker_price(order.side),
         };
-        let (has, costs) = (self.buying_power(), price * wants);
-        match costs > has {
-            true => Err(ExchangeRefusal::Money { has, costs }),
+        let (available, required) = (self.buying_power(), price * requested);
+        match required > available {
+            true => Err(OrderError::InsufficientFunds {
+                available,
+                required,
+            }),
             false => Ok(price),
         }
     }
 
     /// Whether an order may take shares that `wanted` asks for.
-    fn takes(&self, order: &Order, wanted: &Order, now: SystemTime) -> bool {
+    fn competes_for_shares(&self, order: &Order, candidate: &Order, now: SystemTime) -> bool {
         let is_open = matches!(order.status, Status::Working | Status::PartlyFilled)
             // Its shares are free a moment later.
-            || order.status == Status::Canceled && order.late.frees.is_some_and(|at| now < at);
+            || order.status == Status::Canceled && order.delays.shares_released_at.is_some_and(|at| now < at);
         // Of the two exits of a bracket only one is filled.
-        let is_counted = match order.part {
-            Part::Exit { other, .. } => {
-                let other = self.order(other);
+        let is_counted = match order.link {
+            OrderLink::Exit { sibling, .. } => {
+                let other = self.order(sibling);
                 other.is_none_or(|other| other.status.is_final() || order.id < other.id)
             }
-            Part::Alone | Part::Entry { .. } => true,
+            OrderLink::Standalone | OrderLink::Entry { .. } => true,
         };
-        is_open && is_counted && order.symbol == wanted.symbol && order.side == wanted.side
+        is_open && is_counted && order.symbol == candidate.symbol && order.side == candidate.side
     }
 
     /// What new positions may cost.
     pub(in super::super) fn buying_power(&self) -> Decimal {
-        let opens =
-            |order: &&Order| !order.status.is_final() && !matches!(order.part, Part::Exit { .. });
-        let promised: Decimal = self
+        let opens = |order: &&Order| {
+            !order.status.is_final() && !matches!(order.link, OrderLink::Exit { .. })
+        };
+        let reserved: Decimal = self
             .orders
             .iter()
             .filter(opens)
-            .map(|order| order.left() * order.reserves)
+            .map(|order| order.remaining() * order.reserved_per_share)
             .sum();
         // What a short sale brought is kept, and as much again.
         let short = self
@@ -92,6 +97,6 @@ impl Account {
             .values()
             .filter(|held| held.quantity < Decimal::ZERO);
         let short: Decimal = short.map(|held| held.cost).sum();
-        self.cash + short * Decimal::TWO - promised
+        self.cash + short * Decimal::TWO - reserved
     }
 }

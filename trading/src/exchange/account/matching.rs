@@ -7,47 +7,52 @@ use rust_decimal::Decimal;
 use super::{
     super::{
         instrument::multiplier,
-        order::{Part, Quote, Status},
+        order::{OrderLink, Quote, Status},
     },
-    Account, OrderChange, Trade, new_id,
+    Account, OrderEvent, Trade, new_id,
 };
 use crate::order_types::{Side, TimeInForce};
 
 /// Of ten fills, so many are partial.
-const PARTIAL: u32 = 1;
+const PARTIAL_FILLS_PER_TEN: u32 = 1;
 
 impl Account {
     /// Fills what can be filled at these prices.
-    pub(in super::super) fn trade(
+    pub(in super::super) fn match_orders(
         &mut self,
         mut quote: impl FnMut(&str) -> Quote,
         now: SystemTime,
     ) {
-        for at in 0..self.orders.len() {
-            let order = &mut self.orders[at];
-            if order.status == Status::Canceled && order.late.fills.is_some_and(|then| then <= now)
+        for index in 0..self.orders.len() {
+            let order = &mut self.orders[index];
+            if order.status == Status::Canceled
+                && order.delays.late_fill_at.is_some_and(|then| then <= now)
             {
-                order.late.fills = None;
-                let price = quote(&order.symbol).taken_by(order.side);
-                self.fill_all(at, price, now);
+                order.delays.late_fill_at = None;
+                let price = quote(&order.symbol).taker_price(order.side);
+                self.fill_all(index, price, now);
                 continue;
             }
             if !matches!(order.status, Status::Working | Status::PartlyFilled) {
                 continue;
             }
             let quote = quote(&order.symbol);
-            if order.late.ends.is_some_and(|then| then <= now) {
-                order.late.ends = None;
-                self.end(at, Status::Canceled, OrderChange::Canceled, now);
-                self.end_others(at, now);
+            if order.delays.cancel_at.is_some_and(|then| then <= now) {
+                order.delays.cancel_at = None;
+                self.finalize(index, Status::Canceled, OrderEvent::Canceled, now);
+                self.cancel_linked_orders(index, now);
                 continue;
             }
-            order.follow(quote);
-            order.is_triggered |= order.triggers(quote);
-            match order.fills_at(quote) {
-                Some(price) => self.fill(at, price, now),
-                None if matches!(order.holds, TimeInForce::AtOnce | TimeInForce::AllAtOnce) => {
-                    self.end(at, Status::Canceled, OrderChange::Canceled, now);
+            order.update_trail(quote);
+            order.is_triggered |= order.is_stop_reached(quote);
+            match order.fill_price(quote) {
+                Some(price) => self.fill(index, price, now),
+                None if matches!(
+                    order.time_in_force,
+                    TimeInForce::ImmediateOrCancel | TimeInForce::FillOrKill
+                ) =>
+                {
+                    self.finalize(index, Status::Canceled, OrderEvent::Canceled, now);
                 }
                 None => {}
             }
@@ -55,38 +60,39 @@ impl Account {
     }
 
     /// Fills an order, now and then in part.
-    fn fill(&mut self, at: usize, price: Decimal, now: SystemTime) {
-        let order = &mut self.orders[at];
-        let left = order.left();
-        let whole = u32::try_from(left.trunc().mantissa()).unwrap_or_default();
-        let may_be_partial = order.holds != TimeInForce::AllAtOnce && whole > 1;
-        let stays = order.holds != TimeInForce::AtOnce;
-        if order.late.rest.is_some_and(|then| now < then) {
+    fn fill(&mut self, index: usize, price: Decimal, now: SystemTime) {
+        let order = &mut self.orders[index];
+        let left = order.remaining();
+        let whole_shares = u32::try_from(left.trunc().mantissa()).unwrap_or_default();
+        let may_be_partial = order.time_in_force != TimeInForce::FillOrKill && whole_shares > 1;
+        let can_rest = order.time_in_force != TimeInForce::ImmediateOrCancel;
+        if order.delays.remainder_at.is_some_and(|then| now < then) {
             return;
         }
-        let quantity = if let Some(wait) = self.halves.take_if(|_| may_be_partial && stays) {
-            order.late.rest = Some(now + wait);
-            Decimal::from(whole / 2)
-        } else if may_be_partial && self.chance.u32(0..10) < PARTIAL {
-            Decimal::from(self.chance.u32(1..whole))
-        } else {
-            left
-        };
-        self.take(at, quantity, price, now);
+        let quantity =
+            if let Some(wait) = self.half_fill_delay.take_if(|_| may_be_partial && can_rest) {
+                order.delays.remainder_at = Some(now + wait);
+                Decimal::from(whole_shares / 2)
+            } else if may_be_partial && self.rng.u32(0..10) < PARTIAL_FILLS_PER_TEN {
+                Decimal::from(self.rng.u32(1..whole_shares))
+            } else {
+                left
+            };
+        self.execute(index, quantity, price, now);
     }
 
     /// Fills the rest of an order at once.
-    fn fill_all(&mut self, at: usize, price: Decimal, now: SystemTime) {
-        let left = self.orders[at].left();
-        self.take(at, left, price, now);
+    fn fill_all(&mut self, index: usize, price: Decimal, now: SystemTime) {
+        let left = self.orders[index].remaining();
+        self.execute(index, left, price, now);
     }
 
-    fn take(&mut self, at: usize, quantity: Decimal, price: Decimal, now: SystemTime) {
-        let order = &mut self.orders[at];
+    fn execute(&mut self, index: usize, quantity: Decimal, price: Decimal, now: SystemTime) {
+        let order = &mut self.orders[index];
         order.filled += quantity;
         order.cost += quantity * price;
-        order.updated = now;
-        order.status = match order.left().is_zero() {
+        order.updated_at = now;
+        order.status = match order.remaining().is_zero() {
             true => Status::Filled,
             false => Status::PartlyFilled,
         };
@@ -96,53 +102,53 @@ impl Account {
         };
         let (symbol, is_filled) = (order.symbol.clone(), order.status == Status::Filled);
         self.trades.push(Trade {
-            id: new_id(&mut self.chance),
-            order: order.id,
-            at: now,
+            id: new_id(&mut self.rng),
+            order_id: order.id,
+            executed_at: now,
             quantity,
             price,
-            filled: order.filled,
+            cumulative_quantity: order.filled,
         });
         self.cash -= signed * price * multiplier(&symbol);
         self.add_to_position(&symbol, signed, price);
-        self.tell(at, OrderChange::Filled { quantity, price });
+        self.push_update(index, OrderEvent::Filled { quantity, price });
         match is_filled {
-            true => self.go_on(at, now),
-            false => self.share_out(at, quantity, now),
+            true => self.on_filled(index, now),
+            false => self.adjust_oco_sibling(index, quantity, now),
         }
     }
 
     /// What follows from an order that is filled.
-    fn go_on(&mut self, at: usize, now: SystemTime) {
-        match self.orders[at].part {
-            Part::Alone => {}
-            Part::Entry { profit, loss } => {
+    fn on_filled(&mut self, index: usize, now: SystemTime) {
+        match self.orders[index].link {
+            OrderLink::Standalone => {}
+            OrderLink::Entry { profit, loss } => {
                 for exit in [profit, loss] {
-                    if let Ok(at) = self.at(exit)
-                        && self.orders[at].status == Status::Held
+                    if let Ok(index) = self.index_of(exit)
+                        && self.orders[index].status == Status::Held
                     {
-                        self.orders[at].status = Status::Working;
-                        self.orders[at].updated = now;
-                        self.tell(at, OrderChange::New);
+                        self.orders[index].status = Status::Working;
+                        self.orders[index].updated_at = now;
+                        self.push_update(index, OrderEvent::New);
                     }
                 }
             }
-            Part::Exit { .. } => self.end_others(at, now),
+            OrderLink::Exit { .. } => self.cancel_linked_orders(index, now),
         }
     }
 
     /// Cancels what makes no sense without an order.
-    pub(super) fn end_others(&mut self, at: usize, now: SystemTime) {
-        let others = match self.orders[at].part {
-            Part::Alone => [None, None],
-            Part::Entry { profit, loss } => [Some(profit), Some(loss)],
-            Part::Exit { other, .. } => [Some(other), None],
+    pub(super) fn cancel_linked_orders(&mut self, index: usize, now: SystemTime) {
+        let others = match self.orders[index].link {
+            OrderLink::Standalone => [None, None],
+            OrderLink::Entry { profit, loss } => [Some(profit), Some(loss)],
+            OrderLink::Exit { sibling, .. } => [Some(sibling), None],
         };
         for other in others.into_iter().flatten() {
-            if let Ok(at) = self.at(other)
-                && !self.orders[at].status.is_final()
+            if let Ok(index) = self.index_of(other)
+                && !self.orders[index].status.is_final()
             {
-                self.end(at, Status::Canceled, OrderChange::Canceled, now);
+                self.finalize(index, Status::Canceled, OrderEvent::Canceled, now);
             }
         }
     }

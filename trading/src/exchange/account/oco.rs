@@ -6,74 +6,74 @@ use rust_decimal::Decimal;
 use uuid::Uuid;
 
 use super::{
-    super::order::{Order, Part, Quote, Status},
-    Account, ExchangeRefusal, OrderChange, Wish,
+    super::order::{Order, OrderLink, Quote, Status},
+    Account, OrderError, OrderEvent, OrderRequest,
 };
-use crate::order_types::Kind;
+use crate::order_types::OrderType;
 
 impl Account {
     /// Takes a pair of orders that close what is held, with a profit or before the loss grows: one ends the other.
     /// Gives the first.
-    pub(super) fn place_pair(
+    pub(super) fn place_oco(
         &mut self,
-        wish: Wish,
-        loss: Kind,
+        request: OrderRequest,
+        loss: OrderType,
         name: Option<String>,
         quote: Quote,
         now: SystemTime,
-    ) -> Result<Uuid, ExchangeRefusal> {
-        let alone = Wish {
-            or_stop: None,
-            ..wish
+    ) -> Result<Uuid, OrderError> {
+        let single = OrderRequest {
+            oco_stop: None,
+            ..request
         };
-        let id = self.place(alone.clone(), quote, now)?;
-        let at = self.at(id)?;
-        let profit = self.orders[at].clone();
-        let [profit, loss] = self.paired(profit, &alone, loss, name, now);
-        self.orders[at] = profit;
+        let id = self.place(single.clone(), quote, now)?;
+        let index = self.index_of(id)?;
+        let profit = self.orders[index].clone();
+        let [profit, loss] = self.link_oco(profit, &single, loss, name, now);
+        self.orders[index] = profit;
         self.orders.push(loss);
-        self.tell(self.orders.len() - 1, OrderChange::New);
+        self.push_update(self.orders.len() - 1, OrderEvent::New);
         Ok(id)
     }
 
     /// An order that takes the profit of what is held, and the stop that goes with it.
-    pub(super) fn paired(
+    pub(super) fn link_oco(
         &mut self,
         mut profit: Order,
-        wish: &Wish,
-        kind: Kind,
+        request: &OrderRequest,
+        kind: OrderType,
         client_id: Option<String>,
         now: SystemTime,
     ) -> [Order; 2] {
-        let wish = Wish {
+        let request = OrderRequest {
             client_id,
             kind,
-            ..wish.clone()
+            ..request.clone()
         };
-        let (mut loss, _) = self.make(&wish, now);
+        let (mut loss, _) = self.build_orders(&request, now);
         let entry = profit.id;
-        (profit.part, loss.part) = (
-            Part::Exit {
+        (profit.link, loss.link) = (
+            OrderLink::Exit {
                 entry,
-                other: loss.id,
+                sibling: loss.id,
             },
-            Part::Exit {
+            OrderLink::Exit {
                 entry,
-                other: entry,
+                sibling: entry,
             },
         );
         [profit, loss]
     }
 
     /// Both exits that an order is one of: the one that takes the profit first.
-    pub(in super::super) fn exits_with(&self, id: Uuid) -> Option<[Uuid; 2]> {
-        let Part::Exit { entry, other } = self.order(id)?.part else {
+    pub(in super::super) fn oco_legs(&self, id: Uuid) -> Option<[Uuid; 2]> {
+        let OrderLink::Exit { entry, sibling } = self.order(id)?.link else {
             return None;
         };
-        Some(match self.order(entry)?.part {
-            Part::Entry { profit, loss } => [profit, loss],
-            _ if entry == id => [id, other],
-            _ => [other, id],
+        Some(match self.order(entry)?.link {
+            OrderLink::Entry { profit, loss } => [profit, loss],
+            _ if entry == id => [id, sibling],
+            _ => [sibling, id],
         })
     }
 
@@ -81,74 +81,75 @@ impl Account {
     pub(in super::super) fn replace_all(
         &mut self,
         old: &[Uuid],
-        wish: Wish,
+        request: OrderRequest,
         quote: Quote,
         now: SystemTime,
-    ) -> Result<Uuid, ExchangeRefusal> {
-        let old = old.iter().map(|id| self.open(*id));
+    ) -> Result<Uuid, OrderError> {
+        let old = old.iter().map(|id| self.open_order_index(*id));
         let old: Vec<usize> = old.collect::<Result<_, _>>()?;
-        let before: Vec<Status> = old.iter().map(|at| self.orders[*at].status).collect();
+        let before: Vec<Status> = old.iter().map(|index| self.orders[*index].status).collect();
         // What they have promised is free for the new ones.
-        for at in &old {
-            self.orders[*at].status = Status::Replaced;
+        for index in &old {
+            self.orders[*index].status = Status::Replaced;
         }
-        let placed = self.place(wish, quote, now);
-        for (at, status) in old.into_iter().zip(before) {
+        let placed = self.place(request, quote, now);
+        for (index, status) in old.into_iter().zip(before) {
             match &placed {
-                Ok(_) => self.end(at, Status::Replaced, OrderChange::Replaced, now),
-                Err(_) => self.orders[at].status = status,
+                Ok(_) => self.finalize(index, Status::Replaced, OrderEvent::Replaced, now),
+                Err(_) => self.orders[index].status = status,
             }
         }
         placed
     }
 
     /// Gives an order another price or quantity. It stays the same order.
-    pub(in super::super) fn change(
+    pub(in super::super) fn modify(
         &mut self,
         id: Uuid,
-        kind: Kind,
+        kind: OrderType,
         quantity: Decimal,
         quote: Quote,
         now: SystemTime,
-    ) -> Result<(), ExchangeRefusal> {
-        let at = self.open(id)?;
-        let old = self.orders[at].clone();
+    ) -> Result<(), OrderError> {
+        let index = self.open_order_index(id)?;
+        let old = self.orders[index].clone();
         if quantity <= old.filled {
-            return Err(ExchangeRefusal::Filled);
+            return Err(OrderError::QuantityAlreadyFilled);
         }
-        let status = std::mem::replace(&mut self.orders[at].status, Status::Replaced);
+        let status = std::mem::replace(&mut self.orders[index].status, Status::Replaced);
         let next = Order {
             kind,
             quantity,
             is_triggered: false,
-            best: None,
-            updated: now,
+            best_price: None,
+            updated_at: now,
             ..old
         };
-        let reserves = self.can_afford(&next, quote, now);
-        self.orders[at].status = status;
-        self.orders[at] = Order {
-            reserves: reserves?,
+        let reserves = self.check_buying_power(&next, quote, now);
+        self.orders[index].status = status;
+        self.orders[index] = Order {
+            reserved_per_share: reserves?,
             ..next
         };
-        self.tell(at, OrderChange::New);
+        self.push_update(index, OrderEvent::New);
         Ok(())
     }
 
     /// What follows for the other exit from a part of one that is filled: both are about the same shares.
-    pub(super) fn share_out(&mut self, at: usize, filled: Decimal, now: SystemTime) {
-        let Part::Exit { other, .. } = self.orders[at].part else {
+    pub(super) fn adjust_oco_sibling(&mut self, index: usize, filled: Decimal, now: SystemTime) {
+        let OrderLink::Exit { sibling, .. } = self.orders[index].link else {
             return;
         };
-        let Ok(other) = self.at(other) else {
+        let Ok(other) = self.index_of(sibling) else {
             return;
         };
         let is_open = !self.orders[other].status.is_final();
-        if is_open && (self.ends_on_part || self.orders[other].left() <= filled) {
-            self.end(other, Status::Canceled, OrderChange::Canceled, now);
+        if is_open && (self.cancels_oco_on_partial_fill || self.orders[other].remaining() <= filled)
+        {
+            self.finalize(other, Status::Canceled, OrderEvent::Canceled, now);
         } else if is_open {
             self.orders[other].quantity -= filled;
-            self.orders[other].updated = now;
+            self.orders[other].updated_at = now;
         }
     }
 }

@@ -11,18 +11,18 @@ use uuid::Uuid;
 use super::{
     super::{
         account::{Account, Trade},
-        fees::{Charging, activity, audit_trail, section_31, up},
-        moment,
+        fees::{FeeSchedule, cat_fee, finra_taf_fee, round_up_to_cent, sec_section_31_fee},
         order::Order,
+        query_time,
     },
-    Failure,
+    ApiError,
 };
-use crate::{hours::in_new_york, http, order_types::Side, timestamp::written};
+use crate::{hours::to_new_york, http, order_types::Side, timestamp::format_rfc3339};
 
 /// Most that one answer lists.
-const MOST: usize = 100;
+const MAX_PAGE_SIZE: usize = 100;
 /// All kinds in the broker's documents. Only FILL, FEE, CSD and CSW happen here.
-const KINDS: &str = "FILL FEE CFEE TRANS MISC ACATC ACATS CGD CSD CSW DIV DIVCGL DIVCGS DIVFEE DIVFT DIVNRA DIVROC DIVTW \
+const ACTIVITY_TYPES: &str = "FILL FEE CFEE TRANS MISC ACATC ACATS CGD CSD CSW DIV DIVCGL DIVCGS DIVFEE DIVFT DIVNRA DIVROC DIVTW \
     DIVTXEX INT INTNRA INTTW JNL JNLC JNLS MA NC OPASN OPCA OPCSH OPEXC OPEXP OPTRD PTC PTR REORG SPIN SPLIT FOPT";
 
 pub(super) struct ActivityQuery {
@@ -33,40 +33,42 @@ pub(super) struct ActivityQuery {
     size: usize,
     is_oldest_first: bool,
     /// The last one of the page before.
-    last: Option<String>,
+    page_token: Option<String>,
 }
 
 /// Something that happened.
 struct Activity {
     /// By it they are in order: it begins with the time in New York, or with the day of a fee.
     id: String,
-    created: SystemTime,
+    created_at: SystemTime,
     kind: &'static str,
-    shown: Value,
+    body: Value,
 }
 
 impl ActivityQuery {
-    pub(super) fn read(asked: &http::HttpRequest, kind: &[&str]) -> Result<Self, Failure> {
-        let text = |name| asked.query::<String>(name);
+    pub(super) fn parse(request: &http::HttpRequest, kind: &[&str]) -> Result<Self, ApiError> {
+        let text = |name| request.query::<String>(name);
         let kinds = match kind {
             [] => text("activity_types")?,
             [kind] => Some((*kind).to_owned()),
-            _ => return Err(Failure::NoRoute),
+            _ => return Err(ApiError::NoRoute),
         };
         let kinds: Option<Vec<String>> =
             kinds.map(|kinds| kinds.split(',').map(str::to_owned).collect());
-        let is_unknown = |kind: &&String| !KINDS.split(' ').any(|known| known == **kind);
+        let is_unknown = |kind: &&String| !ACTIVITY_TYPES.split(' ').any(|known| known == **kind);
         if let Some(kind) = kinds.iter().flatten().find(is_unknown) {
-            return Err(Failure::NoActivity(kind.clone()));
+            return Err(ApiError::UnknownActivityType(kind.clone()));
         }
         // A day alone begins at midnight.
         let time = |text: String| match text.len() {
-            10 => moment(&format!("{text}T00:00:00Z")),
-            _ => moment(&text),
+            10 => query_time(&format!("{text}T00:00:00Z")),
+            _ => query_time(&text),
         };
-        let size = asked.query("page_size")?.unwrap_or(MOST);
-        if !(1..=MOST).contains(&size) {
-            return Err(Failure::Wrong(format!("invalid page_size: {size}")));
+        let size = request.query("page_size")?.unwrap_or(MAX_PAGE_SIZE);
+        if !(1..=MAX_PAGE_SIZE).contains(&size) {
+            return Err(ApiError::InvalidRequest(format!(
+                "invalid page_size: {size}"
+            )));
         }
         Ok(Self {
             kinds,
@@ -74,23 +76,28 @@ impl ActivityQuery {
             until: text("until")?.map(time).transpose()?,
             size,
             is_oldest_first: text("direction")?.as_deref() == Some("asc"),
-            last: text("page_token")?,
+            page_token: text("page_token")?,
         })
     }
 
-    pub(super) fn of(&self, account: &Account, charging: &Charging, now: SystemTime) -> Value {
+    pub(super) fn execute(
+        &self,
+        account: &Account,
+        fee_schedule: &FeeSchedule,
+        now: SystemTime,
+    ) -> Value {
         let mut all: Vec<Activity> = account
             .trades
             .iter()
-            .filter_map(|trade| Some(fill(account.order(trade.order)?, trade)))
-            .chain(fees(account, charging, now))
+            .filter_map(|trade| Some(fill_activity(account.order(trade.order_id)?, trade)))
+            .chain(fee_activities(account, fee_schedule, now))
             .chain(
                 account
                     .deposits
                     .iter()
-                    .map(|(at, cash)| transfer(*at, *cash)),
+                    .map(|(at, cash)| transfer_activity(*at, *cash)),
             )
-            .filter(|activity| self.wants(activity))
+            .filter(|activity| self.matches(activity))
             .collect();
         all.sort_by(|one, other| match self.is_oldest_first {
             true => one.id.cmp(&other.id),
@@ -98,25 +105,25 @@ impl ActivityQuery {
         });
         all.into_iter()
             .take(self.size)
-            .map(|activity| activity.shown)
+            .map(|activity| activity.body)
             .collect()
     }
 
-    fn wants(&self, activity: &Activity) -> bool {
+    fn matches(&self, activity: &Activity) -> bool {
         let kinds = self.kinds.as_ref();
-        let is_next = |last: &String| match self.is_oldest_first {
-            true => activity.id > *last,
-            false => activity.id < *last,
+        let is_next = |page_token: &String| match self.is_oldest_first {
+            true => activity.id > *page_token,
+            false => activity.id < *page_token,
         };
         kinds.is_none_or(|kinds| kinds.iter().any(|kind| kind == activity.kind))
-            && self.after.is_none_or(|after| activity.created > after)
-            && self.until.is_none_or(|until| activity.created < until)
-            && self.last.as_ref().is_none_or(is_next)
+            && self.after.is_none_or(|after| activity.created_at > after)
+            && self.until.is_none_or(|until| activity.created_at < until)
+            && self.page_token.as_ref().is_none_or(is_next)
     }
 }
 
 /// The time in New York, as names of activities begin.
-fn digits(at: OffsetDateTime) -> String {
+fn id_timestamp(at: OffsetDateTime) -> String {
     let ((hour, minute, second, ms), date) = (at.time().as_hms_milli(), at.date());
     let (month, day) = (u8::from(date.month()), date.day());
     format!(
@@ -125,13 +132,13 @@ fn digits(at: OffsetDateTime) -> String {
     )
 }
 
-fn fill(order: &Order, trade: &Trade) -> Activity {
-    let left = order.quantity - trade.filled;
-    let id = named(in_new_york(trade.at.into()), trade.id);
-    let shown = json!({
+fn fill_activity(order: &Order, trade: &Trade) -> Activity {
+    let left = order.quantity - trade.cumulative_quantity;
+    let id = activity_id(to_new_york(trade.executed_at.into()), trade.id);
+    let body = json!({
         "id": id,
         "activity_type": "FILL",
-        "transaction_time": written(trade.at),
+        "transaction_time": format_rfc3339(trade.executed_at),
         "type": if left.is_zero() { "fill" } else { "partial_fill" },
         "price": trade.price,
         "qty": trade.quantity,
@@ -139,46 +146,46 @@ fn fill(order: &Order, trade: &Trade) -> Activity {
         "symbol": order.symbol,
         "leaves_qty": left,
         "order_id": order.id,
-        "cum_qty": trade.filled,
+        "cum_qty": trade.cumulative_quantity,
     });
     Activity {
         id,
-        created: trade.at,
+        created_at: trade.executed_at,
         kind: "FILL",
-        shown,
+        body,
     }
 }
 
-fn transfer(at: SystemTime, cash: Decimal) -> Activity {
+fn transfer_activity(at: SystemTime, cash: Decimal) -> Activity {
     let kind = if cash.is_sign_negative() {
         "CSW"
     } else {
         "CSD"
     };
-    let midnight = in_new_york(at.into()).replace_time(Time::MIDNIGHT);
+    let midnight = to_new_york(at.into()).replace_time(Time::MIDNIGHT);
     let unique = OffsetDateTime::from(at)
         .unix_timestamp_nanos()
         .unsigned_abs();
-    let id = named(midnight, Uuid::from_u128(unique));
-    let shown = json!({
+    let id = activity_id(midnight, Uuid::from_u128(unique));
+    let body = json!({
         "id": id,
         "activity_type": kind,
         "date": midnight.date().to_string(),
-        "created_at": written(at),
+        "created_at": format_rfc3339(at),
         "net_amount": cash,
         "status": "executed",
     });
     Activity {
         id,
-        created: at,
+        created_at: at,
         kind,
-        shown,
+        body,
     }
 }
 
 /// What is charged for the trades of a day.
 #[derive(Default)]
-struct Day {
+struct DailyTotals {
     trades: usize,
     shares: Decimal,
     sales: usize,
@@ -187,13 +194,15 @@ struct Day {
 }
 
 /// What was charged until now: for each day and kind one sum, "rounded up to the nearest penny".
-fn fees(account: &Account, charging: &Charging, now: SystemTime) -> Vec<Activity> {
-    let mut days: BTreeMap<SystemTime, Day> = BTreeMap::new();
+fn fee_activities(account: &Account, fee_schedule: &FeeSchedule, now: SystemTime) -> Vec<Activity> {
+    let mut days: BTreeMap<SystemTime, DailyTotals> = BTreeMap::new();
     for trade in &account.trades {
-        let day = days.entry(charging.evening(trade.at)).or_default();
+        let day = days
+            .entry(fee_schedule.booking_time(trade.executed_at))
+            .or_default();
         day.trades += 1;
         day.shares += trade.quantity;
-        let order = account.order(trade.order);
+        let order = account.order(trade.order_id);
         if order.is_some_and(|order| order.side == Side::Sell) {
             day.sales += 1;
             day.sold += trade.quantity;
@@ -202,7 +211,7 @@ fn fees(account: &Account, charging: &Charging, now: SystemTime) -> Vec<Activity
     }
     let charged = days.into_iter().filter(|(at, _)| *at <= now);
     let all = charged.flat_map(|(at, day)| {
-        let Day {
+        let DailyTotals {
             trades,
             shares,
             sales,
@@ -210,20 +219,20 @@ fn fees(account: &Account, charging: &Charging, now: SystemTime) -> Vec<Activity
             value,
         } = day;
         let kinds = [
-            ("REG", section_31(value), format!("${value}")),
+            ("REG", sec_section_31_fee(value), format!("${value}")),
             (
                 "TAF",
-                activity(sold),
+                finra_taf_fee(sold),
                 format!("{sold} shares ({sales} trades)"),
             ),
-            ("CAT", audit_trail(shares), format!("{trades} trades")),
+            ("CAT", cat_fee(shares), format!("{trades} trades")),
         ];
-        kinds.map(|(kind, fee, base)| charge(account, at, kind, up(fee), &base))
+        kinds.map(|(kind, fee, base)| fee_activity(account, at, kind, round_up_to_cent(fee), &base))
     });
     all.flatten().collect()
 }
 
-fn charge(
+fn fee_activity(
     account: &Account,
     at: SystemTime,
     kind: &str,
@@ -233,19 +242,19 @@ fn charge(
     if fee.is_zero() {
         return None;
     }
-    let midnight = in_new_york(at.into()).replace_time(Time::MIDNIGHT);
+    let midnight = to_new_york(at.into()).replace_time(Time::MIDNIGHT);
     // The same whenever it is asked for.
-    let digest = Sha256::digest(format!("{} {kind} {}", account.id, written(at)));
+    let digest = Sha256::digest(format!("{} {kind} {}", account.id, format_rfc3339(at)));
     let unique: [u8; 16] = std::array::from_fn(|at| digest[at]);
     let unique = uuid::Builder::from_random_bytes(unique).into_uuid();
-    let (id, date) = (named(midnight, unique), midnight.date().to_string());
+    let (id, date) = (activity_id(midnight, unique), midnight.date().to_string());
     let number = &account.number;
-    let shown = json!({
+    let body = json!({
         "id": id,
         "activity_type": "FEE",
         "activity_sub_type": kind,
         "date": date,
-        "created_at": written(at),
+        "created_at": format_rfc3339(at),
         "net_amount": -fee,
         "description": format!("{kind} fee for proceed of {base} on {date} by {number}"),
         "status": "executed",
@@ -253,12 +262,12 @@ fn charge(
     });
     Some(Activity {
         id,
-        created: at,
+        created_at: at,
         kind: "FEE",
-        shown,
+        body,
     })
 }
 
-fn named(at: OffsetDateTime, unique: Uuid) -> String {
-    format!("{}::{unique}", digits(at))
+fn activity_id(at: OffsetDateTime, unique: Uuid) -> String {
+    format!("{}::{unique}", id_timestamp(at))
 }

@@ -7,15 +7,15 @@ use serde_json::Value;
 use super::{
     super::{
         account::Account,
-        moment,
-        order::{Order, Part},
+        order::{Order, OrderLink},
+        query_time,
     },
     render,
 };
 use crate::{http, order_types::Side};
 
 /// Most that one answer lists.
-const MOST: usize = 500;
+const MAX_PAGE_SIZE: usize = 500;
 
 pub(super) struct OrderQuery {
     /// Only those that wait, or only those that do not.
@@ -31,8 +31,8 @@ pub(super) struct OrderQuery {
 }
 
 impl OrderQuery {
-    pub(super) fn read(asked: &http::HttpRequest) -> Result<Self, String> {
-        let text = |name| asked.query::<String>(name);
+    pub(super) fn parse(request: &http::HttpRequest) -> Result<Self, String> {
+        let text = |name| request.query::<String>(name);
         let symbols = text("symbols")?.unwrap_or_default();
         Ok(Self {
             is_open: match text("status")?.as_deref() {
@@ -41,8 +41,8 @@ impl OrderQuery {
                 Some("all") => None,
                 Some(other) => return Err(format!("invalid status: {other}")),
             },
-            after: text("after")?.as_deref().map(moment).transpose()?,
-            until: text("until")?.as_deref().map(moment).transpose()?,
+            after: text("after")?.as_deref().map(query_time).transpose()?,
+            until: text("until")?.as_deref().map(query_time).transpose()?,
             symbols: symbols
                 .split(',')
                 .filter(|one| !one.is_empty())
@@ -54,36 +54,36 @@ impl OrderQuery {
                 Some("sell") => Some(Side::Sell),
                 Some(other) => return Err(format!("invalid side: {other}")),
             },
-            limit: asked.query("limit")?.unwrap_or(50).min(MOST),
+            limit: request.query("limit")?.unwrap_or(50).min(MAX_PAGE_SIZE),
             is_oldest_first: text("direction")?.as_deref() == Some("asc"),
-            is_nested: asked
+            is_nested: request
                 .query::<String>("nested")?
                 .is_some_and(|is| is.eq_ignore_ascii_case("true")),
         })
     }
 
-    pub(super) fn of(&self, account: &Account) -> Value {
-        let orders = account.orders().iter().filter(|order| self.wants(order));
-        let show = |order: &Order| match self.is_nested {
+    pub(super) fn execute(&self, account: &Account) -> Value {
+        let orders = account.orders().iter().filter(|order| self.matches(order));
+        let to_json = |order: &Order| match self.is_nested {
             true => render::order(account, order.id),
-            false => render::alone(order),
+            false => render::order_without_legs(order),
         };
         match self.is_oldest_first {
-            true => orders.take(self.limit).map(show).collect(),
-            false => orders.rev().take(self.limit).map(show).collect(),
+            true => orders.take(self.limit).map(to_json).collect(),
+            false => orders.rev().take(self.limit).map(to_json).collect(),
         }
     }
 
-    fn wants(&self, order: &Order) -> bool {
+    fn matches(&self, order: &Order) -> bool {
         // Of a pair, the other stands below the one.
-        let is_below = |part| matches!(part, Part::Exit { entry, .. } if entry != order.id);
-        let is_below_another = self.is_nested && is_below(order.part);
+        let is_leg = |part| matches!(part, OrderLink::Exit { entry, .. } if entry != order.id);
+        let is_nested_leg = self.is_nested && is_leg(order.link);
         self.is_open
             .is_none_or(|is_open| is_open != order.status.is_final())
-            && self.after.is_none_or(|after| order.created > after)
-            && self.until.is_none_or(|until| order.created < until)
+            && self.after.is_none_or(|after| order.created_at > after)
+            && self.until.is_none_or(|until| order.created_at < until)
             && (self.symbols.is_empty() || self.symbols.contains(&order.symbol))
             && self.side.is_none_or(|side| side == order.side)
-            && !is_below_another
+            && !is_nested_leg
     }
 }

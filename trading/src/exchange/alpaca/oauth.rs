@@ -4,8 +4,8 @@ use hyper::StatusCode;
 use serde_json::json;
 
 use super::super::{
-    consent::{self, random_text},
-    venue::Floor,
+    consent::{self, random_token},
+    venue::Venue,
 };
 use crate::http::{self, HttpRequest, HttpResponse};
 
@@ -13,28 +13,28 @@ use crate::http::{self, HttpRequest, HttpResponse};
 pub(in super::super) const TOKEN_PREFIX: &str = "oauth-";
 
 /// Responds to `/oauth/…`.
-pub(in super::super) fn answer(floor: &Floor, request: &HttpRequest) -> HttpResponse {
+pub(in super::super) fn handle_request(venue: &Venue, request: &HttpRequest) -> HttpResponse {
     match (request.method.as_str(), &*request.path) {
-        (_, "/oauth/authorize") => consent::authorize(floor, request),
-        ("POST", "/oauth/token") => token(floor, request),
-        _ => http::nothing(StatusCode::NOT_FOUND),
+        (_, "/oauth/authorize") => consent::authorize(venue, request),
+        ("POST", "/oauth/token") => issue_token(venue, request),
+        _ => http::empty(StatusCode::NOT_FOUND),
     }
 }
 
 /// The application's id and secret are in the form, and the token does not expire.
-fn token(floor: &Floor, request: &HttpRequest) -> HttpResponse {
+fn issue_token(venue: &Venue, request: &HttpRequest) -> HttpResponse {
     let form = request.form();
     let field = |name: &str| form.get(name).map_or("", String::as_str);
     let is_complete = field("grant_type") == "authorization_code"
         && !field("client_secret").is_empty()
         && !field("redirect_uri").is_empty();
-    let mut state = floor.lock();
+    let mut state = venue.lock();
     let login = state.codes.redeem(field("code"), field("client_id"));
     let Some(login) = login.filter(|_| is_complete) else {
         let body = json!({"code": 40_110_000, "message": "request is not authorized"});
         return http::json(StatusCode::UNAUTHORIZED, &body);
     };
-    let token = format!("{TOKEN_PREFIX}{}", random_text());
+    let token = format!("{TOKEN_PREFIX}{}", random_token());
     state.alpaca_tokens.insert(token.clone(), login);
     let body = json!({"access_token": token, "token_type": "bearer", "scope": "trading data"});
     http::json(StatusCode::OK, &body)

@@ -3,73 +3,73 @@
 use serde::Deserialize;
 
 use super::super::{
-    account::{Change as Changed, Wish},
+    account::{OrderRequest, ReplaceRequest as Changed},
     order::Quote,
 };
 use crate::{
-    json_fields::{self, Number, PriceField, holds, kind, price},
-    order_types::{Kind, Side, TimeInForce},
+    json_fields::{self, JsonDecimal, PriceField, order_type, parse_price, parse_time_in_force},
+    order_types::{OrderType, Side, TimeInForce},
 };
 
 #[derive(Debug, Deserialize)]
-pub(super) struct Order {
+pub(super) struct OrderBody {
     symbol: String,
     side: String,
     #[serde(rename = "type")]
     kind: String,
     time_in_force: String,
-    qty: Option<Number>,
-    notional: Option<Number>,
-    limit_price: Option<Number>,
-    stop_price: Option<Number>,
-    trail_price: Option<Number>,
-    trail_percent: Option<Number>,
+    qty: Option<JsonDecimal>,
+    notional: Option<JsonDecimal>,
+    limit_price: Option<JsonDecimal>,
+    stop_price: Option<JsonDecimal>,
+    trail_price: Option<JsonDecimal>,
+    trail_percent: Option<JsonDecimal>,
     client_order_id: Option<String>,
     order_class: Option<String>,
-    take_profit: Option<Exit>,
-    stop_loss: Option<Exit>,
+    take_profit: Option<ExitBody>,
+    stop_loss: Option<ExitBody>,
     #[serde(default)]
     extended_hours: bool,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize)]
-struct Exit {
-    limit_price: Option<Number>,
-    stop_price: Option<Number>,
+struct ExitBody {
+    limit_price: Option<JsonDecimal>,
+    stop_price: Option<JsonDecimal>,
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) struct Change {
+pub(super) struct ReplaceBody {
     client_order_id: Option<String>,
-    qty: Option<Number>,
-    limit_price: Option<Number>,
-    stop_price: Option<Number>,
+    qty: Option<JsonDecimal>,
+    limit_price: Option<JsonDecimal>,
+    stop_price: Option<JsonDecimal>,
     time_in_force: Option<String>,
 }
 
-impl Order {
+impl OrderBody {
     pub(super) fn symbol(&self) -> &str {
         &self.symbol
     }
 
     /// What is wanted, if it makes sense at these prices.
-    pub(super) fn wish(self, quote: Quote) -> Result<Wish, String> {
-        json_fields::symbol(&self.symbol)?;
+    pub(super) fn into_request(self, quote: Quote) -> Result<OrderRequest, String> {
+        json_fields::validate_symbol(&self.symbol)?;
         if self.extended_hours {
             return Err("extended hours are not kept here: it is always open".into());
         }
-        let side = json_fields::side(&self.side)?;
-        let holds = holds(&self.time_in_force)?;
-        let is_pair = self.order_class.as_deref() == Some("oco");
+        let side = json_fields::parse_side(&self.side)?;
+        let time_in_force = parse_time_in_force(&self.time_in_force)?;
+        let is_oco = self.order_class.as_deref() == Some("oco");
         // The limit of a pair is told with its profit.
-        let profit = self.take_profit.filter(|_| is_pair);
+        let profit = self.take_profit.filter(|_| is_oco);
         let limit = self.limit_price.or(profit.and_then(|it| it.limit_price));
         let kind = match self.kind.as_str() {
-            "trailing_stop" => json_fields::trail(
+            "trailing_stop" => json_fields::trailing_stop(
                 PriceField::new("trail_price", self.trail_price),
                 PriceField::new("trail_percent", self.trail_percent),
             )?,
-            other => kind(
+            other => order_type(
                 other,
                 PriceField::new("limit_price", limit),
                 PriceField::new("stop_price", self.stop_price),
@@ -82,8 +82,9 @@ impl Order {
             let name = kind.name();
             return Err(format!("{name} orders require no such limit or stop price"));
         }
-        if let (Side::Sell, Kind::Stop { stop } | Kind::StopLimit { stop, .. }) = (side, kind)
-            && stop >= quote.price()
+        if let (Side::Sell, OrderType::Stop { stop } | OrderType::StopLimit { stop, .. }) =
+            (side, kind)
+            && stop >= quote.mid()
         {
             return Err("stop price must be less than current price".into());
         }
@@ -93,81 +94,101 @@ impl Order {
                 return Err("oco orders must be limit orders".into());
             }
             Some("oco") => None,
-            Some("bracket") => Some(exits(self.take_profit, self.stop_loss, side, holds)?),
+            Some("bracket") => Some(parse_exits(
+                self.take_profit,
+                self.stop_loss,
+                side,
+                time_in_force,
+            )?),
             Some(other) => return Err(format!("order class {other} is not known here")),
         };
-        let loss = match is_pair {
-            true => Some(exits(self.take_profit, self.stop_loss, side.other(), holds)?.1),
+        let loss = match is_oco {
+            true => Some(
+                parse_exits(
+                    self.take_profit,
+                    self.stop_loss,
+                    side.opposite(),
+                    time_in_force,
+                )?
+                .1,
+            ),
             false => None,
         };
         let quantity = match (self.qty, self.notional) {
             (Some(quantity), None) => quantity,
-            (None, Some(Number(dollars))) => {
-                Number((dollars / quote.taken_by(side)).round_dp(9).normalize())
+            (None, Some(JsonDecimal(dollars))) => {
+                JsonDecimal((dollars / quote.taker_price(side)).round_dp(9).normalize())
             }
             _ => return Err("qty or notional is required, and not both".into()),
         };
-        let quantity = json_fields::quantity("qty", quantity)?;
-        check_name(self.client_order_id.as_deref())?;
-        Ok(Wish {
+        let quantity = json_fields::parse_quantity("qty", quantity)?;
+        check_client_order_id(self.client_order_id.as_deref())?;
+        Ok(OrderRequest {
             client_id: self.client_order_id.filter(|name| !name.is_empty()),
             symbol: self.symbol,
             side,
             kind,
-            holds,
+            time_in_force,
             quantity,
             exits: brackets,
-            or_stop: loss.map(|loss| (loss, None)),
+            oco_stop: loss.map(|loss| (loss, None)),
         })
     }
 }
 
-impl Change {
-    pub(super) fn change(self) -> Result<Changed, String> {
-        let price = |name, value: Option<Number>| {
+impl ReplaceBody {
+    pub(super) fn into_request(self) -> Result<Changed, String> {
+        let price = |name, value: Option<JsonDecimal>| {
             value
-                .map(|one| price(PriceField::new(name, Some(one))))
+                .map(|one| parse_price(PriceField::new(name, Some(one))))
                 .transpose()
         };
         let limit = price("limit_price", self.limit_price)?;
         let stop = price("stop_price", self.stop_price)?;
         let quantity = self
             .qty
-            .map(|quantity| json_fields::quantity("qty", quantity))
+            .map(|quantity| json_fields::parse_quantity("qty", quantity))
             .transpose()?;
-        check_name(self.client_order_id.as_deref())?;
+        check_client_order_id(self.client_order_id.as_deref())?;
         Ok(Changed {
             client_id: self.client_order_id.filter(|name| !name.is_empty()),
             quantity,
             limit,
             stop,
-            holds: self.time_in_force.as_deref().map(holds).transpose()?,
+            time_in_force: self
+                .time_in_force
+                .as_deref()
+                .map(parse_time_in_force)
+                .transpose()?,
         })
     }
 }
 
-fn exits(
-    profit: Option<Exit>,
-    loss: Option<Exit>,
+fn parse_exits(
+    profit: Option<ExitBody>,
+    loss: Option<ExitBody>,
     side: Side,
-    holds: TimeInForce,
-) -> Result<(Kind, Kind), String> {
+    time_in_force: TimeInForce,
+) -> Result<(OrderType, OrderType), String> {
     let (Some(profit), Some(loss)) = (profit, loss) else {
         return Err("bracket orders require take_profit and stop_loss".into());
     };
-    if !matches!(holds, TimeInForce::Day | TimeInForce::UntilCanceled) {
+    if !matches!(
+        time_in_force,
+        TimeInForce::Day | TimeInForce::GoodTillCanceled
+    ) {
         return Err("bracket orders must be day or gtc".into());
     }
-    let exits = json_fields::exits(
+    let exits = json_fields::bracket_exits(
         side,
         PriceField::new("take_profit.limit_price", profit.limit_price),
         PriceField::new("stop_loss.stop_price", loss.stop_price),
         PriceField::new("stop_loss.limit_price", loss.limit_price),
     )?;
-    Ok((exits.profit, exits.loss))
+    Ok((exits.take_profit, exits.stop_loss))
 }
 
-fn check_name(name: Option<&str>) -> Result<(), String> {
+fn check_client_order_id(name: Option<&str>) -> Result<(), String> {
     match name.is_some_and(|name| name.chars().count() > 128) {
         true => Err("client_order_id must be no more than 128 characters".into()),
         false => Ok(()),
@@ -189,34 +210,38 @@ mod tests {
     };
 
     /// An order for one share with these fields changed.
-    fn read(fields: &Value) -> Result<Wish, String> {
+    fn parse_order(fields: &Value) -> Result<OrderRequest, String> {
         let mut order = json!({"symbol": "AAPL", "qty": "1", "side": "buy", "type": "market",
                                "time_in_force": "day"});
         for (name, value) in fields.as_object().unwrap() {
             order[name] = value.clone();
         }
-        let order: Order = from_value(order).map_err(|error| error.to_string())?;
-        order.wish(QUOTE)
+        let order: OrderBody = from_value(order).map_err(|error| error.to_string())?;
+        order.into_request(QUOTE)
     }
 
     #[test]
-    fn numbers_come_as_numbers_and_as_text() {
+    fn accepts_numbers_as_json_numbers_or_strings() {
         let limit = Decimal::new(15_025, 2);
         for (qty, price) in [(json!("2"), json!("150.25")), (json!(2.0), json!(150.25))] {
-            let wish = read(&json!({"type": "limit", "qty": qty, "limit_price": price})).unwrap();
-            assert_eq!((wish.quantity, wish.kind), (Decimal::TWO, limit_at(limit)));
+            let request =
+                parse_order(&json!({"type": "limit", "qty": qty, "limit_price": price})).unwrap();
+            assert_eq!(
+                (request.quantity, request.kind),
+                (Decimal::TWO, limit_at(limit))
+            );
         }
-        let half = read(&json!({"qty": null, "notional": "50"})).unwrap();
+        let half = parse_order(&json!({"qty": null, "notional": "50"})).unwrap();
         assert_eq!(half.quantity, Decimal::new(5, 1));
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_with_its_reason() {
+    fn rejects_invalid_orders_with_reason() {
         let bracket = |profit: i32, loss: i32| {
             json!({"order_class": "bracket", "take_profit": {"limit_price": profit},
                    "stop_loss": {"stop_price": loss}})
         };
-        assert!(read(&bracket(120, 80)).is_ok());
+        assert!(parse_order(&bracket(120, 80)).is_ok());
         for (fields, reason) in [
             (bracket(80, 120), "wrong way round"),
             (json!({"order_class": "bracket"}), "require take_profit"),
@@ -241,16 +266,16 @@ mod tests {
             (json!({"symbol": "no such"}), "not found"),
             (json!({"client_order_id": "x".repeat(129)}), "128"),
         ] {
-            let refusal = read(&fields).unwrap_err();
-            assert!(refusal.contains(reason), "{fields}: {refusal}");
+            let error = parse_order(&fields).unwrap_err();
+            assert!(error.contains(reason), "{fields}: {error}");
         }
     }
 
     proptest! {
         #[test]
-        fn any_number_is_read_or_refused(text in ".*", number in any::<f64>()) {
-            drop(read(&json!({"qty": text})));
-            drop(read(&json!({"qty": number, "type": "limit", "limit_price": number})));
+        fn never_panics_on_arbitrary_numbers(text in ".*", number in any::<f64>()) {
+            drop(parse_order(&json!({"qty": text})));
+            drop(parse_order(&json!({"qty": number, "type": "limit", "limit_price": number})));
         }
     }
 }

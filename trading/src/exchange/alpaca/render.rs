@@ -9,15 +9,15 @@ use uuid::Uuid;
 
 use super::{
     super::{
-        account::{Account, ExchangeRefusal, Happened, OrderChange, Position},
-        instrument::{Listing, multiplier},
+        account::{Account, OrderError, OrderEvent, OrderUpdate, Position},
+        instrument::{InstrumentKind, multiplier},
         market::Market,
-        order::{Order, Part, Quote, Status},
+        order::{Order, OrderLink, Quote, Status},
     },
-    Failure,
+    ApiError,
 };
 use crate::{
-    order_types::{Kind, Trail},
+    order_types::{OrderType, TrailOffset},
     timestamp,
 };
 
@@ -26,29 +26,30 @@ pub(super) fn order(account: &Account, id: Uuid) -> Value {
     let Some(order) = account.order(id) else {
         return Value::Null;
     };
-    let mut shown = alone(order);
-    let legs = match order.part {
-        Part::Entry { profit, loss } => vec![profit, loss],
-        Part::Exit { entry, other } if entry == id => vec![other],
+    let mut body = order_without_legs(order);
+    let legs = match order.link {
+        OrderLink::Entry { profit, loss } => vec![profit, loss],
+        OrderLink::Exit { entry, sibling } if entry == id => vec![sibling],
         _ => vec![],
     };
     if !legs.is_empty() {
         let legs = legs.into_iter().filter_map(|id| account.order(id));
-        shown["legs"] = legs.map(alone).collect();
+        body["legs"] = legs.map(order_without_legs).collect();
     }
-    shown
+    body
 }
 
 /// An order by itself.
-pub(super) fn alone(order: &Order) -> Value {
+pub(super) fn order_without_legs(order: &Order) -> Value {
     let kind = order.kind.name();
-    let ended = |status| (order.status == status).then(|| timestamp::written(order.updated));
+    let ended =
+        |status| (order.status == status).then(|| timestamp::format_rfc3339(order.updated_at));
     json!({
         "id": order.id,
         "client_order_id": order.client_id,
-        "created_at": timestamp::written(order.created),
-        "updated_at": timestamp::written(order.updated),
-        "submitted_at": timestamp::written(order.created),
+        "created_at": timestamp::format_rfc3339(order.created_at),
+        "updated_at": timestamp::format_rfc3339(order.updated_at),
+        "submitted_at": timestamp::format_rfc3339(order.created_at),
         "filled_at": ended(Status::Filled),
         "expired_at": null,
         "canceled_at": ended(Status::Canceled),
@@ -56,36 +57,36 @@ pub(super) fn alone(order: &Order) -> Value {
         "replaced_at": ended(Status::Replaced),
         "replaced_by": order.replaced_by,
         "replaces": order.replaces,
-        "asset_id": asset(&order.symbol),
+        "asset_id": asset_id(&order.symbol),
         "symbol": order.symbol,
         "asset_class": asset_class(&order.symbol),
         "notional": null,
         "qty": order.quantity,
         "filled_qty": order.filled,
-        "filled_avg_price": order.price(),
-        "order_class": match order.part {
-            Part::Alone => "",
-            Part::Exit { entry, other } if entry == order.id || entry == other => "oco",
-            Part::Entry { .. } | Part::Exit { .. } => "bracket",
+        "filled_avg_price": order.average_price(),
+        "order_class": match order.link {
+            OrderLink::Standalone => "",
+            OrderLink::Exit { entry, sibling } if entry == order.id || entry == sibling => "oco",
+            OrderLink::Entry { .. } | OrderLink::Exit { .. } => "bracket",
         },
         "order_type": kind,
         "type": kind,
         "side": order.side.name(),
-        "time_in_force": order.holds.name(),
+        "time_in_force": order.time_in_force.name(),
         "limit_price": order.kind.limit(),
-        "stop_price": order.stop(),
+        "stop_price": order.stop_price(),
         "status": status(order),
         "extended_hours": false,
         "legs": null,
         "trail_percent": match order.kind.trail() {
-            Some(Trail::Percent(percent)) => Some(percent),
+            Some(TrailOffset::Percent(percent)) => Some(percent),
             _ => None,
         },
         "trail_price": match order.kind.trail() {
-            Some(Trail::Amount(amount)) => Some(amount),
+            Some(TrailOffset::Amount(amount)) => Some(amount),
             _ => None,
         },
-        "hwm": order.best,
+        "hwm": order.best_price,
         "subtag": null,
         "source": null,
     })
@@ -109,7 +110,7 @@ pub(super) fn account(account: &Account, market: &mut Market) -> Value {
         "currency": "USD",
         "cash": account.cash,
         "equity": equity,
-        "last_equity": account.began,
+        "last_equity": account.initial_cash,
         "portfolio_value": equity,
         "buying_power": account.buying_power(),
         "regt_buying_power": account.buying_power(),
@@ -123,12 +124,12 @@ pub(super) fn account(account: &Account, market: &mut Market) -> Value {
         "trading_blocked": false,
         "transfers_blocked": false,
         "trade_suspended_by_user": false,
-        "created_at": timestamp::written(account.created),
+        "created_at": timestamp::format_rfc3339(account.created_at),
     })
 }
 
 pub(super) fn position(symbol: &str, position: Position, quote: Quote) -> Value {
-    let price = quote.price();
+    let price = quote.mid();
     let value = position.quantity * price * multiplier(symbol);
     let cost = position.cost * multiplier(symbol);
     let gain = value - cost;
@@ -138,12 +139,12 @@ pub(super) fn position(symbol: &str, position: Position, quote: Quote) -> Value 
         .round_dp(6)
         .normalize();
     json!({
-        "asset_id": asset(symbol),
+        "asset_id": asset_id(symbol),
         "symbol": symbol.replace('/', ""),
         "exchange": "NASDAQ",
         "asset_class": asset_class(symbol),
         "asset_marginable": false,
-        "avg_entry_price": position.price(),
+        "avg_entry_price": position.average_price(),
         "qty": position.quantity,
         "qty_available": position.quantity,
         "side": if position.quantity > Decimal::ZERO { "long" } else { "short" },
@@ -165,82 +166,89 @@ pub(super) fn quote(quote: Quote, now: SystemTime) -> Value {
     json!({
         "ap": number(quote.ask), "as": 1, "ax": "V",
         "bp": number(quote.bid), "bs": 1, "bx": "V",
-        "c": ["R"], "t": timestamp::written(now), "z": "C",
+        "c": ["R"], "t": timestamp::format_rfc3339(now), "z": "C",
     })
 }
 
 /// What the stream says of something that happened.
-pub(super) fn update(happened: &Happened) -> Value {
-    let order = &happened.order;
-    let event = match happened.what {
-        OrderChange::New => "new",
-        OrderChange::Held => "held",
-        OrderChange::Filled { .. } if order.status == Status::Filled => "fill",
-        OrderChange::Filled { .. } => "partial_fill",
-        OrderChange::Canceled => "canceled",
-        OrderChange::Replaced => "replaced",
-        OrderChange::Rejected => "rejected",
+pub(super) fn update(order_update: &OrderUpdate) -> Value {
+    let order = &order_update.order;
+    let event = match order_update.event {
+        OrderEvent::New => "new",
+        OrderEvent::Held => "held",
+        OrderEvent::Filled { .. } if order.status == Status::Filled => "fill",
+        OrderEvent::Filled { .. } => "partial_fill",
+        OrderEvent::Canceled => "canceled",
+        OrderEvent::Replaced => "replaced",
+        OrderEvent::Rejected => "rejected",
     };
     let mut update = json!({
         "event": event,
-        "execution_id": happened.id,
-        "order": alone(order),
-        "timestamp": timestamp::written(order.updated),
+        "execution_id": order_update.id,
+        "order": order_without_legs(order),
+        "timestamp": timestamp::format_rfc3339(order.updated_at),
     });
-    if let OrderChange::Filled { quantity, price } = happened.what {
+    if let OrderEvent::Filled { quantity, price } = order_update.event {
         update["qty"] = json!(quantity);
         update["price"] = json!(price);
-        update["position_qty"] = json!(happened.holds);
+        update["position_qty"] = json!(order_update.position_quantity);
     }
     update
 }
 
 /// Says why a request fails.
-pub(super) fn failure(failure: &Failure) -> (StatusCode, Value) {
+pub(super) fn api_error(api_error: &ApiError) -> (StatusCode, Value) {
     let plain = |status: u16, message: &str| {
         let code = u32::from(status) * 100_000 + 10_000;
         let status = StatusCode::from_u16(status).unwrap_or_default();
         (status, json!({"code": code, "message": message}))
     };
-    let odd = |message: &str| {
+    let unprocessable = |message: &str| {
         let body = json!({"code": 40_010_001, "message": message});
         (StatusCode::UNPROCESSABLE_ENTITY, body)
     };
-    match failure {
-        Failure::Login => plain(401, "request is not authorized"),
-        Failure::NoRoute => plain(404, "endpoint not found"),
-        Failure::NoPosition => plain(404, "position does not exist"),
-        Failure::Often => plain(429, "rate limit exceeded"),
-        Failure::OnDemand(status) => plain(status.as_u16(), "this failure was asked for"),
-        Failure::Wrong(message) => plain(422, message),
-        Failure::NoActivity(kind) => odd(&format!("invalid activity type: {kind}")),
-        Failure::Refused(refusal) => match refusal {
-            ExchangeRefusal::Twice => odd("client_order_id must be unique"),
-            ExchangeRefusal::Filled => plain(422, "qty must be greater than the filled qty"),
-            ExchangeRefusal::Over(order) => {
+    match api_error {
+        ApiError::Unauthorized => plain(401, "request is not authorized"),
+        ApiError::NoRoute => plain(404, "endpoint not found"),
+        ApiError::NoPosition => plain(404, "position does not exist"),
+        ApiError::RateLimited => plain(429, "rate limit exceeded"),
+        ApiError::Injected(status) => plain(status.as_u16(), "this failure was asked for"),
+        ApiError::InvalidRequest(message) => plain(422, message),
+        ApiError::UnknownActivityType(kind) => {
+            unprocessable(&format!("invalid activity type: {kind}"))
+        }
+        ApiError::Order(order_error) => match order_error {
+            OrderError::DuplicateClientId => unprocessable("client_order_id must be unique"),
+            OrderError::QuantityAlreadyFilled => {
+                plain(422, "qty must be greater than the filled qty")
+            }
+            OrderError::AlreadyFinal(order) => {
                 let status = status(order);
                 plain(422, &format!("order is already in \"{status}\" state"))
             }
-            ExchangeRefusal::Unknown(id) => plain(404, &format!("order not found for {id}")),
-            ExchangeRefusal::Money { has, costs } => {
+            OrderError::NotFound(id) => plain(404, &format!("order not found for {id}")),
+            OrderError::InsufficientFunds {
+                available,
+                required,
+            } => {
                 let body = json!({
                     "code": 40_310_000, "message": "insufficient buying power",
-                    "buying_power": has, "cost_basis": costs,
+                    "buying_power": available, "cost_basis": required,
                 });
                 (StatusCode::FORBIDDEN, body)
             }
-            ExchangeRefusal::Shares {
+            OrderError::InsufficientShares {
                 symbol,
                 held,
-                has,
-                wants,
+                available,
+                requested,
             } => {
                 let message = format!(
-                    "insufficient qty available for order (requested: {wants}, available: {has})"
+                    "insufficient qty available for order (requested: {requested}, available: {available})"
                 );
                 let body = json!({
                     "code": 40_310_000, "message": message, "symbol": symbol,
-                    "available": has, "existing_qty": held, "held_for_orders": held - has,
+                    "available": available, "existing_qty": held, "held_for_orders": held - available,
                 });
                 (StatusCode::FORBIDDEN, body)
             }
@@ -249,12 +257,17 @@ pub(super) fn failure(failure: &Failure) -> (StatusCode, Value) {
 }
 
 fn status(order: &Order) -> &'static str {
-    let waits_for_other = matches!(order.part, Part::Exit { .. })
-        && matches!(order.kind, Kind::Stop { .. } | Kind::StopLimit { .. });
+    let is_bracket_stop = matches!(order.link, OrderLink::Exit { .. })
+        && matches!(
+            order.kind,
+            OrderType::Stop { .. } | OrderType::StopLimit { .. }
+        );
     match order.status {
         // The stop of a bracket is held until its price comes.
-        Status::Working | Status::PartlyFilled if order.late.ends.is_some() => "pending_cancel",
-        Status::Working if waits_for_other && !order.is_triggered => "held",
+        Status::Working | Status::PartlyFilled if order.delays.cancel_at.is_some() => {
+            "pending_cancel"
+        }
+        Status::Working if is_bracket_stop && !order.is_triggered => "held",
         Status::Working => "new",
         Status::Held => "held",
         Status::PartlyFilled => "partially_filled",
@@ -267,15 +280,15 @@ fn status(order: &Order) -> &'static str {
 
 /// Alpaca has no foreign listings.
 fn asset_class(symbol: &str) -> &'static str {
-    match Listing::of(symbol) {
-        Listing::UsStock | Listing::ForeignStock => "us_equity",
-        Listing::Option => "us_option",
-        Listing::Crypto => "crypto",
+    match InstrumentKind::of(symbol) {
+        InstrumentKind::UsStock | InstrumentKind::ForeignStock => "us_equity",
+        InstrumentKind::Option => "us_option",
+        InstrumentKind::Crypto => "crypto",
     }
 }
 
 /// The same for the same symbol.
-fn asset(symbol: &str) -> Uuid {
+fn asset_id(symbol: &str) -> Uuid {
     let mut bytes = [0; 16];
     symbol
         .bytes()

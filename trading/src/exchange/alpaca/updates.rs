@@ -11,28 +11,28 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::{
     super::{
-        account::Happened,
+        account::OrderUpdate,
         socket::{self, Socket},
-        venue::{Floor, next},
+        venue::{Venue, next_update},
     },
     render,
 };
 use crate::http::HttpResponse;
 
-const UPDATES: &str = "trade_updates";
+const UPDATES_STREAM: &str = "trade_updates";
 
 /// What a client says; the second way to log in names its fields otherwise.
 #[derive(Deserialize)]
-struct Says {
+struct ClientMessage {
     action: String,
     #[serde(default)]
-    data: Data,
+    data: MessageData,
     key: Option<String>,
     secret: Option<String>,
 }
 
 #[derive(Default, Deserialize)]
-struct Data {
+struct MessageData {
     key_id: Option<String>,
     secret_key: Option<String>,
     oauth_token: Option<String>,
@@ -40,8 +40,8 @@ struct Data {
     streams: Vec<String>,
 }
 
-impl Says {
-    fn login(self) -> (String, String) {
+impl ClientMessage {
+    fn credentials(self) -> (String, String) {
         let key = self.data.key_id.or(self.data.oauth_token).or(self.key);
         let secret = self.data.secret_key.or(self.secret);
         (key.unwrap_or_default(), secret.unwrap_or_default())
@@ -49,49 +49,53 @@ impl Says {
 }
 
 /// Turns a request into a WebSocket.
-pub(in super::super) fn stream(floor: Arc<Floor>, request: &mut Request<Incoming>) -> HttpResponse {
-    socket::open(request, async move |socket| serve(&floor, socket).await)
+pub(in super::super) fn stream(venue: Arc<Venue>, request: &mut Request<Incoming>) -> HttpResponse {
+    socket::accept_upgrade(request, async move |socket| serve(&venue, socket).await)
 }
 
 /// Who listens to what.
 #[derive(Default)]
-struct Listener {
-    account: Option<Receiver<Happened>>,
-    wants_updates: bool,
+struct Subscriber {
+    account: Option<Receiver<OrderUpdate>>,
+    is_subscribed: bool,
 }
 
-async fn serve(floor: &Floor, mut socket: Socket) -> Result<(), Error> {
-    let mut listener = Listener::default();
+async fn serve(venue: &Venue, mut socket: Socket) -> Result<(), Error> {
+    let mut subscriber = Subscriber::default();
     loop {
-        let said = tokio::select! {
+        let outgoing = tokio::select! {
             message = socket.next() => match message.transpose()? {
                 None | Some(Message::Close(_)) => return socket.close(None).await,
                 Some(message @ (Message::Text(_) | Message::Binary(_))) => {
-                    listener.answer(floor, &message.into_data())
+                    subscriber.handle_message(venue, &message.into_data())
                 }
                 Some(_) => continue,
             },
-            happened = next(listener.account.as_mut().filter(|_| listener.wants_updates)) => {
-                json!({"stream": UPDATES, "data": render::update(&happened)})
+            update = next_update(subscriber.account.as_mut().filter(|_| subscriber.is_subscribed)) => {
+                json!({"stream": UPDATES_STREAM, "data": render::update(&update)})
             }
         };
         // Binary, as the broker itself sends its JSON.
-        socket.send(Message::binary(said.to_string())).await?;
+        socket.send(Message::binary(outgoing.to_string())).await?;
     }
 }
 
-impl Listener {
-    fn answer(&mut self, floor: &Floor, said: &[u8]) -> Value {
-        let wrong = json!({"stream": "error", "data": {"message": "invalid syntax"}});
-        let Ok(said) = serde_json::from_slice::<Says>(said) else {
-            return wrong;
+impl Subscriber {
+    fn handle_message(&mut self, venue: &Venue, incoming: &[u8]) -> Value {
+        let syntax_error = json!({"stream": "error", "data": {"message": "invalid syntax"}});
+        let Ok(incoming) = serde_json::from_slice::<ClientMessage>(incoming) else {
+            return syntax_error;
         };
-        match said.action.as_str() {
+        match incoming.action.as_str() {
             "authenticate" | "auth" => {
-                let mut state = floor.lock();
-                let (key, secret) = state.resolve(said.login()).unwrap_or_default();
-                let member = state.enter(&key, &secret).filter(|_| !key.is_empty());
-                self.account = member.map(|(_, member)| member.updates.subscribe());
+                let mut state = venue.lock();
+                let (key, secret) = state
+                    .resolve_token(incoming.credentials())
+                    .unwrap_or_default();
+                let customer = state
+                    .authenticate(&key, &secret)
+                    .filter(|_| !key.is_empty());
+                self.account = customer.map(|(_, customer)| customer.updates.subscribe());
                 let status = match self.account.is_some() {
                     true => "authorized",
                     false => "unauthorized",
@@ -104,11 +108,19 @@ impl Listener {
                 json!({"stream": "authorization", "data": data})
             }
             "listen" => {
-                self.wants_updates = said.data.streams.iter().any(|name| name == UPDATES);
-                let streams: &[&str] = if self.wants_updates { &[UPDATES] } else { &[] };
+                self.is_subscribed = incoming
+                    .data
+                    .streams
+                    .iter()
+                    .any(|name| name == UPDATES_STREAM);
+                let streams: &[&str] = if self.is_subscribed {
+                    &[UPDATES_STREAM]
+                } else {
+                    &[]
+                };
                 json!({"stream": "listening", "data": {"streams": streams}})
             }
-            _ => wrong,
+            _ => syntax_error,
         }
     }
 }

@@ -6,26 +6,26 @@ use uuid::Uuid;
 
 use super::{
     super::{
-        account::{Account, ExchangeRefusal},
-        instrument::{Listing, multiplier, ticker},
+        account::{Account, OrderError},
+        instrument::{InstrumentKind, multiplier, ticker},
         market::Market,
-        order::{Order, Part, Status},
+        order::{Order, OrderLink, Status},
     },
-    Login,
+    Credentials,
 };
 use crate::{
-    json_fields::shown,
-    order_types::{Kind, Side, TimeInForce},
+    json_fields::decimal_to_json,
+    order_types::{OrderType, Side, TimeInForce},
 };
 
 /// The first order of an account has the next number.
-const FIRST: usize = 1_700_000_000;
+const ORDER_ID_BASE: usize = 1_700_000_000;
 /// What symbols are made of here.
-const LETTERS: &[u8; 37] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789 ";
+const SYMBOL_ALPHABET: &[u8; 37] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789 ";
 
 /// The number of a contract: the symbol, written in another way.
 pub(super) fn conid(symbol: &str) -> u64 {
-    let at = |letter: u8| LETTERS.iter().position(|one| *one == letter);
+    let at = |letter: u8| SYMBOL_ALPHABET.iter().position(|one| *one == letter);
     let letters = symbol
         .bytes()
         .map(|letter| 1 + at(letter).unwrap_or(36) as u64);
@@ -37,7 +37,7 @@ pub(super) fn symbol(mut conid: u64) -> Option<String> {
     let mut letters = Vec::new();
     while conid > 0 {
         let letter = (conid % 38).checked_sub(1)?;
-        letters.push(LETTERS[letter as usize]);
+        letters.push(SYMBOL_ALPHABET[letter as usize]);
         conid /= 38;
     }
     letters.reverse();
@@ -47,53 +47,53 @@ pub(super) fn symbol(mut conid: u64) -> Option<String> {
 }
 
 pub(super) fn security_type(symbol: &str) -> &'static str {
-    match Listing::of(symbol) {
-        Listing::UsStock | Listing::ForeignStock => "STK",
-        Listing::Option => "OPT",
-        Listing::Crypto => "CRYPTO",
+    match InstrumentKind::of(symbol) {
+        InstrumentKind::UsStock | InstrumentKind::ForeignStock => "STK",
+        InstrumentKind::Option => "OPT",
+        InstrumentKind::Crypto => "CRYPTO",
     }
 }
 
 /// The description of an option has its OCC symbol and its multiplier in brackets, as in recorded positions.
 fn description(symbol: &str) -> String {
     let ticker = ticker(symbol);
-    match Listing::of(symbol) {
-        Listing::Option => format!("{ticker:6} [{ticker:6}{} 100]", &symbol[ticker.len()..]),
+    match InstrumentKind::of(symbol) {
+        InstrumentKind::Option => format!("{ticker:6} [{ticker:6}{} 100]", &symbol[ticker.len()..]),
         _ => ticker.replace('.', " "),
     }
 }
 
 /// What people call the account; those on paper begin so.
-pub(super) fn number(account: &Account) -> String {
+pub(super) fn account_number(account: &Account) -> String {
     let sum = crc32fast::hash(account.number.as_bytes());
     format!("DU{:07}", sum % 10_000_000)
 }
 
 pub(super) fn order_number(account: &Account, id: Uuid) -> usize {
     let at = account.orders().iter().position(|order| order.id == id);
-    FIRST + 1 + at.unwrap_or_default()
+    ORDER_ID_BASE + 1 + at.unwrap_or_default()
 }
 
 /// Where an order with this number is.
-pub(super) fn index(number: &str) -> Option<usize> {
-    number.parse::<usize>().ok()?.checked_sub(FIRST + 1)
+pub(super) fn order_index(number: &str) -> Option<usize> {
+    number.parse::<usize>().ok()?.checked_sub(ORDER_ID_BASE + 1)
 }
 
 /// An order by its number.
-pub(super) fn found<'a>(account: &'a Account, number: &str) -> Option<&'a Order> {
-    account.orders().get(index(number)?)
+pub(super) fn find_order<'a>(account: &'a Account, number: &str) -> Option<&'a Order> {
+    account.orders().get(order_index(number)?)
 }
 
 /// `is_elsewhere` says that the user has logged in elsewhere.
-pub(super) fn status(is_elsewhere: bool) -> Value {
-    json!({"authenticated": !is_elsewhere, "established": !is_elsewhere, "competing": is_elsewhere, "connected": true,
+pub(super) fn auth_status(is_competing: bool) -> Value {
+    json!({"authenticated": !is_competing, "established": !is_competing, "competing": is_competing, "connected": true,
            "message": "", "MAC": "00:00:00:00:00:00", "serverInfo": {"serverName": "play", "serverVersion": "1"},
            "fail": ""})
 }
 
-pub(super) fn tickle(login: &Login) -> Value {
+pub(super) fn tickle(login: &Credentials) -> Value {
     json!({"session": login.0, "ssoExpires": 551_247, "collission": false, "userId": 1,
-           "hmds": {"error": "no bridge"}, "iserver": {"authStatus": status(false)}})
+           "hmds": {"error": "no bridge"}, "iserver": {"authStatus": auth_status(false)}})
 }
 
 pub(super) fn accounts(number: &str) -> Value {
@@ -107,43 +107,43 @@ pub(super) fn portfolio_account(number: &str) -> Value {
 }
 
 /// The name that was sent with an order. The exits of another one have none.
-pub(super) fn name(order: &Order) -> Option<&String> {
-    (!order.is_exit() || order.is_of_pair()).then_some(&order.client_id)
+pub(super) fn order_ref(order: &Order) -> Option<&String> {
+    (!order.is_exit() || order.is_oco_leg()).then_some(&order.client_id)
 }
 
 /// An order in the list of a day.
-pub(super) fn live(account: &Account, order: &Order) -> Value {
+pub(super) fn live_order(account: &Account, order: &Order) -> Value {
     let contract = order.symbol.replace('.', " ");
     let kind = kind(order.kind);
     // No document says so, but recorded rows have it.
-    let parent = match order.part {
-        Part::Exit { entry, .. } if !order.is_of_pair() => {
+    let parent = match order.link {
+        OrderLink::Exit { entry, .. } if !order.is_oco_leg() => {
             Some(order_number(account, entry).to_string())
         }
         _ => None,
     };
     let mut row = json!({
-        "acct": number(account),
-        "account": number(account),
+        "acct": account_number(account),
+        "account": account_number(account),
         "conid": conid(&contract),
         "conidex": conid(&contract).to_string(),
         "orderId": order_number(account, order.id),
-        "cashCcy": Listing::of(&order.symbol).currency(),
+        "cashCcy": InstrumentKind::of(&order.symbol).currency(),
         "ticker": ticker(&order.symbol).replace('.', " "),
         "secType": security_type(&order.symbol),
-        "remainingQuantity": shown(order.left()),
-        "filledQuantity": shown(order.filled),
-        "totalSize": shown(order.quantity),
-        "status": state(order),
+        "remainingQuantity": decimal_to_json(order.remaining()),
+        "filledQuantity": decimal_to_json(order.filled),
+        "totalSize": decimal_to_json(order.quantity),
+        "status": status_name(order),
         "order_ccp_status": match order.status {
             Status::Rejected => "Rejected",
-            _ => state(order),
+            _ => status_name(order),
         },
-        "avgPrice": order.price().map(|price| price.to_string()),
+        "avgPrice": order.average_price().map(|price| price.to_string()),
         "origOrderType": kind,
         "orderType": kind,
-        "order_ref": name(order),
-        "timeInForce": holds(order.holds),
+        "order_ref": order_ref(order),
+        "timeInForce": time_in_force(order.time_in_force),
         "side": order.side.name().to_uppercase(),
         "price": order.kind.limit().map(|price| price.to_string()).unwrap_or_default(),
     });
@@ -158,7 +158,7 @@ pub(super) fn live(account: &Account, order: &Order) -> Value {
 }
 
 /// An order by itself.
-pub(super) fn standing(account: &Account, order: &Order) -> Value {
+pub(super) fn order_status(account: &Account, order: &Order) -> Value {
     json!({
         "order_id": order_number(account, order.id),
         "conid": conid(&order.symbol.replace('.', " ")),
@@ -167,20 +167,20 @@ pub(super) fn standing(account: &Account, order: &Order) -> Value {
             Side::Buy => "B",
             Side::Sell => "S",
         },
-        "size": order.left().to_string(),
+        "size": order.remaining().to_string(),
         "total_size": order.quantity.to_string(),
         "cum_fill": order.filled.to_string(),
         "currency": "USD",
-        "account": number(account),
+        "account": account_number(account),
         "order_type": kind(order.kind),
-        "order_status": state(order),
-        "tif": holds(order.holds),
-        "average_price": order.price().map(|price| price.to_string()),
-        "order_ref": name(order),
+        "order_status": status_name(order),
+        "tif": time_in_force(order.time_in_force),
+        "average_price": order.average_price().map(|price| price.to_string()),
+        "order_ref": order_ref(order),
     })
 }
 
-fn state(order: &Order) -> &'static str {
+fn status_name(order: &Order) -> &'static str {
     match order.status {
         Status::Held => "PreSubmitted",
         // It has no word for a part.
@@ -191,46 +191,48 @@ fn state(order: &Order) -> &'static str {
     }
 }
 
-fn kind(kind: Kind) -> String {
+fn kind(kind: OrderType) -> String {
     match kind {
-        Kind::Trail(_) => "TRAIL".into(),
+        OrderType::TrailingStop(_) => "TRAIL".into(),
         kind => kind.name().to_uppercase(),
     }
 }
 
-fn holds(holds: TimeInForce) -> &'static str {
-    match holds {
+fn time_in_force(time_in_force: TimeInForce) -> &'static str {
+    match time_in_force {
         TimeInForce::Day => "DAY",
-        TimeInForce::UntilCanceled => "GTC",
-        TimeInForce::AtOnce | TimeInForce::AllAtOnce => "IOC",
+        TimeInForce::GoodTillCanceled => "GTC",
+        TimeInForce::ImmediateOrCancel | TimeInForce::FillOrKill => "IOC",
     }
 }
 
-pub(super) fn refusal(refusal: &ExchangeRefusal) -> String {
-    match refusal {
-        ExchangeRefusal::Money { .. } => {
+pub(super) fn order_error(order_error: &OrderError) -> String {
+    match order_error {
+        OrderError::InsufficientFunds { .. } => {
             "We cannot accept your order. Your available funds are insufficient.".into()
         }
-        ExchangeRefusal::Shares { symbol, has, .. } => {
-            format!("You can sell {has} shares of {symbol} now.")
+        OrderError::InsufficientShares {
+            symbol, available, ..
+        } => {
+            format!("You can sell {available} shares of {symbol} now.")
         }
-        ExchangeRefusal::Over(_) => "The order cannot be changed any more.".into(),
-        ExchangeRefusal::Filled => "More than that is filled already.".into(),
-        ExchangeRefusal::Twice | ExchangeRefusal::Unknown(_) => "There is no such order.".into(),
+        OrderError::AlreadyFinal(_) => "The order cannot be changed any more.".into(),
+        OrderError::QuantityAlreadyFilled => "More than that is filled already.".into(),
+        OrderError::DuplicateClientId | OrderError::NotFound(_) => "There is no such order.".into(),
     }
 }
 
 /// The companies that have this symbol: one of them is in another country.
-pub(super) fn stock(symbol: &str) -> Value {
+pub(super) fn stock_contracts(symbol: &str) -> Value {
     let contract = |conid: u64, exchange: &str, is_us: bool| json!({"conid": conid, "exchange": exchange, "isUS": is_us});
     let foreign = conid(&format!("{symbol} F"));
-    let ours = [
+    let contracts = [
         contract(conid(symbol), "NASDAQ", true),
         contract(foreign, "MEXI", false),
     ];
     json!([
         {"name": format!("{symbol}-CDR"), "assetClass": "STK", "contracts": [contract(foreign + 1, "TSE", false)]},
-        {"name": symbol, "assetClass": "STK", "contracts": ours},
+        {"name": symbol, "assetClass": "STK", "contracts": contracts},
     ])
 }
 
@@ -239,7 +241,7 @@ pub(super) fn quote(conid: u64, market: &mut Market) -> Value {
     json!({
         "conid": conid,
         "conidEx": conid.to_string(),
-        "31": quote.price().to_string(),
+        "31": quote.mid().to_string(),
         "84": quote.bid.to_string(),
         "86": quote.ask.to_string(),
     })
@@ -247,75 +249,75 @@ pub(super) fn quote(conid: u64, market: &mut Market) -> Value {
 
 /// What is held, as the pages of a cache have it.
 pub(super) fn positions(account: &Account, market: &mut Market) -> Vec<Value> {
-    let held = account.positions.iter();
-    let shown = held.map(|(symbol, held)| {
+    let positions = account.positions.iter();
+    let rows = positions.map(|(symbol, positions)| {
         let (price, value) = (
-            market.quote(symbol).price(),
-            market.value(symbol, held.quantity),
+            market.quote(symbol).mid(),
+            market.value(symbol, positions.quantity),
         );
         json!({
-            "acctId": number(account),
+            "acctId": account_number(account),
             "conid": conid(&symbol.replace('.', " ")),
             "contractDesc": description(symbol),
-            "position": shown(held.quantity),
-            "mktPrice": shown(price),
-            "mktValue": shown(value),
-            "currency": Listing::of(symbol).currency(),
-            "avgCost": shown(held.price() * multiplier(symbol)),
-            "avgPrice": shown(held.price()),
+            "position": decimal_to_json(positions.quantity),
+            "mktPrice": decimal_to_json(price),
+            "mktValue": decimal_to_json(value),
+            "currency": InstrumentKind::of(symbol).currency(),
+            "avgCost": decimal_to_json(positions.average_price() * multiplier(symbol)),
+            "avgPrice": decimal_to_json(positions.average_price()),
             "realizedPnl": 0.0,
-            "unrealizedPnl": shown(value - held.cost * multiplier(symbol)),
+            "unrealizedPnl": decimal_to_json(value - positions.cost * multiplier(symbol)),
             "assetClass": security_type(symbol),
         })
     });
-    shown.collect()
+    rows.collect()
 }
 
 /// The same as it is now: this list has other names.
-pub(super) fn fresh_positions(account: &Account, market: &mut Market) -> Value {
+pub(super) fn realtime_positions(account: &Account, market: &mut Market) -> Value {
     let names = [
         ("contractDesc", "description"),
         ("mktPrice", "marketPrice"),
         ("mktValue", "marketValue"),
     ];
     let mut all = positions(account, market);
-    for held in &mut all {
-        held["conid"] = json!(held["conid"].to_string());
-        let Some(held) = held.as_object_mut() else {
+    for positions in &mut all {
+        positions["conid"] = json!(positions["conid"].to_string());
+        let Some(positions) = positions.as_object_mut() else {
             continue;
         };
         for (old, new) in names {
-            let value = held.remove(old).unwrap_or_default();
-            held.insert(new.to_owned(), value);
+            let value = positions.remove(old).unwrap_or_default();
+            positions.insert(new.to_owned(), value);
         }
     }
     Value::Array(all)
 }
 
 /// What was won or lost today.
-pub(super) fn profit(account: &Account, market: &mut Market) -> Value {
-    let total = account.cash + held(account, market);
+pub(super) fn daily_pnl(account: &Account, market: &mut Market) -> Value {
+    let total = account.cash + stock_market_value(account, market);
     let deposits: Decimal = account.deposits.iter().map(|(_, cash)| cash).sum();
-    let parts =
-        json!({"rowType": 1, "dpl": shown(total - account.began - deposits), "nl": shown(total)});
-    let part = format!("{}.Core", number(account));
+    let parts = json!({"rowType": 1, "dpl": decimal_to_json(total - account.initial_cash - deposits), "nl": decimal_to_json(total)});
+    let part = format!("{}.Core", account_number(account));
     json!({"topic": "spl", "args": {part: parts}})
 }
 
 /// The worth of all shares.
-fn held(account: &Account, market: &mut Market) -> Decimal {
-    let held = account.positions.iter();
-    held.map(|(symbol, held)| market.value(symbol, held.quantity))
+fn stock_market_value(account: &Account, market: &mut Market) -> Decimal {
+    let positions = account.positions.iter();
+    positions
+        .map(|(symbol, positions)| market.value(symbol, positions.quantity))
         .sum()
 }
 
 pub(super) fn ledger(account: &Account, market: &mut Market) -> Value {
-    let held = held(account, market);
+    let positions = stock_market_value(account, market);
     let sums = json!({
-        "cashbalance": shown(account.cash),
-        "netliquidationvalue": shown(account.cash + held),
-        "stockmarketvalue": shown(held),
-        "settledcash": shown(account.cash),
+        "cashbalance": decimal_to_json(account.cash),
+        "netliquidationvalue": decimal_to_json(account.cash + positions),
+        "stockmarketvalue": decimal_to_json(positions),
+        "settledcash": decimal_to_json(account.cash),
         "unrealizedpnl": 0.0,
         "exchangerate": 1,
         "currency": "USD",
@@ -333,7 +335,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_contracts_number_is_its_symbol(name in "[A-Z0-9]{1,8}( [A-Z])?") {
+        fn conid_round_trips_to_symbol(name in "[A-Z0-9]{1,8}( [A-Z])?") {
             assert_eq!(symbol(conid(&name)), Some(name.replace(' ', ".")));
         }
     }

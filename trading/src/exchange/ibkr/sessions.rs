@@ -10,48 +10,48 @@ use hyper::StatusCode;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use super::{super::venue::Floor, Login, parse::Submission};
+use super::{super::venue::Venue, Credentials, parse::Submission};
 use crate::{
     http::{self, HttpRequest, HttpResponse},
-    order_types::Kind,
+    order_types::OrderType,
 };
 
 /// From one list to the next.
-const RARE: Duration = Duration::from_millis(4_900);
+const MIN_LIST_INTERVAL: Duration = Duration::from_millis(4_900);
 /// Pages of positions are so old.
-const CACHED: Duration = Duration::from_secs(60);
+const POSITION_CACHE_TTL: Duration = Duration::from_secs(60);
 /// Whoever comes without a login comes through the gateway, where a person has logged in.
-const GATEWAY: &str = "gateway";
+const GATEWAY_USER: &str = "gateway";
 
 #[derive(Debug, Default)]
 pub(in super::super) struct Sessions {
     /// By the token that requests carry.
     tokens: BTreeMap<String, String>,
     /// Those who have asked for their accounts.
-    known: BTreeSet<String>,
+    initialized: BTreeSet<String>,
     /// What each is not asked any more.
     suppressed: BTreeMap<String, BTreeSet<String>>,
     /// When each has had a list that can be had once in a while.
-    listed: BTreeMap<(String, String), Instant>,
+    listed_at: BTreeMap<(String, String), Instant>,
     /// The lists that each has asked for in this session: before that, they are empty.
     primed: BTreeSet<(String, String)>,
     /// How many orders each had when this session began.
-    before: BTreeMap<String, usize>,
+    prior_order_count: BTreeMap<String, usize>,
     /// What each held a while ago.
-    held: BTreeMap<String, (Instant, Vec<Value>)>,
+    position_cache: BTreeMap<String, (Instant, Vec<Value>)>,
     /// The question that each has to answer, and the order that it is about.
-    questions: BTreeMap<String, (String, Submission)>,
+    pending_confirmations: BTreeMap<String, (String, Submission)>,
 }
 
 impl Sessions {
     /// Whose account a request is about.
-    pub(super) fn of_request(&self, asked: &HttpRequest) -> Option<Login> {
-        self.of_token(asked.token())
+    pub(super) fn credentials_for_request(&self, request: &HttpRequest) -> Option<Credentials> {
+        self.credentials_for_token(request.bearer_token())
     }
 
-    pub(super) fn of_token(&self, token: Option<&str>) -> Option<Login> {
+    pub(super) fn credentials_for_token(&self, token: Option<&str>) -> Option<Credentials> {
         let user = match token {
-            None => GATEWAY,
+            None => GATEWAY_USER,
             Some(token) => self.tokens.get(token)?,
         };
         Some((user.to_owned(), String::new()))
@@ -59,49 +59,59 @@ impl Sessions {
 
     /// Another session begins for somebody with so many orders.
     pub(super) fn renew(&mut self, user: &str, orders: usize) {
-        self.known.remove(user);
+        self.initialized.remove(user);
         self.suppressed.remove(user);
-        self.questions.remove(user);
-        self.primed.retain(|(of, _)| of != user);
-        self.before.insert(user.to_owned(), orders);
+        self.pending_confirmations.remove(user);
+        self.primed.retain(|(owner, _)| owner != user);
+        self.prior_order_count.insert(user.to_owned(), orders);
     }
 
     /// How many orders an earlier session has left.
-    pub(super) fn before(&self, user: &str) -> usize {
-        self.before.get(user).copied().unwrap_or_default()
+    pub(super) fn prior_order_count(&self, user: &str) -> usize {
+        self.prior_order_count
+            .get(user)
+            .copied()
+            .unwrap_or_default()
     }
 
     /// Whether this session has asked for this list before.
-    pub(super) fn is_primed(&mut self, user: &str, path: &str) -> bool {
+    pub(super) fn prime_list(&mut self, user: &str, path: &str) -> bool {
         !self.primed.insert((user.to_owned(), path.to_owned()))
     }
 
     /// What somebody held when it was last looked at, so long ago at most.
-    pub(super) fn held(&mut self, user: &str, now: impl FnOnce() -> Vec<Value>) -> &[Value] {
-        self.held.retain(|_, (at, _)| at.elapsed() < CACHED);
-        let held = self.held.entry(user.to_owned());
-        &held.or_insert_with(|| (Instant::now(), now())).1
+    pub(super) fn position_cache(
+        &mut self,
+        user: &str,
+        load: impl FnOnce() -> Vec<Value>,
+    ) -> &[Value] {
+        self.position_cache
+            .retain(|_, (at, _)| at.elapsed() < POSITION_CACHE_TTL);
+        let cached_positions = self.position_cache.entry(user.to_owned());
+        &cached_positions
+            .or_insert_with(|| (Instant::now(), load()))
+            .1
     }
 
-    pub(super) fn forget_held(&mut self, user: &str) {
-        self.held.remove(user);
+    pub(super) fn invalidate_positions(&mut self, user: &str) {
+        self.position_cache.remove(user);
     }
 
-    pub(super) fn has_asked(&mut self, user: &str) {
-        self.known.insert(user.to_owned());
+    pub(super) fn mark_initialized(&mut self, user: &str) {
+        self.initialized.insert(user.to_owned());
     }
 
-    pub(super) fn may_ask(&self, user: &str) -> bool {
-        self.known.contains(user)
+    pub(super) fn is_initialized(&self, user: &str) -> bool {
+        self.initialized.contains(user)
     }
 
     /// Whether a list can be had again.
-    pub(super) fn has_waited(&mut self, user: &str, path: &str) -> bool {
+    pub(super) fn try_acquire_list(&mut self, user: &str, path: &str) -> bool {
         let key = (user.to_owned(), path.to_owned());
-        let last = self.listed.get(&key);
-        let has_waited = last.is_none_or(|last| last.elapsed() >= RARE);
+        let last = self.listed_at.get(&key);
+        let has_waited = last.is_none_or(|last| last.elapsed() >= MIN_LIST_INTERVAL);
         if has_waited {
-            self.listed.insert(key, Instant::now());
+            self.listed_at.insert(key, Instant::now());
         }
         has_waited
     }
@@ -114,17 +124,21 @@ impl Sessions {
     }
 
     /// What is asked back before an order is taken, if anything is.
-    pub(super) fn question(&mut self, user: &str, wanted: &Submission) -> Option<Value> {
-        self.questions.remove(user);
-        let wish = wanted.wish();
-        let stop = wish.or_stop.as_ref().map(|(stop, _)| *stop);
-        let (id, text) = match stop.unwrap_or(wish.kind) {
-            Kind::Market => return None,
-            Kind::Stop { .. } | Kind::Trail(_) => (
+    pub(super) fn request_confirmation(
+        &mut self,
+        user: &str,
+        submission: &Submission,
+    ) -> Option<Value> {
+        self.pending_confirmations.remove(user);
+        let order = submission.order_request();
+        let stop = order.oco_stop.as_ref().map(|(stop, _)| *stop);
+        let (id, text) = match stop.unwrap_or(order.kind) {
+            OrderType::Market => return None,
+            OrderType::Stop { .. } | OrderType::TrailingStop(_) => (
                 "o10331",
                 "You are about to submit a stop order. Are you sure you want to submit this order?",
             ),
-            Kind::Limit { .. } | Kind::StopLimit { .. } => (
+            OrderType::Limit { .. } | OrderType::StopLimit { .. } => (
                 "o354",
                 "You are submitting an order without market data. Are you sure you want to submit this order?",
             ),
@@ -134,8 +148,8 @@ impl Sessions {
             return None;
         }
         let reply = Uuid::from_u128(fastrand::u128(..)).to_string();
-        let held = (reply.clone(), wanted.clone());
-        self.questions.insert(user.to_owned(), held);
+        let pending = (reply.clone(), submission.clone());
+        self.pending_confirmations.insert(user.to_owned(), pending);
         Some(json!([{
             "id": reply,
             "message": [text],
@@ -146,26 +160,28 @@ impl Sessions {
     }
 
     /// The order that a question was about.
-    pub(super) fn answered(&mut self, user: &str, reply: &str) -> Option<Submission> {
-        let held = self.questions.get(user);
-        held.filter(|(held, _)| held == reply)?;
-        self.questions.remove(user).map(|(_, wanted)| wanted)
+    pub(super) fn take_confirmation(&mut self, user: &str, reply: &str) -> Option<Submission> {
+        let pending = self.pending_confirmations.get(user);
+        pending.filter(|(pending, _)| pending == reply)?;
+        self.pending_confirmations
+            .remove(user)
+            .map(|(_, submission)| submission)
     }
 }
 
 /// What a signed text says of itself; whether the signature is right is not looked at.
-fn claims(signed: &str) -> Option<Value> {
-    let body = URL_SAFE_NO_PAD.decode(signed.split('.').nth(1)?).ok()?;
+fn unverified_claims(jwt: &str) -> Option<Value> {
+    let body = URL_SAFE_NO_PAD.decode(jwt.split('.').nth(1)?).ok()?;
     serde_json::from_slice(&body).ok()
 }
 
 /// The first token, for a program that proves who it is.
-pub(super) fn token(asked: &HttpRequest) -> HttpResponse {
-    let said = asked.form();
-    let signed = said
+pub(super) fn token(request: &HttpRequest) -> HttpResponse {
+    let form = request.form();
+    let jwt = form
         .get("client_assertion")
-        .and_then(|signed| claims(signed));
-    match signed.is_some_and(|claims| claims["sub"].is_string()) {
+        .and_then(|jwt| unverified_claims(jwt));
+    match jwt.is_some_and(|claims| claims["sub"].is_string()) {
         true => {
             let body = json!({
                 "access_token": format!("{:032x}", fastrand::u128(..)),
@@ -183,17 +199,17 @@ pub(super) fn token(asked: &HttpRequest) -> HttpResponse {
 }
 
 /// The second one, for a user's session.
-pub(super) fn sso(floor: &Floor, asked: &HttpRequest) -> HttpResponse {
-    let signed = claims(&String::from_utf8_lossy(asked.body()));
-    let user = signed.and_then(|claims| claims["credential"].as_str().map(str::to_owned));
-    let Some(user) = user.filter(|_| asked.token().is_some()) else {
+pub(super) fn open_sso_session(venue: &Venue, request: &HttpRequest) -> HttpResponse {
+    let jwt = unverified_claims(&String::from_utf8_lossy(request.body()));
+    let user = jwt.and_then(|claims| claims["credential"].as_str().map(str::to_owned));
+    let Some(user) = user.filter(|_| request.bearer_token().is_some()) else {
         return http::json(
             StatusCode::UNAUTHORIZED,
             &json!({"error": "invalid_request"}),
         );
     };
     let token = format!("{:032x}", fastrand::u128(..));
-    floor.lock().ibkr.tokens.insert(token.clone(), user);
+    venue.lock().ibkr.tokens.insert(token.clone(), user);
     let body = json!({"active": true, "access_token": token, "token_type": "Bearer"});
     http::json(StatusCode::OK, &body)
 }

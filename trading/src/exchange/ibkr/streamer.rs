@@ -9,90 +9,90 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::{
     super::{
-        account::Happened,
+        account::OrderUpdate,
         socket::{self, Socket},
-        venue::{Floor, next},
+        venue::{Venue, next_update},
     },
-    Login, render,
+    Credentials, render,
 };
 use crate::{http::HttpResponse, timestamp::now_ms};
 
-const HEARTBEAT: Duration = Duration::from_secs(10);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// How often it says what was won.
-const PROFITS: Duration = Duration::from_secs(1);
+const PNL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Turns a request into a WebSocket.
-pub(in super::super) fn stream(floor: Arc<Floor>, request: &mut Request<Incoming>) -> HttpResponse {
+pub(in super::super) fn stream(venue: Arc<Venue>, request: &mut Request<Incoming>) -> HttpResponse {
     let query = request.uri().query().unwrap_or_default();
     let mut query = form_urlencoded::parse(query.as_bytes());
     let token = query.find(|(name, _)| name == "bearer_token");
-    let login = floor
+    let login = venue
         .lock()
         .ibkr
-        .of_token(token.map(|(_, token)| token).as_deref());
-    socket::open(request, async move |socket| match login {
-        Some(login) => serve(&floor, socket, &login).await,
+        .credentials_for_token(token.map(|(_, token)| token).as_deref());
+    socket::accept_upgrade(request, async move |socket| match login {
+        Some(login) => serve(&venue, socket, &login).await,
         None => Ok(()),
     })
 }
 
-async fn serve(floor: &Floor, mut socket: Socket, login: &Login) -> Result<(), Error> {
+async fn serve(venue: &Venue, mut socket: Socket, login: &Credentials) -> Result<(), Error> {
     let updates = {
-        let mut state = floor.lock();
-        let member = state.enter(&login.0, &login.1);
-        member.map(|(_, member)| member.updates.subscribe())
+        let mut state = venue.lock();
+        let customer = state.authenticate(&login.0, &login.1);
+        customer.map(|(_, customer)| customer.updates.subscribe())
     };
     let Some(mut updates) = updates else {
         return Ok(());
     };
-    let begin = [
+    let greeting = [
         json!({"topic": "system", "success": login.0, "isFT": false, "isPaper": true}),
-        json!({"topic": "sts", "args": render::status(false)}),
+        json!({"topic": "sts", "args": render::auth_status(false)}),
     ];
-    for said in begin {
-        socket.send(Message::text(said.to_string())).await?;
+    for payload in greeting {
+        socket.send(Message::text(payload.to_string())).await?;
     }
-    let (mut wants_orders, mut wants_profits) = (false, false);
-    let mut heartbeat = tokio::time::interval(HEARTBEAT);
-    let mut profits = tokio::time::interval(PROFITS);
+    let (mut sends_orders, mut sends_pnl) = (false, false);
+    let mut heartbeat = tokio::time::interval(HEARTBEAT_INTERVAL);
+    let mut pnl_timer = tokio::time::interval(PNL_INTERVAL);
     loop {
-        let said = tokio::select! {
+        let payload = tokio::select! {
             message = socket.next() => match message.transpose()? {
                 None | Some(Message::Close(_)) => return socket.close(None).await,
                 Some(message @ (Message::Text(_) | Message::Binary(_))) => {
-                    let said = message.into_data();
-                    match &said[..said.len().min(3)] {
-                        b"sor" => wants_orders = true,
-                        b"uor" => wants_orders = false,
-                        b"spl" => wants_profits = true,
-                        b"upl" => wants_profits = false,
+                    let payload = message.into_data();
+                    match &payload[..payload.len().min(3)] {
+                        b"sor" => sends_orders = true,
+                        b"uor" => sends_orders = false,
+                        b"spl" => sends_pnl = true,
+                        b"upl" => sends_pnl = false,
                         _ => {}
                     }
                     continue;
                 }
                 Some(_) => continue,
             },
-            happened = next(Some(&mut updates)) => match wants_orders {
-                true => order(floor, login, &happened),
+            update = next_update(Some(&mut updates)) => match sends_orders {
+                true => order_message(venue, login, &update),
                 false => continue,
             },
-            _ = profits.tick(), if wants_profits => profit(floor, login),
+            _ = pnl_timer.tick(), if sends_pnl => pnl_message(venue, login),
             _ = heartbeat.tick() => json!({"topic": "system", "hb": now_ms()}),
         };
-        socket.send(Message::text(said.to_string())).await?;
+        socket.send(Message::text(payload.to_string())).await?;
     }
 }
 
-fn profit(floor: &Floor, login: &Login) -> Value {
-    let mut state = floor.lock();
-    let member = state.enter(&login.0, &login.1);
-    let shown = member.map(|(market, member)| render::profit(&member.account, market));
-    shown.unwrap_or_default()
+fn pnl_message(venue: &Venue, login: &Credentials) -> Value {
+    let mut state = venue.lock();
+    let customer = state.authenticate(&login.0, &login.1);
+    let body = customer.map(|(market, customer)| render::daily_pnl(&customer.account, market));
+    body.unwrap_or_default()
 }
 
-fn order(floor: &Floor, login: &Login, happened: &Happened) -> Value {
-    let mut state = floor.lock();
-    let member = state.enter(&login.0, &login.1);
-    let shown = member.map(|(_, member)| render::live(&member.account, &happened.order));
-    json!({"topic": "sor", "args": [shown]})
+fn order_message(venue: &Venue, login: &Credentials, update: &OrderUpdate) -> Value {
+    let mut state = venue.lock();
+    let customer = state.authenticate(&login.0, &login.1);
+    let body = customer.map(|(_, customer)| render::live_order(&customer.account, &update.order));
+    json!({"topic": "sor", "args": [body]})
 }

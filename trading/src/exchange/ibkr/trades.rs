@@ -8,56 +8,63 @@ use time::OffsetDateTime;
 use super::{
     super::{
         account::{Account, Trade},
-        fees::{Charging, commission},
+        fees::{FeeSchedule, commission},
         instrument::ticker,
     },
-    render::{conid, name, number, order_number, security_type},
+    render::{account_number, conid, order_number, order_ref, security_type},
 };
-use crate::{json_fields::shown, order_types::Side, timestamp};
+use crate::{json_fields::decimal_to_json, order_types::Side, timestamp};
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 /// Trades of so many days are known.
-const DAYS: u32 = 7;
+const MAX_HISTORY_DAYS: u32 = 7;
 
 /// The trades of so many days, the newest first; without a number, of this one.
 pub(super) fn list(
     account: &Account,
-    charging: &Charging,
+    fee_schedule: &FeeSchedule,
     days: Option<u32>,
     now: SystemTime,
 ) -> Value {
-    let since = now - DAY * days.unwrap_or(1).clamp(1, DAYS);
+    let since = now - DAY * days.unwrap_or(1).clamp(1, MAX_HISTORY_DAYS);
     let trades = account.trades.iter().enumerate().rev();
-    let trades = trades.take_while(|(_, trade)| trade.at >= since);
+    let trades = trades.take_while(|(_, trade)| trade.executed_at >= since);
     trades
-        .filter_map(|(at, trade)| show(account, at, trade, charging.knows(trade.at, now)))
+        .filter_map(|(index, trade)| {
+            trade_row(
+                account,
+                index,
+                trade,
+                fee_schedule.is_fee_reported(trade.executed_at, now),
+            )
+        })
         .collect()
 }
 
-fn show(account: &Account, at: usize, trade: &Trade, is_charged: bool) -> Option<Value> {
-    let order = account.order(trade.order)?;
+fn trade_row(account: &Account, index: usize, trade: &Trade, is_charged: bool) -> Option<Value> {
+    let order = account.order(trade.order_id)?;
     let contract = order.symbol.replace('.', " ");
-    let (side, sold) = match order.side {
+    let (side, verb) = match order.side {
         Side::Buy => ("B", "Bought"),
         Side::Sell => ("S", "Sold"),
     };
-    let time = OffsetDateTime::from(trade.at);
+    let time = OffsetDateTime::from(trade.executed_at);
     let (date, (hour, minute, second)) = (time.date(), time.time().as_hms());
     let (quantity, price) = (trade.quantity, trade.price);
     let mut row = json!({
-        "execution_id": format!("0000e0d5.{:08x}.01.01", at + 1),
+        "execution_id": format!("0000e0d5.{:08x}.01.01", index + 1),
         "symbol": ticker(&order.symbol).replace('.', " "),
         "side": side,
-        "order_description": format!("{sold} {quantity} @ {price} on ISLAND"),
+        "order_description": format!("{verb} {quantity} @ {price} on ISLAND"),
         "trade_time": format!("{}-{hour:02}:{minute:02}:{second:02}", date.to_string().replace('-', "")),
-        "trade_time_r": timestamp::ms(trade.at),
-        "size": shown(quantity),
+        "trade_time_r": timestamp::to_ms(trade.executed_at),
+        "size": decimal_to_json(quantity),
         "price": price.to_string(),
-        "order_ref": name(order),
+        "order_ref": order_ref(order),
         "exchange": "ISLAND",
-        "net_amount": shown(quantity * price),
-        "account": number(account),
-        "accountCode": number(account),
+        "net_amount": decimal_to_json(quantity * price),
+        "account": account_number(account),
+        "accountCode": account_number(account),
         "sec_type": security_type(&order.symbol),
         "conid": conid(&contract),
         "conidEx": conid(&contract).to_string(),

@@ -11,114 +11,116 @@ use serde_json::json;
 
 use super::{
     super::{
-        consent::{self, Codes, Login, random_text},
-        venue::{Floor, State},
+        consent::{self, AuthorizationCodes, Credentials, random_token},
+        venue::{Venue, VenueState},
     },
-    quirks::Manners,
+    quirks::Quirks,
 };
 use crate::http::{self, HttpRequest, HttpResponse};
 
 /// How long they hold: what requests are made with, what renews that.
-const ACCESS: Duration = Duration::from_secs(30 * 60);
-const RENEWAL: Duration = Duration::from_secs(7 * 24 * 3_600);
+const ACCESS_TOKEN_TTL: Duration = Duration::from_secs(30 * 60);
+const REFRESH_TOKEN_TTL: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 #[derive(Clone, Debug)]
 struct Token {
-    login: Login,
+    login: Credentials,
     /// For whose program it is.
     client: String,
-    until: Instant,
+    expires_at: Instant,
 }
 
 /// By what each is said to be.
 #[derive(Debug, Default)]
 pub(in super::super) struct Logins {
-    accesses: BTreeMap<String, Token>,
-    renewals: BTreeMap<String, Token>,
+    access_tokens: BTreeMap<String, Token>,
+    refresh_tokens: BTreeMap<String, Token>,
     /// By the key of the login's account.
-    manners: BTreeMap<String, Manners>,
+    quirks: BTreeMap<String, Quirks>,
 }
 
 impl Logins {
     /// Whose account a request is about.
-    pub(super) fn of_token(&self, token: &str) -> Option<Login> {
-        let found = self.accesses.get(token)?;
-        let is_good = found.until > Instant::now() && !self.manners(&found.login.0).ended;
-        is_good.then(|| found.login.clone())
+    pub(super) fn credentials_for_token(&self, token: &str) -> Option<Credentials> {
+        let found = self.access_tokens.get(token)?;
+        let is_valid = found.expires_at > Instant::now() && !self.quirks(&found.login.0).is_revoked;
+        is_valid.then(|| found.login.clone())
     }
 
     /// How the broker deals with a login.
-    pub(super) fn manners(&self, key: &str) -> Manners {
-        self.manners.get(key).cloned().unwrap_or_default()
+    pub(super) fn quirks(&self, key: &str) -> Quirks {
+        self.quirks.get(key).cloned().unwrap_or_default()
     }
 
     /// Deals otherwise with a login from now on.
-    pub(in super::super) fn behave(&mut self, key: &str, manners: Manners) {
-        self.manners.insert(key.to_owned(), manners);
+    pub(in super::super) fn set_quirks(&mut self, key: &str, quirks: Quirks) {
+        self.quirks.insert(key.to_owned(), quirks);
     }
 
     /// New tokens for a code or a renewal; the second one is for the next renewal.
-    fn trade(
+    fn exchange_grant(
         &mut self,
-        codes: &mut Codes,
-        kind: &str,
-        given: &str,
+        codes: &mut AuthorizationCodes,
+        grant_type: &str,
+        grant: &str,
         client: &str,
     ) -> Option<(String, String)> {
         let now = Instant::now();
-        let held = match kind {
+        let granted = match grant_type {
             "authorization_code" => Token {
-                login: codes.redeem(given, client)?,
+                login: codes.redeem(grant, client)?,
                 client: client.to_owned(),
-                until: now,
+                expires_at: now,
             },
-            "refresh_token" => self.renewals.get(given)?.clone(),
+            "refresh_token" => self.refresh_tokens.get(grant)?.clone(),
             _ => return None,
         };
-        let is_over = kind == "refresh_token" && self.manners(&held.login.0).ended;
-        if is_over || held.until < now || held.client != client {
+        let is_revoked = grant_type == "refresh_token" && self.quirks(&granted.login.0).is_revoked;
+        if is_revoked || granted.expires_at < now || granted.client != client {
             return None;
         }
-        let (access, renewal) = (format!("I0.{}@", random_text()), given.to_owned());
-        let renewal = match kind {
+        let (access, refresh_token) = (format!("I0.{}@", random_token()), grant.to_owned());
+        let refresh_token = match grant_type {
             // Its week goes on.
-            "refresh_token" => renewal,
+            "refresh_token" => refresh_token,
             _ => {
-                if let Some(manners) = self.manners.get_mut(&held.login.0) {
-                    manners.ended = false;
+                if let Some(quirks) = self.quirks.get_mut(&granted.login.0) {
+                    quirks.is_revoked = false;
                 }
-                let renewal = random_text();
+                let refresh_token = random_token();
                 let token = Token {
-                    until: now + RENEWAL,
-                    ..held.clone()
+                    expires_at: now + REFRESH_TOKEN_TTL,
+                    ..granted.clone()
                 };
                 // A new login ends the one before.
-                self.renewals.retain(|_, old| old.login != held.login);
-                self.accesses.retain(|_, old| old.login != held.login);
-                self.renewals.insert(renewal.clone(), token);
-                renewal
+                self.refresh_tokens
+                    .retain(|_, old| old.login != granted.login);
+                self.access_tokens
+                    .retain(|_, old| old.login != granted.login);
+                self.refresh_tokens.insert(refresh_token.clone(), token);
+                refresh_token
             }
         };
         let token = Token {
-            until: now + ACCESS,
-            ..held
+            expires_at: now + ACCESS_TOKEN_TTL,
+            ..granted
         };
-        self.accesses.insert(access.clone(), token);
-        Some((access, renewal))
+        self.access_tokens.insert(access.clone(), token);
+        Some((access, refresh_token))
     }
 }
 
 /// Answers to `/v1/oauth/…`.
-pub(super) fn answer(floor: &Floor, asked: &HttpRequest, what: &str) -> HttpResponse {
-    match (asked.method.as_str(), what) {
-        (_, "authorize") => consent::authorize(floor, asked),
-        ("POST", "token") => token(floor, asked),
-        _ => http::nothing(StatusCode::NOT_FOUND),
+pub(super) fn handle_request(venue: &Venue, request: &HttpRequest, endpoint: &str) -> HttpResponse {
+    match (request.method.as_str(), endpoint) {
+        (_, "authorize") => consent::authorize(venue, request),
+        ("POST", "token") => token(venue, request),
+        _ => http::empty(StatusCode::NOT_FOUND),
     }
 }
 
-fn token(floor: &Floor, asked: &HttpRequest) -> HttpResponse {
-    let basic = asked.header("authorization").unwrap_or_default();
+fn token(venue: &Venue, request: &HttpRequest) -> HttpResponse {
+    let basic = request.header("authorization").unwrap_or_default();
     let basic = STANDARD.decode(basic.strip_prefix("Basic ").unwrap_or_default());
     let basic = String::from_utf8(basic.unwrap_or_default()).unwrap_or_default();
     let basic = basic.split_once(':');
@@ -126,29 +128,30 @@ fn token(floor: &Floor, asked: &HttpRequest) -> HttpResponse {
         let body = json!({"error": "invalid_client"});
         return http::json(StatusCode::UNAUTHORIZED, &body);
     };
-    let said = asked.form();
-    let field = |name: &str| said.get(name).cloned().unwrap_or_default();
-    let kind = field("grant_type");
-    let given = match kind.as_str() {
+    let form = request.form();
+    let field = |name: &str| form.get(name).cloned().unwrap_or_default();
+    let grant_type = field("grant_type");
+    let grant = match grant_type.as_str() {
         "refresh_token" => field("refresh_token"),
         _ => field("code"),
     };
-    let State { schwab, codes, .. } = &mut *floor.lock();
-    match schwab.trade(codes, &kind, &given, client) {
-        Some((access, renewal)) => {
+    let VenueState { schwab, codes, .. } = &mut *venue.lock();
+    match schwab.exchange_grant(codes, &grant_type, &grant, client) {
+        Some((access, refresh_token)) => {
             let body = json!({
-                "expires_in": ACCESS.as_secs(),
+                "expires_in": ACCESS_TOKEN_TTL.as_secs(),
                 "token_type": "Bearer",
                 "scope": "api",
-                "refresh_token": renewal,
+                "refresh_token": refresh_token,
                 "access_token": access,
-                "id_token": random_text(),
+                "id_token": random_token(),
             });
             http::json(StatusCode::OK, &body)
         }
         None => {
-            let why = r#"400 Bad Request: "{"error":"refresh_token_authentication_error"}""#;
-            let body = json!({"error": "unsupported_token_type", "error_description": why});
+            let description =
+                r#"400 Bad Request: "{"error":"refresh_token_authentication_error"}""#;
+            let body = json!({"error": "unsupported_token_type", "error_description": description});
             http::json(StatusCode::BAD_REQUEST, &body)
         }
     }

@@ -3,28 +3,28 @@
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::super::account::{Change, Wish};
+use super::super::account::{OrderRequest, ReplaceRequest};
 use crate::{
-    json_fields::{self, Number, PriceField},
-    order_types::{Kind, Side, TimeInForce},
+    json_fields::{self, JsonDecimal, PriceField},
+    order_types::{OrderType, Side, TimeInForce},
 };
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Order {
+pub(super) struct OrderBody {
     order_type: Option<String>,
     session: Option<String>,
     duration: Option<String>,
-    price: Option<Number>,
-    stop_price: Option<Number>,
-    stop_price_offset: Option<Number>,
+    price: Option<JsonDecimal>,
+    stop_price: Option<JsonDecimal>,
+    stop_price_offset: Option<JsonDecimal>,
     stop_price_link_type: Option<String>,
     stop_price_link_basis: Option<String>,
     order_strategy_type: String,
     #[serde(default)]
     order_leg_collection: Vec<Leg>,
     #[serde(default)]
-    child_order_strategies: Vec<Order>,
+    child_order_strategies: Vec<OrderBody>,
     /// The broker refuses it.
     tag: Option<Value>,
 }
@@ -32,7 +32,7 @@ pub(super) struct Order {
 #[derive(Debug, Deserialize)]
 struct Leg {
     instruction: String,
-    quantity: Number,
+    quantity: JsonDecimal,
     instrument: Instrument,
 }
 
@@ -43,42 +43,47 @@ struct Instrument {
     asset_type: String,
 }
 
-impl Order {
+impl OrderBody {
     /// What is wanted, if it makes sense.
-    pub(super) fn wish(self) -> Result<Wish, String> {
+    pub(super) fn into_request(self) -> Result<OrderRequest, String> {
         match self.order_strategy_type.as_str() {
-            "OCO" => self.pair(),
-            _ => self.one(),
+            "OCO" => self.into_oco_request(),
+            _ => self.into_single_request(),
         }
     }
 
     /// A profit and a stop for shares that are held, as in the broker's «Conditional Order: One Cancels Another».
-    fn pair(self) -> Result<Wish, String> {
+    fn into_oco_request(self) -> Result<OrderRequest, String> {
         if self.order_type.is_some() || !self.order_leg_collection.is_empty() {
             return Err("an OCO is its two children, and nothing by itself".into());
         }
-        let both = self.child_order_strategies.into_iter().map(Self::wish);
-        let both: Vec<Wish> = both.collect::<Result<_, _>>()?;
-        let (profit, loss) = match <[Wish; 2]>::try_from(both) {
-            Ok([one, other]) if matches!(one.kind, Kind::Limit { .. }) => (one, other),
+        let both = self
+            .child_order_strategies
+            .into_iter()
+            .map(Self::into_request);
+        let both: Vec<OrderRequest> = both.collect::<Result<_, _>>()?;
+        let (profit, loss) = match <[OrderRequest; 2]>::try_from(both) {
+            Ok([one, other]) if matches!(one.kind, OrderType::Limit { .. }) => (one, other),
             Ok([one, other]) => (other, one),
             Err(_) => return Err("an OCO has two children".into()),
         };
-        let shares = |wish: &Wish| (wish.symbol.clone(), wish.side, wish.quantity);
-        let is_plain = |wish: &Wish| wish.exits.is_none() && wish.or_stop.is_none();
+        let shares =
+            |request: &OrderRequest| (request.symbol.clone(), request.side, request.quantity);
+        let is_plain =
+            |request: &OrderRequest| request.exits.is_none() && request.oco_stop.is_none();
         if !is_plain(&profit) || !is_plain(&loss) || shares(&profit) != shares(&loss) {
             return Err("both orders of an OCO are about the same shares here".into());
         }
-        if !matches!(profit.kind, Kind::Limit { .. }) || !loss.kind.is_stop() {
+        if !matches!(profit.kind, OrderType::Limit { .. }) || !loss.kind.is_stop() {
             return Err("an OCO by itself is a LIMIT and a stop here".into());
         }
-        Ok(Wish {
-            or_stop: Some((loss.kind, None)),
+        Ok(OrderRequest {
+            oco_stop: Some((loss.kind, None)),
             ..profit
         })
     }
 
-    fn one(self) -> Result<Wish, String> {
+    fn into_single_request(self) -> Result<OrderRequest, String> {
         let exits = match self.order_strategy_type.as_str() {
             "SINGLE" if self.child_order_strategies.is_empty() => None,
             "TRIGGER" => Some(self.exits()?),
@@ -91,7 +96,7 @@ impl Order {
         if leg.instrument.asset_type != "EQUITY" {
             return Err("only EQUITY is traded here".into());
         }
-        let Number(quantity) = leg.quantity;
+        let JsonDecimal(quantity) = leg.quantity;
         if !quantity.fract().is_zero() {
             return Err("quantity must be whole".into());
         }
@@ -101,34 +106,34 @@ impl Order {
             return Err(format!("Invalid symbol {symbol}"));
         }
         let symbol = symbol.replace('/', ".");
-        json_fields::symbol(&symbol)?;
+        json_fields::validate_symbol(&symbol)?;
         if self.tag.is_some() {
             return Err("tag is not allowed".into());
         }
         if self.session.as_deref() != Some("NORMAL") {
             return Err("session must be NORMAL here".into());
         }
-        Ok(Wish {
+        Ok(OrderRequest {
             client_id: None,
             symbol,
             side,
             kind,
-            holds: self.holds()?,
-            quantity: json_fields::quantity("quantity", leg.quantity)?,
+            time_in_force: self.time_in_force()?,
+            quantity: json_fields::parse_quantity("quantity", leg.quantity)?,
             exits,
-            or_stop: None,
+            oco_stop: None,
         })
     }
 
     /// What is to be changed: the order in the other's place is told as a whole.
-    pub(super) fn change(self) -> Result<Change, String> {
-        let wish = self.wish()?;
-        Ok(Change {
+    pub(super) fn into_replace_request(self) -> Result<ReplaceRequest, String> {
+        let request = self.into_request()?;
+        Ok(ReplaceRequest {
             client_id: None,
-            quantity: Some(wish.quantity),
-            limit: wish.kind.limit(),
-            stop: wish.kind.stop(),
-            holds: Some(wish.holds),
+            quantity: Some(request.quantity),
+            limit: request.kind.limit(),
+            stop: request.kind.stop(),
+            time_in_force: Some(request.time_in_force),
         })
     }
 
@@ -141,17 +146,17 @@ impl Order {
         }
     }
 
-    fn holds(&self) -> Result<TimeInForce, String> {
+    fn time_in_force(&self) -> Result<TimeInForce, String> {
         match self.duration.as_deref() {
             Some("DAY") => Ok(TimeInForce::Day),
-            Some("GOOD_TILL_CANCEL") => Ok(TimeInForce::UntilCanceled),
-            Some("IMMEDIATE_OR_CANCEL") => Ok(TimeInForce::AtOnce),
-            Some("FILL_OR_KILL") => Ok(TimeInForce::AllAtOnce),
+            Some("GOOD_TILL_CANCEL") => Ok(TimeInForce::GoodTillCanceled),
+            Some("IMMEDIATE_OR_CANCEL") => Ok(TimeInForce::ImmediateOrCancel),
+            Some("FILL_OR_KILL") => Ok(TimeInForce::FillOrKill),
             other => Err(format!("duration {other:?} is not known here")),
         }
     }
 
-    fn kind(&self) -> Result<Kind, String> {
+    fn kind(&self) -> Result<OrderType, String> {
         let name = match self.order_type.as_deref() {
             Some("MARKET") => "market",
             Some("LIMIT") => "limit",
@@ -160,40 +165,42 @@ impl Order {
             Some("TRAILING_STOP") => return self.trail(),
             other => return Err(format!("orderType {other:?} is not known here")),
         };
-        json_fields::kind(
+        json_fields::order_type(
             name,
             PriceField::new("price", self.price),
             PriceField::new("stopPrice", self.stop_price),
         )
     }
 
-    fn trail(&self) -> Result<Kind, String> {
+    fn trail(&self) -> Result<OrderType, String> {
         let offset = PriceField::new("stopPriceOffset", self.stop_price_offset);
         let none = PriceField::new(offset.name, None);
         if !matches!(self.stop_price_link_basis.as_deref(), Some("BID" | "ASK")) {
             return Err("stopPriceLinkBasis is BID or ASK here".into());
         }
         match self.stop_price_link_type.as_deref() {
-            Some("VALUE") => json_fields::trail(offset, none),
-            Some("PERCENT") => json_fields::trail(none, offset),
+            Some("VALUE") => json_fields::trailing_stop(offset, none),
+            Some("PERCENT") => json_fields::trailing_stop(none, offset),
             other => Err(format!("stopPriceLinkType {other:?} is not known here")),
         }
     }
 
     /// The pair of orders that the first one triggers: the one that takes the profit comes first.
-    fn exits(&self) -> Result<(Kind, Kind), String> {
-        let [pair] = &self.child_order_strategies[..] else {
+    fn exits(&self) -> Result<(OrderType, OrderType), String> {
+        let [oco] = &self.child_order_strategies[..] else {
             return Err("a TRIGGER has one child here".into());
         };
-        let [one, other] = &pair.child_order_strategies[..] else {
+        let [one, other] = &oco.child_order_strategies[..] else {
             return Err("an OCO has two children".into());
         };
         let sides = (one.side()?, other.side()?);
-        let back = self.side()?.other();
+        let closing_side = self.side()?.opposite();
         match (one.kind()?, other.kind()?) {
-            _ if sides != (back, back) => Err("exits close what the first order opens".into()),
-            (profit @ Kind::Limit { .. }, loss) => Ok((profit, loss)),
-            (loss, profit @ Kind::Limit { .. }) => Ok((profit, loss)),
+            _ if sides != (closing_side, closing_side) => {
+                Err("exits close what the first order opens".into())
+            }
+            (profit @ OrderType::Limit { .. }, loss) => Ok((profit, loss)),
+            (loss, profit @ OrderType::Limit { .. }) => Ok((profit, loss)),
             _ => Err("one of the exits is a LIMIT here".into()),
         }
     }
@@ -217,33 +224,41 @@ mod tests {
     }
 
     #[test]
-    fn a_first_order_triggers_two_of_which_one_ends_the_other() {
+    fn trigger_with_oco_children_parses_as_bracket() {
         let exits = [exit("STOP", "stopPrice", "8"), exit("LIMIT", "price", "12")];
         let order = json!({
             "orderStrategyType": "TRIGGER", "session": "NORMAL", "duration": "DAY", "orderType": "LIMIT",
             "price": 10.5, "orderLegCollection": leg("BUY"),
             "childOrderStrategies": [{"orderStrategyType": "OCO", "childOrderStrategies": exits}],
         });
-        let wish = from_value::<Order>(order.clone()).unwrap().wish().unwrap();
-        let (profit, loss) = wish.exits.unwrap();
+        let request = from_value::<OrderBody>(order.clone())
+            .unwrap()
+            .into_request()
+            .unwrap();
+        let (profit, loss) = request.exits.unwrap();
         assert_eq!((profit.name(), loss.name()), ("limit", "stop"));
-        assert_eq!(wish.kind.limit(), Some("10.5".parse().unwrap()));
+        assert_eq!(request.kind.limit(), Some("10.5".parse().unwrap()));
         let mut tagged = order;
         tagged["tag"] = json!("mine");
-        assert!(from_value::<Order>(tagged).unwrap().wish().is_err());
+        assert!(
+            from_value::<OrderBody>(tagged)
+                .unwrap()
+                .into_request()
+                .is_err()
+        );
     }
 
     #[test]
-    fn a_profit_and_a_stop_of_held_shares_come_together() {
+    fn oco_requires_limit_and_stop_for_same_shares() {
         let (profit, stop) = (exit("LIMIT", "price", "12"), exit("STOP", "stopPrice", "8"));
-        let wish = |parts: &[Value]| {
+        let request = |parts: &[Value]| {
             let pair = json!({"orderStrategyType": "OCO", "childOrderStrategies": parts});
-            from_value::<Order>(pair).unwrap().wish()
+            from_value::<OrderBody>(pair).unwrap().into_request()
         };
         for parts in [[&stop, &profit], [&profit, &stop]] {
-            let wish = wish(&parts.map(Value::clone)).unwrap();
-            assert_eq!(wish.kind.limit(), Some(12.into()));
-            assert_eq!(wish.or_stop.unwrap().0.stop(), Some(8.into()));
+            let request = request(&parts.map(Value::clone)).unwrap();
+            assert_eq!(request.kind.limit(), Some(12.into()));
+            assert_eq!(request.oco_stop.unwrap().0.stop(), Some(8.into()));
         }
         let mut other = stop.clone();
         other["orderLegCollection"][0]["quantity"] = json!(4);
@@ -252,13 +267,13 @@ mod tests {
             vec![profit.clone(), profit.clone()],
             vec![profit, other],
         ] {
-            assert!(wish(&wrong).is_err(), "{wrong:?}");
+            assert!(request(&wrong).is_err(), "{wrong:?}");
         }
     }
 
     proptest! {
         #[test]
-        fn any_text_is_read_or_refused(kind: String, price: f64, quantity: i64, side: String, depth in 0..3) {
+        fn never_panics_on_arbitrary_fields(kind: String, price: f64, quantity: i64, side: String, depth in 0..3) {
             let mut order = json!({
                 "orderStrategyType": "SINGLE", "orderType": kind, "price": price, "session": "NORMAL",
                 "duration": "DAY", "orderLegCollection":
@@ -267,14 +282,14 @@ mod tests {
             for _ in 0..depth {
                 order = json!({"orderStrategyType": "TRIGGER", "childOrderStrategies": [order]});
             }
-            if let Ok(order) = from_value::<Order>(order) {
-                let _ = order.wish();
+            if let Ok(order) = from_value::<OrderBody>(order) {
+                let _ = order.into_request();
             }
         }
 
         #[test]
-        fn any_bytes_are_read_or_refused(bytes in any::<Vec<u8>>()) {
-            let _ = serde_json::from_slice::<Order>(&bytes).map(Order::wish);
+        fn never_panics_on_arbitrary_bytes(bytes in any::<Vec<u8>>()) {
+            let _ = serde_json::from_slice::<OrderBody>(&bytes).map(OrderBody::into_request);
         }
     }
 }

@@ -7,46 +7,53 @@ use serde::Deserialize;
 /// How the broker deals with a login.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(default, deny_unknown_fields)]
-pub(in super::super) struct Manners {
+pub(in super::super) struct Quirks {
     /// How far its clock is ahead, in s.
-    pub(super) clock: i64,
+    #[serde(rename = "clock")]
+    pub(super) clock_skew_secs: i64,
     /// The login has so many more accounts, and the one that it opened comes last. Users of Schwab-AutoTrader and of
     /// schwab-api have had their pension traded so.
-    pub(super) more_accounts: u8,
+    #[serde(rename = "more_accounts")]
+    pub(super) extra_accounts: u8,
     /// What the answer to a new order names.
-    pub(super) names: Names,
+    #[serde(rename = "names")]
+    pub(super) location_header: LocationHeader,
     /// The broker takes only orders that close a position, as `isClosingOnlyRestricted` says in its OpenAPI.
     pub(super) closing_only: bool,
     /// The login has ended before its week was over, as after a new password.
-    pub(super) ended: bool,
+    #[serde(rename = "ended")]
+    pub(super) is_revoked: bool,
 }
 
 /// What the answer to a new order names. Both other ways are reported of the API that Schwab took over
 /// (studerw/td-ameritrade-client#54).
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Names {
+pub(super) enum LocationHeader {
     #[default]
-    It,
+    #[serde(rename = "it")]
+    NewOrder,
     /// Nothing, as when it was filled at once.
-    Nothing,
+    #[serde(rename = "nothing")]
+    Missing,
     /// Another order of the account, as when that was triggered at the moment.
-    Another,
+    #[serde(rename = "another")]
+    OtherOrder,
 }
 
-impl Manners {
+impl Quirks {
     /// A time, as this broker's clock has it.
-    pub(super) fn theirs(&self, at: SystemTime) -> SystemTime {
-        let by = Duration::from_secs(self.clock.unsigned_abs());
-        match self.clock < 0 {
-            true => at - by,
-            false => at + by,
+    pub(super) fn broker_time(&self, at: SystemTime) -> SystemTime {
+        let skew = Duration::from_secs(self.clock_skew_secs.unsigned_abs());
+        match self.clock_skew_secs < 0 {
+            true => at - skew,
+            false => at + skew,
         }
     }
 
     /// The keys of all accounts that a login reaches, as the broker lists them.
-    pub(super) fn keys(&self, key: &str) -> Vec<String> {
-        let more = (1..=self.more_accounts).map(|number| format!("{key}#{number}"));
+    pub(super) fn account_keys(&self, key: &str) -> Vec<String> {
+        let more = (1..=self.extra_accounts).map(|number| format!("{key}#{number}"));
         more.chain([key.to_owned()]).collect()
     }
 }

@@ -10,68 +10,71 @@ use uuid::Uuid;
 
 use super::{
     super::{
-        account::{Account, ExchangeRefusal, Position},
-        instrument::{Listing, multiplier},
+        account::{Account, OrderError, Position},
+        instrument::{InstrumentKind, multiplier},
         market::Market,
-        order::{Order, Part, Status},
+        order::{Order, OrderLink, Status},
     },
-    FIRST,
-    quirks::Manners,
+    ORDER_ID_BASE,
+    quirks::Quirks,
 };
 use crate::{
-    broker::schwab::holds,
-    json_fields::shown,
-    order_types::{Side, Trail},
+    broker::schwab::schwab_duration,
+    json_fields::decimal_to_json,
+    order_types::{Side, TrailOffset},
     timestamp::{self, now_ms},
 };
 
 /// What people call the account.
-pub(super) fn number(account: &Account) -> String {
+pub(super) fn account_number(account: &Account) -> String {
     let sum = crc32fast::hash(account.number.as_bytes());
     format!("{:08}", sum % 100_000_000)
 }
 
 /// What stands for that in paths.
-pub(super) fn hash(account: &Account) -> String {
-    let digest = Sha256::digest(number(account));
+pub(super) fn account_hash(account: &Account) -> String {
+    let digest = Sha256::digest(account_number(account));
     digest.iter().map(|byte| format!("{byte:02X}")).collect()
 }
 
 /// An order's number: they are counted.
 pub(super) fn order_number(account: &Account, id: Uuid) -> usize {
     let at = account.orders().iter().position(|order| order.id == id);
-    FIRST + 1 + at.unwrap_or_default()
+    ORDER_ID_BASE + 1 + at.unwrap_or_default()
 }
 
-pub(super) fn order(account: &Account, order: &Order, manners: &Manners) -> Value {
-    let alone = |order: &Order| alone(account, order, manners);
-    let mut shown = alone(order);
-    if let Part::Entry { profit, loss } = order.part {
-        shown["orderStrategyType"] = json!("TRIGGER");
-        shown["childOrderStrategies"] = json!([pair(account, [profit, loss], manners)]);
+pub(super) fn order(account: &Account, order: &Order, quirks: &Quirks) -> Value {
+    let render_single = |order: &Order| order_without_children(account, order, quirks);
+    let mut body = render_single(order);
+    if let OrderLink::Entry { profit, loss } = order.link {
+        body["orderStrategyType"] = json!("TRIGGER");
+        body["childOrderStrategies"] = json!([oco_order(account, [profit, loss], quirks)]);
     }
-    shown
+    body
 }
 
 /// Two orders of which one ends the other. What holds them together has no status, and the number of the last one, as
 /// recorded at the API that Schwab took over (schwab-py keeps it among its tests).
-pub(super) fn pair(account: &Account, both: [Uuid; 2], manners: &Manners) -> Value {
+pub(super) fn oco_order(account: &Account, both: [Uuid; 2], quirks: &Quirks) -> Value {
     let parts = both.into_iter().filter_map(|id| account.order(id));
     let is_open = parts.clone().any(|order| !order.status.is_final());
-    let parts = parts.map(|order| alone(account, order, manners));
+    let parts = parts.map(|order| order_without_children(account, order, quirks));
     json!({
         "orderStrategyType": "OCO",
         "orderId": order_number(account, both[1]),
         "cancelable": is_open,
         "editable": false,
-        "accountNumber": number(account).parse::<u64>().unwrap_or_default(),
+        "accountNumber": account_number(account).parse::<u64>().unwrap_or_default(),
         "childOrderStrategies": parts.collect::<Vec<_>>(),
     })
 }
 
-fn alone(account: &Account, order: &Order, manners: &Manners) -> Value {
-    let moment_of = |at| moment_of(manners.theirs(at));
-    let ended = order.status.is_final().then(|| moment_of(order.updated));
+fn order_without_children(account: &Account, order: &Order, quirks: &Quirks) -> Value {
+    let broker_timestamp = |at| timestamp(quirks.broker_time(at));
+    let ended = order
+        .status
+        .is_final()
+        .then(|| broker_timestamp(order.updated_at));
     let instrument = instrument(&order.symbol);
     let leg = json!({
         "orderLegType": instrument["assetType"],
@@ -79,32 +82,32 @@ fn alone(account: &Account, order: &Order, manners: &Manners) -> Value {
         "instrument": instrument,
         "instruction": order.side.name().to_uppercase(),
         "positionEffect": "AUTOMATIC",
-        "quantity": shown(order.quantity),
+        "quantity": decimal_to_json(order.quantity),
     });
-    let execution = order.price().map(|price| {
+    let execution = order.average_price().map(|price| {
         let leg = json!({
             "legId": 1,
-            "quantity": shown(order.filled),
+            "quantity": decimal_to_json(order.filled),
             "mismarkedQuantity": 0.0,
-            "price": shown(price),
-            "time": moment_of(order.updated),
+            "price": decimal_to_json(price),
+            "time": broker_timestamp(order.updated_at),
         });
         json!({
             "activityType": "EXECUTION",
             "executionType": "FILL",
-            "quantity": shown(order.filled),
-            "orderRemainingQuantity": shown(order.left()),
+            "quantity": decimal_to_json(order.filled),
+            "orderRemainingQuantity": decimal_to_json(order.remaining()),
             "executionLegs": [leg],
         })
     });
     let mut all = json!({
         "session": "NORMAL",
-        "duration": holds(order.holds),
+        "duration": schwab_duration(order.time_in_force),
         "orderType": order.kind.name().to_uppercase(),
         "complexOrderStrategyType": "NONE",
-        "quantity": shown(order.quantity),
-        "filledQuantity": shown(order.filled),
-        "remainingQuantity": shown(order.left()),
+        "quantity": decimal_to_json(order.quantity),
+        "filledQuantity": decimal_to_json(order.filled),
+        "remainingQuantity": decimal_to_json(order.remaining()),
         "requestedDestination": "AUTO",
         "orderLegCollection": [leg],
         "orderStrategyType": "SINGLE",
@@ -112,21 +115,24 @@ fn alone(account: &Account, order: &Order, manners: &Manners) -> Value {
         "cancelable": !order.status.is_final(),
         "editable": !order.status.is_final(),
         "status": status(order.status),
-        "enteredTime": moment_of(order.created),
-        "accountNumber": number(account).parse::<u64>().unwrap_or_default(),
+        "enteredTime": broker_timestamp(order.created_at),
+        "accountNumber": account_number(account).parse::<u64>().unwrap_or_default(),
     });
     for (name, value) in [
-        ("price", order.kind.limit().map(shown)),
-        ("stopPrice", order.kind.stop().map(shown)),
+        ("price", order.kind.limit().map(decimal_to_json)),
+        ("stopPrice", order.kind.stop().map(decimal_to_json)),
         (
             "stopPriceOffset",
-            order.kind.trail().map(|trail| shown(trail.away())),
+            order
+                .kind
+                .trail()
+                .map(|trail| decimal_to_json(trail.value())),
         ),
         (
             "stopPriceLinkType",
             order.kind.trail().map(|trail| match trail {
-                Trail::Amount(_) => json!("VALUE"),
-                Trail::Percent(_) => json!("PERCENT"),
+                TrailOffset::Amount(_) => json!("VALUE"),
+                TrailOffset::Percent(_) => json!("PERCENT"),
             }),
         ),
         ("closeTime", ended.map(Value::from)),
@@ -142,13 +148,16 @@ fn alone(account: &Account, order: &Order, manners: &Manners) -> Value {
 
 pub(super) fn instrument(symbol: &str) -> Value {
     let cusip = format!("{:09X}", crc32fast::hash(symbol.as_bytes()));
-    match Listing::of(symbol) {
-        Listing::Option => {
+    match InstrumentKind::of(symbol) {
+        InstrumentKind::Option => {
             // The root is padded to six characters.
             let (root, contract) = symbol
                 .split_at_checked(symbol.len() - 15)
                 .unwrap_or_default();
-            let (symbol, multiplier) = (format!("{root:6}{contract}"), shown(multiplier(symbol)));
+            let (symbol, multiplier) = (
+                format!("{root:6}{contract}"),
+                decimal_to_json(multiplier(symbol)),
+            );
             json!({"assetType": "OPTION", "cusip": cusip, "symbol": symbol, "optionPremiumMultiplier": multiplier})
         }
         // Schwab has no coins and no foreign listings.
@@ -168,33 +177,33 @@ fn status(status: Status) -> &'static str {
     }
 }
 
-pub(super) fn account(account: &Account, market: &mut Market, manners: &Manners) -> Value {
+pub(super) fn account(account: &Account, market: &mut Market, quirks: &Quirks) -> Value {
     let positions = account.positions.iter();
     let positions = positions.map(|(symbol, held)| position(symbol, *held, market));
     let positions: Vec<Value> = positions.collect();
     let held = account.positions.iter();
     let held = held.map(|(symbol, held)| market.value(symbol, held.quantity));
-    let total = shown(account.cash + held.sum::<Decimal>());
+    let total = decimal_to_json(account.cash + held.sum::<Decimal>());
     json!({
         "securitiesAccount": {
             "type": "MARGIN",
-            "accountNumber": number(account),
+            "accountNumber": account_number(account),
             "roundTrips": 0,
             "isDayTrader": false,
-            "isClosingOnlyRestricted": manners.closing_only,
+            "isClosingOnlyRestricted": quirks.closing_only,
             "pfcbFlag": false,
             "positions": positions,
             "initialBalances": {
-                "cashBalance": shown(account.began),
-                "equity": shown(account.began),
-                "liquidationValue": shown(account.began),
+                "cashBalance": decimal_to_json(account.initial_cash),
+                "equity": decimal_to_json(account.initial_cash),
+                "liquidationValue": decimal_to_json(account.initial_cash),
             },
             "currentBalances": {
-                "cashBalance": shown(account.cash),
+                "cashBalance": decimal_to_json(account.cash),
                 "liquidationValue": total,
                 "equity": total,
-                "buyingPower": shown(account.buying_power()),
-                "availableFunds": shown(account.buying_power()),
+                "buyingPower": decimal_to_json(account.buying_power()),
+                "availableFunds": decimal_to_json(account.buying_power()),
             },
             "projectedBalances": {},
         },
@@ -204,21 +213,21 @@ pub(super) fn account(account: &Account, market: &mut Market, manners: &Manners)
 
 fn position(symbol: &str, held: Position, market: &mut Market) -> Value {
     let value = market.value(symbol, held.quantity);
-    let change = shown(value - held.cost * multiplier(symbol));
+    let change = decimal_to_json(value - held.cost * multiplier(symbol));
     json!({
-        "shortQuantity": shown((-held.quantity).max(Decimal::ZERO)),
-        "longQuantity": shown(held.quantity.max(Decimal::ZERO)),
-        "averagePrice": shown(held.price()),
+        "shortQuantity": decimal_to_json((-held.quantity).max(Decimal::ZERO)),
+        "longQuantity": decimal_to_json(held.quantity.max(Decimal::ZERO)),
+        "averagePrice": decimal_to_json(held.average_price()),
         "currentDayProfitLoss": change,
         "instrument": instrument(symbol),
-        "marketValue": shown(value),
+        "marketValue": decimal_to_json(value),
         "longOpenProfitLoss": change,
     })
 }
 
 pub(super) fn quote(symbol: &str, market: &mut Market) -> Value {
     let quote = market.quote(&symbol.replace('/', "."));
-    let price = shown(quote.price());
+    let price = decimal_to_json(quote.mid());
     let now = now_ms();
     json!({
         "assetMainType": "EQUITY",
@@ -226,8 +235,8 @@ pub(super) fn quote(symbol: &str, market: &mut Market) -> Value {
         "quoteType": "NBBO",
         "realtime": true,
         "quote": {
-            "askPrice": shown(quote.ask),
-            "bidPrice": shown(quote.bid),
+            "askPrice": decimal_to_json(quote.ask),
+            "bidPrice": decimal_to_json(quote.bid),
             "lastPrice": price,
             "mark": price,
             "quoteTime": now,
@@ -238,12 +247,12 @@ pub(super) fn quote(symbol: &str, market: &mut Market) -> Value {
 
 /// Where the stream is, and what it is asked with.
 pub(super) fn preferences(account: &Account, host: &str) -> Value {
-    let number = number(account);
+    let number = account_number(account);
     json!({
         "accounts": [{"accountNumber": number, "primaryAccount": true, "type": "BROKERAGE"}],
         "streamerInfo": [{
             "streamerSocketUrl": format!("ws://{host}/ws"),
-            "schwabClientCustomerId": hash(account),
+            "schwabClientCustomerId": account_hash(account),
             "schwabClientCorrelId": account.id,
             "schwabClientChannel": "N9",
             "schwabClientFunctionId": "APIAPP",
@@ -252,28 +261,32 @@ pub(super) fn preferences(account: &Account, host: &str) -> Value {
     })
 }
 
-pub(super) fn refusal(refusal: &ExchangeRefusal) -> String {
-    match refusal {
-        ExchangeRefusal::Money { .. } => {
+pub(super) fn order_error(order_error: &OrderError) -> String {
+    match order_error {
+        OrderError::InsufficientFunds { .. } => {
             "You do not have enough available cash/buying power for this order.".into()
         }
-        ExchangeRefusal::Shares { symbol, has, .. } => {
-            format!("You can sell {has} shares of {symbol} now.")
+        OrderError::InsufficientShares {
+            symbol, available, ..
+        } => {
+            format!("You can sell {available} shares of {symbol} now.")
         }
-        ExchangeRefusal::Over(order) => format!("The order is {} already.", status(order.status)),
-        ExchangeRefusal::Filled => "More than that is filled already.".into(),
-        ExchangeRefusal::Twice | ExchangeRefusal::Unknown(_) => "There is no such order.".into(),
+        OrderError::AlreadyFinal(order) => {
+            format!("The order is {} already.", status(order.status))
+        }
+        OrderError::QuantityAlreadyFilled => "More than that is filled already.".into(),
+        OrderError::DuplicateClientId | OrderError::NotFound(_) => "There is no such order.".into(),
     }
 }
 
 /// A time, as answers have it: whole seconds.
-pub(super) fn moment_of(at: SystemTime) -> String {
-    let whole = timestamp::at(timestamp::ms(at) / 1_000 * 1_000);
-    timestamp::written(whole).replace('Z', "+0000")
+pub(super) fn timestamp(at: SystemTime) -> String {
+    let truncated = timestamp::from_ms(timestamp::to_ms(at) / 1_000 * 1_000);
+    timestamp::format_rfc3339(truncated).replace('Z', "+0000")
 }
 
 /// A time, as the header `Date` has it.
-pub(super) fn date(at: SystemTime) -> String {
+pub(super) fn http_date(at: SystemTime) -> String {
     let text = OffsetDateTime::from(at)
         .format(&Rfc2822)
         .unwrap_or_default();
@@ -281,7 +294,7 @@ pub(super) fn date(at: SystemTime) -> String {
 }
 
 /// What the stream says has happened.
-pub(super) fn event(side: Side, status: Status) -> &'static str {
+pub(super) fn activity_type(side: Side, status: Status) -> &'static str {
     match (status, side) {
         (Status::Working | Status::Held, _) => "OrderAccepted",
         (Status::PartlyFilled | Status::Filled, _) => "OrderFillCompleted",

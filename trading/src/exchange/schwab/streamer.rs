@@ -10,81 +10,83 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::{
     super::{
-        account::Happened,
+        account::OrderUpdate,
         socket::{self, Socket},
-        venue::{Floor, next},
+        venue::{Venue, next_update},
     },
     render,
 };
 use crate::{http::HttpResponse, timestamp::now_ms};
 
-const ACTIVITY: &str = "ACCT_ACTIVITY";
-const HEARTBEAT: Duration = Duration::from_secs(10);
+const ACTIVITY_SERVICE: &str = "ACCT_ACTIVITY";
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Turns a request into a WebSocket.
-pub(in super::super) fn stream(floor: Arc<Floor>, request: &mut Request<Incoming>) -> HttpResponse {
-    socket::open(request, async move |socket| serve(&floor, socket).await)
+pub(in super::super) fn stream(venue: Arc<Venue>, request: &mut Request<Incoming>) -> HttpResponse {
+    socket::accept_upgrade(request, async move |socket| serve(&venue, socket).await)
 }
 
 /// Who listens to what.
 #[derive(Default)]
-struct Listener {
+struct Subscriber {
     /// The account's key and secret, and what happens there.
-    account: Option<((String, String), Receiver<Happened>)>,
+    account: Option<((String, String), Receiver<OrderUpdate>)>,
     /// What it named its account in its wish to hear of it.
-    key: Option<String>,
+    subscription_key: Option<String>,
 }
 
-async fn serve(floor: &Floor, mut socket: Socket) -> Result<(), Error> {
-    let mut listener = Listener::default();
-    let mut heartbeat = tokio::time::interval(HEARTBEAT);
+async fn serve(venue: &Venue, mut socket: Socket) -> Result<(), Error> {
+    let mut subscriber = Subscriber::default();
+    let mut heartbeat = tokio::time::interval(HEARTBEAT_INTERVAL);
     loop {
-        let updates = listener.account.as_mut().map(|(_, updates)| updates);
-        let updates = updates.filter(|_| listener.key.is_some());
-        let said = tokio::select! {
+        let updates = subscriber.account.as_mut().map(|(_, updates)| updates);
+        let updates = updates.filter(|_| subscriber.subscription_key.is_some());
+        let outgoing = tokio::select! {
             message = socket.next() => match message.transpose()? {
                 None | Some(Message::Close(_)) => return socket.close(None).await,
                 Some(message @ (Message::Text(_) | Message::Binary(_))) => {
-                    listener.answer(floor, &message.into_data())
+                    subscriber.handle_message(venue, &message.into_data())
                 }
                 Some(_) => continue,
             },
-            happened = next(updates) => {
-                let order = &happened.order;
+            update = next_update(updates) => {
+                let order = &update.order;
                 let (number, id) = {
-                    let mut state = floor.lock();
-                    let login = listener.account.as_ref().map(|(login, _)| login);
-                    let member = login.and_then(|login| state.enter(&login.0, &login.1));
-                    let Some((_, member)) = member else { continue };
-                    let id = render::order_number(&member.account, order.id);
-                    (render::number(&member.account), id.to_string())
+                    let mut state = venue.lock();
+                    let login = subscriber.account.as_ref().map(|(login, _)| login);
+                    let customer = login.and_then(|login| state.authenticate(&login.0, &login.1));
+                    let Some((_, customer)) = customer else { continue };
+                    let id = render::order_number(&customer.account, order.id);
+                    (render::account_number(&customer.account), id.to_string())
                 };
                 let body = json!({"SchwabOrderID": id, "AccountNumber": number}).to_string();
-                let event = render::event(order.side, order.status);
-                let key = listener.key.clone();
+                let event = render::activity_type(order.side, order.status);
+                let key = subscriber.subscription_key.clone();
                 let content = json!({"seq": 1, "key": key, "1": number, "2": event, "3": body});
-                json!({"data": [{"service": ACTIVITY, "timestamp": now_ms(), "command": "SUBS",
+                json!({"data": [{"service": ACTIVITY_SERVICE, "timestamp": now_ms(), "command": "SUBS",
                                  "content": [content]}]})
             }
             _ = heartbeat.tick() => json!({"notify": [{"heartbeat": now_ms().to_string()}]}),
         };
-        socket.send(Message::text(said.to_string())).await?;
+        socket.send(Message::text(outgoing.to_string())).await?;
     }
 }
 
-impl Listener {
-    fn answer(&mut self, floor: &Floor, said: &[u8]) -> Value {
-        let said: Value = serde_json::from_slice(said).unwrap_or_default();
-        let requests = match &said["requests"] {
+impl Subscriber {
+    fn handle_message(&mut self, venue: &Venue, incoming: &[u8]) -> Value {
+        let incoming: Value = serde_json::from_slice(incoming).unwrap_or_default();
+        let requests = match &incoming["requests"] {
             Value::Array(requests) => requests.clone(),
             // One by itself.
-            _ => vec![said],
+            _ => vec![incoming],
         };
-        let answers = requests.iter().map(|request| self.obey(floor, request));
-        json!({ "response": answers.collect::<Vec<_>>() })
+        let responses = requests
+            .iter()
+            .map(|request| self.handle_command(venue, request));
+        json!({ "response": responses.collect::<Vec<_>>() })
     }
 
-    fn obey(&mut self, floor: &Floor, request: &Value) -> Value {
+    fn handle_command(&mut self, venue: &Venue, request: &Value) -> Value {
         let text = |value: &Value| match value {
             Value::String(text) => text.clone(),
             other => other.to_string(),
@@ -93,11 +95,15 @@ impl Listener {
         let (code, message) = match (service.as_str(), command.as_str()) {
             ("ADMIN", "LOGIN") => {
                 let token = text(&request["parameters"]["Authorization"]);
-                let mut state = floor.lock();
-                let login = state.schwab.of_token(&token);
-                self.account = login.and_then(|(key, secret)| {
-                    let updates = state.enter(&key, &secret)?.1.updates.subscribe();
-                    Some(((key, secret), updates))
+                let mut state = venue.lock();
+                let login = state.schwab.credentials_for_token(&token);
+                self.account = login.and_then(|(subscription_key, secret)| {
+                    let updates = state
+                        .authenticate(&subscription_key, &secret)?
+                        .1
+                        .updates
+                        .subscribe();
+                    Some(((subscription_key, secret), updates))
                 });
                 match self.account {
                     Some(_) => (0, "server=play;status=NP"),
@@ -109,12 +115,12 @@ impl Listener {
                 (0, "SUCCESS")
             }
             _ if self.account.is_none() => (20, "STREAM_CONN_NOT_FOUND"),
-            (ACTIVITY, "SUBS" | "ADD") => {
-                self.key = Some(text(&request["parameters"]["keys"]));
+            (ACTIVITY_SERVICE, "SUBS" | "ADD") => {
+                self.subscription_key = Some(text(&request["parameters"]["keys"]));
                 (0, "SUBS command succeeded")
             }
-            (ACTIVITY, "UNSUBS") => {
-                self.key = None;
+            (ACTIVITY_SERVICE, "UNSUBS") => {
+                self.subscription_key = None;
                 (0, "UNSUBS command succeeded")
             }
             _ => (11, "SERVICE_NOT_AVAILABLE"),

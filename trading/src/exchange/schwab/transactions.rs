@@ -8,19 +8,19 @@ use serde_json::{Value, json};
 use super::{
     super::{
         account::{Account, Trade},
-        fees::{Charging, activity, section_31},
+        fees::{FeeSchedule, finra_taf_fee, sec_section_31_fee},
         instrument::multiplier,
-        moment,
+        query_time,
     },
-    quirks::Manners,
-    render::{instrument, moment_of, number, order_number},
+    quirks::Quirks,
+    render::{account_number, instrument, order_number, timestamp},
 };
-use crate::{http, json_fields::shown, order_types::Side};
+use crate::{http, json_fields::decimal_to_json, order_types::Side};
 
 /// "Maximum number of transactions in response is 3000. Maximum date range is 1 year."
-const MOST: (usize, Duration) = (3_000, Duration::from_secs(366 * 24 * 3_600));
+const QUERY_LIMITS: (usize, Duration) = (3_000, Duration::from_secs(366 * 24 * 3_600));
 /// The first transaction of an account has the next number.
-const FIRST: usize = 80_000_000_000;
+const TRANSACTION_ID_BASE: usize = 80_000_000_000;
 
 pub(super) struct TransactionQuery {
     from: SystemTime,
@@ -29,13 +29,19 @@ pub(super) struct TransactionQuery {
 }
 
 impl TransactionQuery {
-    pub(super) fn read(asked: &http::HttpRequest) -> Result<Self, String> {
+    pub(super) fn parse(request: &http::HttpRequest) -> Result<Self, String> {
         let text = |name| {
-            let text: Option<String> = asked.query(name)?;
+            let text: Option<String> = request.query(name)?;
             text.ok_or_else(|| format!("{name} is required"))
         };
-        let (from, to) = (moment(&text("startDate")?)?, moment(&text("endDate")?)?);
-        if to.duration_since(from).is_ok_and(|range| range > MOST.1) {
+        let (from, to) = (
+            query_time(&text("startDate")?)?,
+            query_time(&text("endDate")?)?,
+        );
+        if to
+            .duration_since(from)
+            .is_ok_and(|range| range > QUERY_LIMITS.1)
+        {
             return Err("the date range is longer than a year".into());
         }
         Ok(Self {
@@ -46,21 +52,25 @@ impl TransactionQuery {
     }
 
     /// A trade is there once its fees are.
-    pub(super) fn of(
+    pub(super) fn execute(
         &self,
         account: &Account,
-        charging: &Charging,
-        manners: &Manners,
+        fee_schedule: &FeeSchedule,
+        quirks: &Quirks,
         now: SystemTime,
     ) -> Value {
         let trades = account.trades.iter().enumerate().rev();
-        let is_meant = |kind: &str, at| {
-            let is_within = (self.from..=self.to).contains(&manners.theirs(at));
+        let is_selected = |kind: &str, at| {
+            let is_within = (self.from..=self.to).contains(&quirks.broker_time(at));
             is_within && self.types.iter().any(|it| it == kind)
         };
-        let trades =
-            trades.filter(|(_, it)| is_meant("TRADE", it.at) && charging.knows(it.at, now));
-        let trades = trades.filter_map(|(at, trade)| show(account, FIRST + at + 1, trade, manners));
+        let trades = trades.filter(|(_, it)| {
+            is_selected("TRADE", it.executed_at)
+                && fee_schedule.is_fee_reported(it.executed_at, now)
+        });
+        let trades = trades.filter_map(|(at, trade)| {
+            trade_transaction(account, TRANSACTION_ID_BASE + at + 1, trade, quirks)
+        });
         let deposits = account.deposits.iter().enumerate();
         let transfers = deposits.filter_map(|(index, (at, cash))| {
             let kind = if cash.is_sign_negative() {
@@ -68,18 +78,23 @@ impl TransactionQuery {
             } else {
                 "ACH_RECEIPT"
             };
-            is_meant(kind, *at).then(|| {
-                let time = moment_of(manners.theirs(*at));
-                json!({"activityId": FIRST - index, "time": time, "type": kind, "status": "VALID",
-                       "netAmount": shown(*cash), "transferItems": []})
+            is_selected(kind, *at).then(|| {
+                let time = timestamp(quirks.broker_time(*at));
+                json!({"activityId": TRANSACTION_ID_BASE - index, "time": time, "type": kind, "status": "VALID",
+                       "netAmount": decimal_to_json(*cash), "transferItems": []})
             })
         });
-        trades.chain(transfers).take(MOST.0).collect()
+        trades.chain(transfers).take(QUERY_LIMITS.0).collect()
     }
 }
 
-fn show(account: &Account, id: usize, trade: &Trade, manners: &Manners) -> Option<Value> {
-    let order = account.order(trade.order)?;
+fn trade_transaction(
+    account: &Account,
+    id: usize,
+    trade: &Trade,
+    quirks: &Quirks,
+) -> Option<Value> {
+    let order = account.order(trade.order_id)?;
     let value = trade.quantity * trade.price * multiplier(&order.symbol);
     let (signed, change, sold) = match order.side {
         Side::Buy => (trade.quantity, -value, Decimal::ZERO),
@@ -87,9 +102,9 @@ fn show(account: &Account, id: usize, trade: &Trade, manners: &Manners) -> Optio
     };
     let fees = [
         ("COMMISSION", Decimal::ZERO),
-        ("SEC_FEE", section_31(sold * trade.price)),
+        ("SEC_FEE", sec_section_31_fee(sold * trade.price)),
         ("OPT_REG_FEE", Decimal::ZERO),
-        ("TAF_FEE", activity(sold)),
+        ("TAF_FEE", finra_taf_fee(sold)),
     ];
     let fees = fees.map(|(kind, fee)| (kind, fee.round_dp(2)));
     let mut items: Vec<Value> = fees
@@ -97,29 +112,29 @@ fn show(account: &Account, id: usize, trade: &Trade, manners: &Manners) -> Optio
         .map(|(kind, fee)| {
             let currency = json!({"assetType": "CURRENCY", "status": "ACTIVE", "symbol": "CURRENCY_USD",
                                   "description": "USD currency", "instrumentId": 1, "closingPrice": 0});
-            json!({"instrument": currency, "amount": shown(*fee), "cost": shown(-fee), "feeType": kind})
+            json!({"instrument": currency, "amount": decimal_to_json(*fee), "cost": decimal_to_json(-fee), "feeType": kind})
         })
         .collect();
     items.push(json!({
         "instrument": instrument(&order.symbol),
-        "amount": shown(signed),
-        "cost": shown(change),
-        "price": shown(trade.price),
+        "amount": decimal_to_json(signed),
+        "cost": decimal_to_json(change),
+        "price": decimal_to_json(trade.price),
         "positionEffect": if sold.is_zero() { "OPENING" } else { "CLOSING" },
     }));
-    let at = moment_of(manners.theirs(trade.at));
+    let at = timestamp(quirks.broker_time(trade.executed_at));
     let paid: Decimal = fees.iter().map(|(_, fee)| fee).sum();
     Some(json!({
         "activityId": id,
         "time": at,
-        "accountNumber": number(account),
+        "accountNumber": account_number(account),
         "type": "TRADE",
         "status": "VALID",
         "subAccount": "MARGIN",
         "tradeDate": at,
         "positionId": id,
         "orderId": order_number(account, order.id),
-        "netAmount": shown(change - paid),
+        "netAmount": decimal_to_json(change - paid),
         "transferItems": items,
     }))
 }

@@ -24,25 +24,28 @@ fn profits(steps: &str, step_ms: u64) -> String {
             ..trade(at, side, quantity.parse().unwrap(), price.parse().unwrap())
         });
     }
-    let shown = |entry: Entry| match (entry.won, entry.no_profit) {
+    let formatted = |entry: LedgerEntry| match (entry.realized_pnl, entry.unknown_pnl_reason) {
         (Some(profit), None) => profit.to_string(),
         (None, Some(reason)) => format!("{reason:?}"),
         (None, None) => "-".into(),
         (Some(_), Some(_)) => panic!("{entry:?}"),
     };
-    let shown: Vec<String> = entries(trades, &holdings).into_iter().map(shown).collect();
-    shown.join(" ")
+    let formatted: Vec<String> = compute_entries(trades, &holdings)
+        .into_iter()
+        .map(formatted)
+        .collect();
+    formatted.join(" ")
 }
 
 #[test]
-fn what_was_bought_first_is_sold_first() {
+fn lots_are_matched_fifo() {
     // Of the second sale, three close what is left and two are sold short.
     let steps = "=0 +10@100 +5@120 =15 -12@130 -5@110 =-2 +2@100 =0";
     assert_eq!(profits(steps, HOUR_MS), "- - 320 -30 20");
 }
 
 #[test]
-fn shares_without_a_trade_have_no_profit_and_later_ones_have_it_again() {
+fn unknown_cost_basis_affects_only_unexplained_shares() {
     for (steps, expected) in [
         (
             "=100 +10@100 =110 -100@110 =10 -10@110 =0",
@@ -66,7 +69,7 @@ fn shares_without_a_trade_have_no_profit_and_later_ones_have_it_again() {
 }
 
 #[test]
-fn positions_that_lag_behind_trades_change_nothing() {
+fn lagging_positions_do_not_affect_profit() {
     let steps = "=0 +10@100 =0 +5@100 =10 -15@101 =15 =10 =0";
     assert_eq!(profits(steps, 1_000), "- - 15");
     // A position that is ahead of the broker's clock.
@@ -82,7 +85,7 @@ fn positions_that_lag_behind_trades_change_nothing() {
 }
 
 #[test]
-fn no_profit_is_shown_while_a_split_can_pass_for_a_lag() {
+fn profit_is_withheld_while_split_looks_like_lag() {
     for steps in ["=0 +10@100 -20@52 =0", "=0 +10@100 =10 -10@55 =10"] {
         assert_eq!(profits(steps, 1_000), "- Unconfirmed");
         assert_eq!(profits(steps, HOUR_MS), "- PositionChanged");
@@ -91,7 +94,7 @@ fn no_profit_is_shown_while_a_split_can_pass_for_a_lag() {
 
 /// After a reverse split of 1 for 2, the position equals the sum after the next sale.
 #[test]
-fn a_position_does_not_verify_a_later_trade() {
+fn position_does_not_verify_later_trade() {
     let position = |at, shares: i64| Holdings {
         at,
         is_complete: true,
@@ -105,13 +108,16 @@ fn a_position_does_not_verify_a_later_trade() {
         };
         let trades = vec![trade(1, Side::Buy, 20, 10), sale];
         let holdings = [(HOUR_MS, 20), (2 * HOUR_MS, 10), (sold_at + 1_000, 0)];
-        let entries = entries(trades, &holdings.map(|(at, shares)| position(at, shares)));
-        assert_eq!(entries[1].no_profit, Some(NoProfit::PositionChanged));
+        let entries = compute_entries(trades, &holdings.map(|(at, shares)| position(at, shares)));
+        assert_eq!(
+            entries[1].unknown_pnl_reason,
+            Some(UnknownPnlReason::PositionChanged)
+        );
     }
 }
 
 #[test]
-fn fees_of_what_was_opened_count_when_it_is_closed() {
+fn opening_fees_count_when_lot_is_closed() {
     let (buy, sell) = (Side::Buy, Side::Sell);
     let mut all = vec![
         trade(1, buy, 10, 100),
@@ -121,11 +127,11 @@ fn fees_of_what_was_opened_count_when_it_is_closed() {
         trade(5, sell, 6, 101),
     ];
     for (trade, fee) in all.iter_mut().zip([10, 20, 15, 4, 6]) {
-        trade.fee = Fee::Told(fee.into());
+        trade.fee = Fee::Reported(fee.into());
     }
     let net = |all: &[Trade]| {
-        let all = entries(all.to_vec(), &[]).into_iter();
-        let net = all.map(|entry| entry.net.map(|net| i64::try_from(net).unwrap()));
+        let all = compute_entries(all.to_vec(), &[]).into_iter();
+        let net = all.map(|entry| entry.net_pnl.map(|net| i64::try_from(net).unwrap()));
         net.collect::<Vec<_>>()
     };
     // Of the last six, three are sold short: their fee counts when they are bought back.
@@ -134,6 +140,6 @@ fn fees_of_what_was_opened_count_when_it_is_closed() {
     all[1].fee = Fee::Unknown;
     assert_eq!(net(&all), [None; 5]);
     // What is charged for the day is counted there.
-    all[1].fee = Fee::InDay;
+    all[1].fee = Fee::InDailyCharge;
     assert_eq!(net(&all)[2], Some(15 - 25));
 }

@@ -2,46 +2,49 @@
 
 use std::collections::BTreeMap;
 
-use super::gateway::names;
+use super::gateway::decode_join_positions;
 use super::operations::{ROOMS, room};
-use super::{Checked, Event, World};
+use super::{CheckResult, Event, World};
 use crate::slots::{Pid, Position, Room, SlotNo};
 
 impl World {
-    pub(super) fn client(&mut self, client: usize) -> Checked {
-        let after = 20 + self.random.below(150);
-        self.after(after, Event::Client(client));
-        if self.clients[client].home.is_none() {
-            let offline = if self.is_quiet { 50 } else { 15 };
-            if self.random.percent(offline) {
-                let host = self.random.below(self.hosts.len() as u64) as usize;
+    pub(super) fn step_client(&mut self, client: usize) -> CheckResult {
+        let after = 20 + self.rng.below(150);
+        self.schedule(after, Event::ClientStep(client));
+        if self.clients[client].connection.is_none() {
+            let offline = if self.faults_stopped { 50 } else { 15 };
+            if self.rng.percent(offline) {
+                let host = self.rng.below(self.hosts.len() as u64) as usize;
                 if !self.hosts[host].is_draining {
                     return self.connect(client, host);
                 }
             }
             return Ok(());
         }
-        let most = if self.is_quiet {
+        let max_frames = if self.faults_stopped {
             1000
         } else {
-            self.random.below(12)
+            self.rng.below(12)
         };
-        for _ in 0..most {
-            if !self.clients[client].read(&self.truths)? {
+        for _ in 0..max_frames {
+            if !self.clients[client].process_next_frame(&self.oracles)? {
                 break;
             }
         }
-        if self.is_quiet || !self.clients[client].is_connected {
+        if self.faults_stopped || !self.clients[client].is_connected {
             return Ok(());
         }
-        let (changes, breaks) = (self.odds.changes, self.odds.breaks);
-        match self.random.below(100) {
+        let (changes, breaks) = (
+            self.rates.room_change_percent,
+            self.rates.disconnect_percent,
+        );
+        match self.rng.below(100) {
             it if it < changes => {
-                let (name, slot) = *self.random.pick(&ROOMS);
+                let (name, slot) = *self.rng.pick(&ROOMS);
                 self.change_rooms(client, &room(name), slot)
             }
             it if it < changes + breaks => {
-                self.vanish(client);
+                self.drop_connection(client);
                 Ok(())
             }
             _ => Ok(()),
@@ -49,54 +52,56 @@ impl World {
     }
 
     /// The connection breaks; its node notices later.
-    pub(super) fn vanish(&mut self, client: usize) {
-        if let Some((host, boot, conn)) = self.clients[client].home {
-            self.clients[client].lose();
-            let after = self.random.below(4000);
-            self.after(after, Event::Notice(host, boot, conn));
+    pub(super) fn drop_connection(&mut self, client: usize) {
+        if let Some((host, boot, conn)) = self.clients[client].connection {
+            self.clients[client].disconnect();
+            let after = self.rng.below(4000);
+            self.schedule(after, Event::DetectDisconnect(host, boot, conn));
         }
     }
 
-    pub(super) fn notice(&mut self, host: usize, boot: u64, conn: u64) -> Checked {
-        if self.is_boot(host, boot) {
+    pub(super) fn detect_disconnect(&mut self, host: usize, boot: u64, conn: u64) -> CheckResult {
+        if self.is_current_boot(host, boot) {
             self.close(host, conn);
         }
-        self.act_on(host)
+        self.schedule_actions(host)
     }
 
     /// 6, 9 and 10: all clients are there, have everything, and each has one home.
-    pub(super) fn clients_have_all(&self) -> Checked {
+    pub(super) fn check_clients_caught_up(&self) -> CheckResult {
         for (index, client) in self.clients.iter().enumerate() {
-            let (Some((host, _, conn)), Some(pid)) = (client.home, &client.pid) else {
+            let (Some((host, _, conn)), Some(pid)) = (client.connection, &client.pid) else {
                 return Err(format!("client {index} is not connected"));
             };
-            if !client.is_connected || client.asked > 0 || !client.pipe.is_empty() {
+            if !client.is_connected || client.pending_requests > 0 || !client.inbox.is_empty() {
                 return Err(format!("client {index} waits for answers"));
             }
-            let mut homes = Vec::new();
+            let mut record_owners = Vec::new();
             for (other, it) in self.hosts.iter().enumerate() {
-                let live = it.process.iter().flat_map(|process| process.live());
-                homes.extend(
+                let live = it.process.iter().flat_map(|process| process.live_sockets());
+                record_owners.extend(
                     live.filter(|(of, _)| *of == pid)
                         .map(|(_, conn)| (other, conn)),
                 );
             }
-            if homes != [(host, conn)] {
-                return Err(format!("9: {pid:?} lives at {homes:?}, not {host} {conn}"));
+            if record_owners != [(host, conn)] {
+                return Err(format!(
+                    "9: {pid:?} lives at {record_owners:?}, not {host} {conn}"
+                ));
             }
-            self.is_written(index, pid, &client.rooms)?;
+            self.check_record(index, pid, &client.rooms)?;
             for (room, start) in &client.rooms {
-                if client.left.contains(&(room.clone(), *start)) {
+                if client.left_rooms.contains(&(room.clone(), *start)) {
                     continue;
                 }
                 let of_room = ROOMS.iter().find(|(name, _)| name.as_bytes() == room);
                 let slot = of_room.map_or(0, |(_, slot)| *slot);
                 let head = self.head(slot).ok_or("a slot has no owner")?;
-                let after = client.has_up_to(room, *start);
-                let owed = self.truths[usize::from(slot)].between(room, after, head);
-                if owed.as_ref().is_none_or(|owed| !owed.is_empty()) {
+                let after = client.received_up_to(room, *start);
+                let missing = self.oracles[usize::from(slot)].events_between(room, after, head);
+                if missing.as_ref().is_none_or(|missing| !missing.is_empty()) {
                     return Err(format!(
-                        "6: client {index} in {room:?} has up to {after:?}, of {head:?} lacks {owed:?}"
+                        "6: client {index} in {room:?} has up to {after:?}, of {head:?} lacks {missing:?}"
                     ));
                 }
             }
@@ -105,18 +110,23 @@ impl World {
     }
 
     /// 10: what would be restored is what the client was told.
-    fn is_written(&self, index: usize, pid: &Pid, rooms: &BTreeMap<Room, Position>) -> Checked {
+    fn check_record(
+        &self,
+        index: usize,
+        pid: &Pid,
+        rooms: &BTreeMap<Room, Position>,
+    ) -> CheckResult {
         let slot = (index % 2) as SlotNo;
         let processes = self.hosts.iter().flat_map(|host| &host.process);
         let owner = processes.map(|process| &process.core);
-        let owner = owner.filter(|core| core.peek(slot).open.is_some());
-        let homes = owner
-            .flat_map(|core| core.homes(slot))
+        let owner = owner.filter(|core| core.snapshot(slot).owned_epoch.is_some());
+        let record_owners = owner
+            .flat_map(|core| core.records(slot))
             .find(|(of, _)| of == pid);
-        let record = homes
+        let record = record_owners
             .map(|(_, record)| record)
             .ok_or("10: a record is lost")?;
-        let written = names(&record);
+        let written = decode_join_positions(&record);
         if !written.keys().eq(record.rooms.keys()) {
             return Err(format!("10: {written:?} is not {:?}", record.rooms));
         }

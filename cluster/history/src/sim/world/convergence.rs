@@ -1,21 +1,21 @@
 //! The end of a run: once nothing fails any more, all must be well soon.
 
-use super::{Checked, Kind, SLOTS, World};
-use crate::slots::{Chain, Position, Rule};
+use super::{CheckResult, FaultProfile, SLOT_COUNT, World};
+use crate::slots::{EpochChain, Position, Rule};
 
 impl World {
     /// Nothing goes wrong from now on: ways are healed, all run, nobody drains.
-    pub(super) fn calm(&mut self) -> Checked {
-        self.is_quiet = true;
-        self.cut.clear();
-        self.stuck.clear();
-        self.deaf.clear();
+    pub(super) fn stop_faults(&mut self) -> CheckResult {
+        self.faults_stopped = true;
+        self.blocked_links.clear();
+        self.stalled_disks.clear();
+        self.gossip_blocked.clear();
         for host in 0..self.hosts.len() {
             let it = &mut self.hosts[host];
             it.is_draining = it
                 .process
                 .as_ref()
-                .is_some_and(|it| it.deadline_ms.is_some());
+                .is_some_and(|it| it.handover_deadline_ms.is_some());
             self.start(host)?;
         }
         Ok(())
@@ -23,47 +23,52 @@ impl World {
 
     /// Whether each slot has one kept owner, which has a follower if there can be one, and both
     /// have all that can be had.
-    pub(super) fn is_well(&self) -> Checked {
+    pub(super) fn check_healthy(&self) -> CheckResult {
         let hosts = self.hosts.iter().filter(|host| !host.is_gone);
         let count = hosts.clone().count();
-        if !self.cut.is_empty() {
+        if !self.blocked_links.is_empty() {
             return Err("ways are cut".into());
         }
-        if self.odds.is_elastic {
-            self.is_roster_settled()?;
+        if self.rates.is_elastic {
+            self.check_roster_settled()?;
         }
-        for slot in 0..SLOTS as u8 {
-            let (mut owners, mut copies, mut followed) = (0, 0, None);
+        for slot in 0..SLOT_COUNT as u8 {
+            let (mut owners, mut replica_count, mut followed) = (0, 0, None);
             let mut following = Vec::new();
             for host in hosts.clone() {
                 let process = host.process.as_ref().ok_or("a host is down")?;
-                let peek = process.core.peek(slot);
-                if let Some((eid, kept, _)) = peek.open {
+                let peek = process.core.snapshot(slot);
+                if let Some((epoch, quorum_committed, _)) = peek.owned_epoch {
                     owners += 1;
-                    followed = peek.copies.get(1).map(|follower| (*follower, eid));
-                    copies = peek.copies.len();
-                    if !kept {
-                        return Err(format!("slot {slot}: {eid:?} is not kept"));
+                    followed = peek.replica_set.get(1).map(|follower| (*follower, epoch));
+                    replica_count = peek.replica_set.len();
+                    if !quorum_committed {
+                        return Err(format!("slot {slot}: {epoch:?} is not kept"));
                     }
-                    let must_reopen = !self.odds.is_elastic && self.rules.keep(Rule::OpenWhenGrown);
-                    if peek.size < count as u64 && must_reopen {
-                        return Err(format!("slot {slot}: {eid:?} is of {}", peek.size));
+                    let must_reopen =
+                        !self.rates.is_elastic && self.rules.is_enabled(Rule::ReopenOnGrowth);
+                    if peek.cluster_size < count as u64 && must_reopen {
+                        return Err(format!(
+                            "slot {slot}: {epoch:?} is of {}",
+                            peek.cluster_size
+                        ));
                     }
-                    if copies < 2 && hosts.clone().filter(|it| !it.is_draining).count() > 1 {
-                        return Err(format!("slot {slot}: {eid:?} has no follower"));
+                    if replica_count < 2 && hosts.clone().filter(|it| !it.is_draining).count() > 1 {
+                        return Err(format!("slot {slot}: {epoch:?} has no follower"));
                     }
                 }
-                let holds = peek.open.is_some() || peek.following.is_some();
-                following.extend(peek.following.map(|eid| (host.id, eid)));
-                let lacks = self.kind == Kind::Gentle && peek.from > self.lowest(slot, &peek.chain);
-                if holds && (peek.filling || lacks) {
+                let holds = peek.owned_epoch.is_some() || peek.following.is_some();
+                following.extend(peek.following.map(|epoch| (host.id, epoch)));
+                let lacks = self.profile == FaultProfile::SingleFault
+                    && peek.complete_above > self.lowest_available_seq(slot, &peek.chain);
+                if holds && (peek.is_backfilling || lacks) {
                     return Err(format!("slot {slot}: {:?} fills up", host.id));
                 }
             }
             if followed.is_some_and(|it| !following.contains(&it)) {
                 return Err(format!("slot {slot}: {followed:?} does not follow"));
             }
-            if owners != 1 || copies > count {
+            if owners != 1 || replica_count > count {
                 return Err(format!("slot {slot} has {owners} owners"));
             }
         }
@@ -73,60 +78,67 @@ impl World {
     /// Up to where a slot's owner can be read.
     pub(super) fn head(&self, slot: u8) -> Option<Position> {
         let processes = self.hosts.iter().flat_map(|host| &host.process);
-        let mut open = processes.filter_map(|process| process.core.peek(slot).open);
-        open.next().map(|(eid, _, seq)| Position { eid, seq })
+        let mut open = processes.filter_map(|process| process.core.snapshot(slot).owned_epoch);
+        open.next().map(|(epoch, _, seq)| Position { epoch, seq })
     }
 
     /// From where on anybody has entries of a branch.
-    fn lowest(&self, slot: u8, chain: &Chain) -> u64 {
+    fn lowest_available_seq(&self, slot: u8, chain: &EpochChain) -> u64 {
         let processes = self.hosts.iter().flat_map(|host| &host.process);
-        let peeks = processes.map(|process| process.core.peek(slot));
-        let of_branch = peeks.filter(|peek| peek.chain.last().is_some_and(|it| chain.has(it)));
-        of_branch.map(|peek| peek.from).min().unwrap_or(0)
+        let peeks = processes.map(|process| process.core.snapshot(slot));
+        let of_branch = peeks.filter(|peek| {
+            peek.chain
+                .last_epoch()
+                .is_some_and(|it| chain.contains_epoch(it))
+        });
+        of_branch.map(|peek| peek.complete_above).min().unwrap_or(0)
     }
 
-    pub(super) fn holds_something(&self, host: usize) -> bool {
+    pub(super) fn holds_any_slot(&self, host: usize) -> bool {
         let Some(process) = &self.hosts[host].process else {
             return true;
         };
         let holds = |slot| {
-            let peek = process.core.peek(slot);
-            peek.open.is_some() || peek.following.is_some()
+            let peek = process.core.snapshot(slot);
+            peek.owned_epoch.is_some() || peek.following.is_some()
         };
-        (0..SLOTS as u8).any(holds)
+        (0..SLOT_COUNT as u8).any(holds)
     }
 
     /// 3 and 7: what was kept is on the branch that goes on, and can be read.
-    pub(super) fn is_all_there(&self) -> Checked {
-        for slot in 0..SLOTS as u8 {
-            let truth = &self.truths[usize::from(slot)];
-            if self.kind == Kind::Gentle && truth.cuts > 0 {
+    pub(super) fn check_committed_readable(&self) -> CheckResult {
+        for slot in 0..SLOT_COUNT as u8 {
+            let oracle = &self.oracles[usize::from(slot)];
+            if self.profile == FaultProfile::SingleFault && oracle.history_resets > 0 {
                 return Err(format!("7: slot {slot} was cut"));
             }
             for host in &self.hosts {
                 let Some(process) = &host.process else {
                     continue;
                 };
-                let peek = process.core.peek(slot);
-                let Some((eid, _, commit)) = peek.open else {
+                let peek = process.core.snapshot(slot);
+                let Some((epoch, _, commit)) = peek.owned_epoch else {
                     continue;
                 };
-                let chain = truth.chain(eid).ok_or("the owner's epoch is unknown")?;
-                let readable = process.core.readable(slot);
-                for position in truth.all(eid, commit) {
-                    let Some(fact) = truth.fact(position) else {
+                let chain = oracle.chain(epoch).ok_or("the owner's epoch is unknown")?;
+                let readable = process.core.readable_seqs(slot);
+                for position in oracle.branch_positions(epoch, commit) {
+                    let Some(written) = oracle.entry_at(position) else {
                         continue;
                     };
-                    let Some(room) = &fact.room else {
+                    let Some(room) = &written.room else {
                         continue;
                     };
-                    let trimmed = process.core.trimmed(slot, room).max(peek.from);
-                    let gentle = self.kind == Kind::Gentle;
-                    let trimmed = if gentle { 0 } else { trimmed };
+                    let trimmed = process
+                        .core
+                        .trim_watermark(slot, room)
+                        .max(peek.complete_above);
+                    let single_fault = self.profile == FaultProfile::SingleFault;
+                    let trimmed = if single_fault { 0 } else { trimmed };
                     if position.seq > trimmed && !readable.contains(&position.seq) {
                         return Err(format!(
                             "7: {position:?} cannot be read on {chain:?}, from {}",
-                            peek.from
+                            peek.complete_above
                         ));
                     }
                 }

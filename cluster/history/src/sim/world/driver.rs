@@ -1,64 +1,66 @@
 //! A simulated node's edge: does the core's actions, emits, and restarts after a crash.
 
 use super::host::Emit;
-use super::{Checked, Event, Kind, World};
-use crate::slots::{Action, Claim, Request, SlotAnswer, Slots, Token, Write};
+use super::{CheckResult, Event, FaultProfile, World};
+use crate::slots::{
+    Action, LogWrite, OwnershipClaim, SlotRequest, SlotResponse, Slots, WriteToken,
+};
 
 impl World {
     /// How long the disk takes this time.
-    fn disk_ms(&mut self) -> u64 {
-        if self.random.percent(self.odds.slow) && !self.is_quiet {
-            self.random.below(1500)
+    fn disk_latency_ms(&mut self) -> u64 {
+        if self.rng.percent(self.rates.slow_disk_percent) && !self.faults_stopped {
+            self.rng.below(1500)
         } else {
-            self.random.below(8)
+            self.rng.below(8)
         }
     }
 
     /// Does what follows, at once or at the end of the turn.
-    pub(super) fn act_on(&mut self, host: usize) -> Checked {
-        if self.odds.turn_ms == 0 || self.is_quiet {
-            return self.act_now(host);
+    pub(super) fn schedule_actions(&mut self, host: usize) -> CheckResult {
+        if self.rates.turn_ms == 0 || self.faults_stopped {
+            return self.run_actions(host);
         }
         let Some(process) = &mut self.hosts[host].process else {
             return Ok(());
         };
-        if !std::mem::replace(&mut process.in_turn, true) {
-            let (boot, after) = (process.boot, self.random.below(self.odds.turn_ms));
-            self.after(after, Event::Turn(host, boot));
+        if !std::mem::replace(&mut process.has_pending_turn, true) {
+            let (boot, after) = (process.boot, self.rng.below(self.rates.turn_ms));
+            self.schedule(after, Event::EndTurn(host, boot));
         }
         Ok(())
     }
 
-    pub(super) fn turn(&mut self, host: usize, boot: u64) -> Checked {
-        if !self.is_boot(host, boot) {
+    pub(super) fn on_turn_end(&mut self, host: usize, boot: u64) -> CheckResult {
+        if !self.is_current_boot(host, boot) {
             return Ok(());
         }
-        self.act_now(host)
+        self.run_actions(host)
     }
 
     /// Only what a process is told is gathered: time, the disk and gossip are not heard before what
     /// followed from that is done.
-    pub(super) fn act_now(&mut self, host: usize) -> Checked {
+    pub(super) fn run_actions(&mut self, host: usize) -> CheckResult {
         if let Some(process) = &mut self.hosts[host].process {
-            process.in_turn = false;
+            process.has_pending_turn = false;
         }
         loop {
-            let actions = self.core(host).map(Slots::actions).unwrap_or_default();
+            let actions = self.core(host).map(Slots::take_actions).unwrap_or_default();
             if actions.is_empty() {
                 let process = self.hosts[host].process.as_mut();
-                if let Some(cause) = process.and_then(|it| it.reset.take()) {
-                    self.reset(host, cause)?;
+                if let Some(cause) = process.and_then(|it| it.pending_reset.take()) {
+                    self.reset_identity(host, cause)?;
                 }
-                return self.check(host);
+                return self.check_promises(host);
             }
             for action in actions {
-                self.act_one(host, action)?;
+                self.run_action(host, action)?;
             }
         }
     }
 
-    fn act_one(&mut self, host: usize, action: Action) -> Checked {
-        let by = (host, self.hosts[host].boot);
+    fn run_action(&mut self, host: usize, action: Action) -> CheckResult {
+        let process_id = (host, self.hosts[host].boot);
         self.trace(|| match &action {
             Action::Deliver { .. } => String::new(),
             other => format!("host{host} {other:?}"),
@@ -70,83 +72,110 @@ impl World {
                     self.send(host, to, slot, message);
                 }
             }
-            Action::Store {
+            Action::StoreLog {
                 slot,
                 writes,
                 token,
             } => {
                 for write in &writes {
-                    if let Write::Put(entry) = write {
-                        let known_ms = self.known_ms();
+                    if let LogWrite::PutEntry(entry) = write {
+                        let id_ttl_ms = self.id_ttl_ms();
                         let now_ms = self.now_ms;
-                        self.truths[usize::from(slot)].stored(entry, now_ms, known_ms)?;
+                        self.oracles[usize::from(slot)].record_stored(entry, now_ms, id_ttl_ms)?;
                     }
                 }
-                let upto = self.hosts[host].disk.write(slot, writes);
+                let up_to = self.hosts[host].disk.write(slot, writes);
                 if let Some(token) = token {
-                    let after = self.disk_ms();
-                    self.after(after, Event::Flushed { by, upto, token });
+                    let after = self.disk_latency_ms();
+                    self.schedule(
+                        after,
+                        Event::Flushed {
+                            process: process_id,
+                            up_to,
+                            token,
+                        },
+                    );
                 }
             }
-            Action::Sync {
+            Action::SyncPromise {
                 slot,
                 promise,
-                record,
+                assignment,
                 token,
             } => {
-                if let Some(record) = &record {
-                    self.truths[usize::from(slot)].noted(record.eid);
+                if let Some(record) = &assignment {
+                    self.oracles[usize::from(slot)].record_assignment_stored(record.epoch);
                 }
-                self.count += 1;
-                let upto = self.count;
+                self.next_id += 1;
+                let up_to = self.next_id;
                 self.hosts[host]
                     .disk
-                    .syncing
-                    .push((upto, slot, promise, record));
-                let after = self.disk_ms();
-                if self.stuck.contains(&host) {
+                    .pending_syncs
+                    .push((up_to, slot, promise, assignment));
+                let after = self.disk_latency_ms();
+                if self.stalled_disks.contains(&host) {
                     return Ok(());
                 }
-                self.after(after, Event::Synced { by, upto, token });
+                self.schedule(
+                    after,
+                    Event::Synced {
+                        process: process_id,
+                        up_to,
+                        token,
+                    },
+                );
             }
-            Action::Membership { membership, .. } if !self.odds.is_elastic => {
+            Action::SyncMembership { membership, .. } if !self.rates.is_elastic => {
                 self.hosts[host].disk.membership = *membership;
             }
-            Action::Membership { membership, token } => {
+            Action::SyncMembership { membership, token } => {
                 if let Some(roster) = &membership.agreed {
                     self.check_roster(roster)?;
                 }
-                self.count += 1;
-                let (upto, token) = (self.count, token.unwrap_or(Token(0)));
+                self.next_id += 1;
+                let (up_to, token) = (self.next_id, token.unwrap_or(WriteToken(0)));
                 let disk = &mut self.hosts[host].disk;
-                disk.syncing_memberships.push((upto, *membership));
-                let after = self.disk_ms();
-                self.after(after, Event::Synced { by, upto, token });
+                disk.pending_memberships.push((up_to, *membership));
+                let after = self.disk_latency_ms();
+                self.schedule(
+                    after,
+                    Event::Synced {
+                        process: process_id,
+                        up_to,
+                        token,
+                    },
+                );
             }
-            Action::Reset { cause } => {
+            Action::ResetIdentity { cause } => {
                 if let Some(process) = &mut self.hosts[host].process {
-                    process.reset = Some(cause);
+                    process.pending_reset = Some(cause);
                 }
             }
-            Action::Gap { .. } => self.seen_elastic.gaps += 1,
-            Action::Opening { slot, eid } => {
+            Action::GapAppended { .. } => self.elastic_stats.gaps += 1,
+            Action::OpenStarted { slot, epoch } => {
                 let id = self.hosts[host].id;
-                self.truths[usize::from(slot)].opening(eid, id)?;
+                self.oracles[usize::from(slot)].record_opening(epoch, id)?;
             }
-            Action::Aborted { .. } => self.seen.aborted += 1,
+            Action::OpenAborted { .. } => self.stats.opens_aborted += 1,
             Action::Opened {
                 slot,
-                eid,
-                copies,
-                kept,
-                cut,
+                epoch,
+                replica_set,
+                quorum_committed,
+                history_reset,
             } => {
-                self.seen.opened += 1;
-                self.seen.kept += u64::from(kept);
-                self.seen.cuts += u64::from(cut);
-                self.opened(host, slot, eid, copies, kept)?;
+                self.stats.epochs_opened += 1;
+                self.stats.epochs_with_quorum += u64::from(quorum_committed);
+                self.stats.history_resets += u64::from(history_reset);
+                self.check_opened(host, slot, epoch, replica_set, quorum_committed)?;
                 if let Some(process) = &mut self.hosts[host].process {
-                    process.claims.insert(slot, Claim { kept, eid });
+                    process.claims.insert(
+                        slot,
+                        OwnershipClaim {
+                            quorum_committed,
+                            epoch,
+                        },
+                    );
                 }
             }
             Action::Demoted { .. } => {}
@@ -158,85 +187,94 @@ impl World {
             Action::Committed {
                 slot,
                 position,
-                kept,
+                quorum_committed,
             } => {
-                self.seen.committed += 1;
-                self.truths[usize::from(slot)].commit(position, kept)?;
+                self.stats.committed += 1;
+                self.oracles[usize::from(slot)].record_commit(position, quorum_committed)?;
                 // An agreed roster has invariant 13 instead.
-                if kept && !self.odds.is_elastic {
-                    self.check_records(slot, position)?;
+                if quorum_committed && !self.rates.is_elastic {
+                    self.check_superseded_commit(slot, position)?;
                 }
             }
-            Action::Answer { rid, answer } => self.answered(host, rid, answer)?,
-            Action::Epoch { slot, .. } => self.epoch(host, slot),
-            Action::Renew { slot } => self.renew(host, slot),
-            Action::Joined { rid, at, .. } => self.joined(host, rid, at)?,
+            Action::Respond {
+                request_id,
+                response,
+            } => self.on_response(host, request_id, response)?,
+            Action::EpochChanged { slot, .. } => self.on_epoch_changed(host, slot),
+            Action::RenewRecords { slot } => self.renew_records(host, slot),
+            Action::Joined {
+                request_id, start, ..
+            } => self.on_joined(host, request_id, start)?,
             Action::Deliver { slot, entries } => self.deliver(host, slot, &entries)?,
-            Action::Cut { room, .. } => self.cut_room(host, &room),
-            Action::Evicted { home, .. } => self.evicted(host, home),
+            Action::InterruptFeed { room, .. } => self.interrupt_room(host, &room),
+            Action::RecordEvicted { record_owner, .. } => self.on_evicted(host, record_owner),
         }
         Ok(())
     }
 
     /// How long an id must be known; none where clocks are set.
-    fn known_ms(&self) -> Option<u64> {
-        match self.kind {
-            Kind::Clocks => None,
-            Kind::Tight => Some(2500),
-            _ => Some(super::KNOWN_MS - 1000),
+    fn id_ttl_ms(&self) -> Option<u64> {
+        match self.profile {
+            FaultProfile::ClockSkew => None,
+            FaultProfile::TightLimits => Some(2500),
+            _ => Some(super::ID_TTL_MS - 1000),
         }
     }
 
-    pub(super) fn emit(&mut self, host: usize, emit: Emit) -> Checked {
+    pub(super) fn emit(&mut self, host: usize, emit: Emit) -> CheckResult {
         let now = self.now(host);
         let Some(process) = &mut self.hosts[host].process else {
-            self.unsure.push(emit);
+            self.unresolved_emits.push(emit);
             return Ok(());
         };
-        let rid = process.fresh();
-        let request = Request::Emit {
+        let request_id = process.next_id();
+        let request = SlotRequest::Emit {
             room: emit.room.clone(),
             id: emit.id.clone(),
             payload: emit.id.clone(),
         };
         let slot = emit.slot;
-        process.emits.insert(rid, emit);
-        process.core.ask(rid, slot, request, now);
-        self.act_on(host)
+        process.emits.insert(request_id, emit);
+        process.core.request(request_id, slot, request, now);
+        self.schedule_actions(host)
     }
 
-    fn answered(&mut self, host: usize, rid: u64, answer: SlotAnswer) -> Checked {
+    fn on_response(&mut self, host: usize, request_id: u64, response: SlotResponse) -> CheckResult {
         let Some(process) = &mut self.hosts[host].process else {
             return Ok(());
         };
-        if let Some(wanted) = process.wanted.remove(&rid) {
-            return self.gateway_answered(host, wanted, answer);
+        if let Some(purpose) = process.request_purposes.remove(&request_id) {
+            return self.on_gateway_response(host, purpose, response);
         }
-        let Some(emit) = process.emits.remove(&rid) else {
+        let Some(emit) = process.emits.remove(&request_id) else {
             return Ok(());
         };
-        match answer {
-            SlotAnswer::Done { position, kept, .. } => {
-                self.seen.emitted += 1;
-                if !kept && self.odds.is_elastic {
-                    self.not_kept.push((emit.clone(), position));
+        match response {
+            SlotResponse::Committed {
+                position,
+                quorum_committed,
+                ..
+            } => {
+                self.stats.emitted += 1;
+                if !quorum_committed && self.rates.is_elastic {
+                    self.emits_without_quorum.push((emit.clone(), position));
                 }
-                let truth = &self.truths[usize::from(emit.slot)];
-                let fact = truth.fact(position);
-                if fact.is_none_or(|it| (&it.room, &it.id) != (&Some(emit.room), &emit.id)) {
+                let oracle = &self.oracles[usize::from(emit.slot)];
+                let written = oracle.entry_at(position);
+                if written.is_none_or(|it| (&it.room, &it.id) != (&Some(emit.room), &emit.id)) {
                     return Err(format!(
-                        "{position:?} is {fact:?}, not {:?}",
-                        truth.find(&emit.id)
+                        "{position:?} is {written:?}, not {:?}",
+                        oracle.locate_id(&emit.id)
                     ));
                 }
-                if !truth.is_committed(position) {
+                if !oracle.is_committed(position) {
                     return Err(format!("4: {position:?} is answered and not committed"));
                 }
                 Ok(())
             }
-            SlotAnswer::Unavailable => {
-                self.seen.unavailable += 1;
-                self.unsure.push(emit);
+            SlotResponse::Unavailable => {
+                self.stats.unavailable += 1;
+                self.unresolved_emits.push(emit);
                 Ok(())
             }
             other => Err(format!("an emit is answered {other:?}")),
@@ -244,15 +282,15 @@ impl World {
     }
 
     /// What a host that ends leaves open.
-    pub(super) fn end(&mut self, host: usize) {
+    pub(super) fn end_process(&mut self, host: usize) {
         if let Some(process) = self.hosts[host].process.take() {
-            self.unsure.extend(process.emits.into_values());
+            self.unresolved_emits.extend(process.emits.into_values());
             for client in &mut self.clients {
                 if client
-                    .home
+                    .connection
                     .is_some_and(|(it, boot, _)| (it, boot) == (host, process.boot))
                 {
-                    client.lose();
+                    client.disconnect();
                 }
             }
         }

@@ -6,20 +6,21 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::host::Process;
-use super::{Checked, World};
+use super::{CheckResult, World};
 use crate::sim::client::{Client, Frame, Offset};
 use crate::slots::{
-    Cursor, Eid, Entry, Home, Position, Record, Recovery, Request, Room, Rule, SlotAnswer, SlotNo,
+    Cursor, Entry, EpochId, Position, RecordOwner, Recovery, RecoveryRecord, Room, Rule, SlotNo,
+    SlotRequest, SlotResponse,
 };
 
 /// A socket's membership of a room.
 #[derive(Clone, Debug)]
-pub(super) struct Member {
+pub(super) struct RoomMembership {
     pub(super) slot: SlotNo,
     /// Where it began, as the client was told: names it. None until the room is fed.
     pub(super) start: Option<Position>,
     /// Up to where it has everything.
-    pub(super) seen: Position,
+    pub(super) delivered_up_to: Position,
     /// It has left, but that is not written. Until then it gets everything: if it comes back
     /// before, it is in the room, and its cursor must be true of it.
     pub(super) is_leaving: bool,
@@ -27,7 +28,7 @@ pub(super) struct Member {
 
 /// How far a socket has come.
 #[derive(Debug, Default)]
-pub(super) enum Phase {
+pub(super) enum SocketPhase {
     /// Its record is being taken, or written for the first time.
     #[default]
     Opening,
@@ -40,34 +41,34 @@ pub(super) struct Socket {
     pub(super) client: usize,
     pub(super) pid: Bytes,
     /// The slot of its record.
-    pub(super) slot: SlotNo,
-    pub(super) record: Record,
+    pub(super) record_slot: SlotNo,
+    pub(super) record: RecoveryRecord,
     pub(super) offset: Option<Offset>,
-    pub(super) phase: Phase,
-    pub(super) members: BTreeMap<Room, Member>,
+    pub(super) phase: SocketPhase,
+    pub(super) members: BTreeMap<Room, RoomMembership>,
     pub(super) cursor: Cursor,
-    pub(super) held: Vec<(SlotNo, Arc<Entry>)>,
+    pub(super) buffered: Vec<(SlotNo, Arc<Entry>)>,
     /// A write of the record is under way, another must follow.
     pub(super) is_writing: bool,
-    pub(super) again: bool,
+    pub(super) needs_rewrite: bool,
     /// Where it took its record over, or wrote it first.
-    pub(super) taken: Option<Position>,
+    pub(super) taken_at: Option<Position>,
     /// Where the last write was.
-    pub(super) last: Option<Position>,
+    pub(super) last_write: Option<Position>,
     /// Whether its record was taken, or last written, in a kept epoch.
-    pub(super) is_kept: bool,
+    pub(super) quorum_committed: bool,
     /// Joined and left rooms whose acknowledgement waits for a write, and which change it is.
-    pub(super) acks: Vec<(u64, Room, Option<Position>)>,
+    pub(super) pending_acks: Vec<(u64, Room, Option<Position>)>,
 }
 
 /// What an answer is for.
 #[derive(Debug)]
-pub(super) enum Wanted {
+pub(super) enum RequestPurpose {
     Take(u64, SlotNo, Bytes),
     Write(u64, u64),
     Read(u64, SlotNo),
     /// Nobody waits for it.
-    Nothing,
+    Ignore,
 }
 
 impl World {
@@ -75,17 +76,23 @@ impl World {
         self.hosts[host].process.as_mut()?.sockets.get_mut(&conn)
     }
 
-    pub(super) fn ask(&mut self, host: usize, slot: SlotNo, request: Request, wanted: Wanted) {
+    pub(super) fn send_request(
+        &mut self,
+        host: usize,
+        slot: SlotNo,
+        request: SlotRequest,
+        purpose: RequestPurpose,
+    ) {
         let now = self.now(host);
         if let Some(process) = &mut self.hosts[host].process {
-            let rid = process.fresh();
-            process.wanted.insert(rid, wanted);
-            process.core.ask(rid, slot, request, now);
+            let request_id = process.next_id();
+            process.request_purposes.insert(request_id, purpose);
+            process.core.request(request_id, slot, request, now);
         }
     }
 
-    pub(super) fn home(&self, host: usize, conn: u64) -> Home {
-        Home {
+    pub(super) fn home(&self, host: usize, conn: u64) -> RecordOwner {
+        RecordOwner {
             node: self.hosts[host].id,
             boot: self.hosts[host].boot,
             connection: conn,
@@ -93,47 +100,47 @@ impl World {
     }
 
     /// A client connects.
-    pub(super) fn connect(&mut self, client: usize, host: usize) -> Checked {
-        let offset = self.clients[client].present(&mut self.random);
+    pub(super) fn connect(&mut self, client: usize, host: usize) -> CheckResult {
+        let offset = self.clients[client].reconnect_offset(&mut self.rng);
         self.trace(|| format!("client{client} comes to host{host} with {offset:?}"));
         let Some(process) = &mut self.hosts[host].process else {
             return Ok(());
         };
-        let (boot, conn) = (process.boot, process.fresh());
-        self.clients[client].home = Some((host, boot, conn));
-        let slot = (client % 2) as SlotNo;
+        let (boot, conn) = (process.boot, process.next_id());
+        self.clients[client].connection = Some((host, boot, conn));
+        let record_slot = (client % 2) as SlotNo;
         let pid = self.clients[client].pid.clone();
         let known = offset.as_ref().filter(|offset| offset.cursor.is_some());
-        let known = known.map(|offset| (offset.text.clone(), offset.written));
+        let known = known.map(|offset| (offset.text.clone(), offset.record_position));
         let socket = Socket {
             client,
             pid: pid.clone().unwrap_or_default(),
-            slot,
+            record_slot,
             offset,
             ..Socket::default()
         };
         process.sockets.insert(conn, socket);
         match pid {
             Some(pid) => {
-                let home = self.home(host, conn);
-                let wanted = Wanted::Take(conn, slot, pid.clone());
-                let request = Request::Take {
+                let record_owner = self.home(host, conn);
+                let purpose = RequestPurpose::Take(conn, record_slot, pid.clone());
+                let request = SlotRequest::TakeOverRecord {
                     pid,
-                    home,
+                    record_owner,
                     offset: known,
                 };
-                self.ask(host, slot, request, wanted);
+                self.send_request(host, record_slot, request, purpose);
             }
-            None => self.begin(host, conn),
+            None => self.start_new_session(host, conn),
         }
-        self.act_on(host)
+        self.schedule_actions(host)
     }
 
     /// A new pid.
-    pub(super) fn begin(&mut self, host: usize, conn: u64) {
-        self.count += 1;
-        let (pid, home) = (
-            Bytes::from(format!("pid{}", self.count)),
+    pub(super) fn start_new_session(&mut self, host: usize, conn: u64) {
+        self.next_id += 1;
+        let (pid, record_owner) = (
+            Bytes::from(format!("pid{}", self.next_id)),
             self.home(host, conn),
         );
         self.leave_all(host, conn);
@@ -141,15 +148,15 @@ impl World {
             return;
         };
         socket.pid = pid;
-        socket.phase = Phase::Opening;
-        socket.held.clear();
-        (socket.taken, socket.last) = (None, None);
-        socket.record = Record {
-            home,
-            stale: socket.offset.as_ref().map(|offset| offset.text.clone()),
-            ..Record::default()
+        socket.phase = SocketPhase::Opening;
+        socket.buffered.clear();
+        (socket.taken_at, socket.last_write) = (None, None);
+        socket.record = RecoveryRecord {
+            record_owner,
+            stale_offset: socket.offset.as_ref().map(|offset| offset.text.clone()),
+            ..RecoveryRecord::default()
         };
-        self.write(host, conn);
+        self.write_record(host, conn);
     }
 
     pub(super) fn leave_all(&mut self, host: usize, conn: u64) {
@@ -177,125 +184,149 @@ impl World {
     pub(super) fn join_room(&mut self, host: usize, conn: u64, slot: SlotNo, room: &Room) {
         let now = self.now(host);
         if let Some(process) = &mut self.hosts[host].process {
-            let rid = process.fresh();
-            process.joins.insert(rid, (conn, room.clone()));
-            process.core.join(rid, slot, room, now);
+            let request_id = process.next_id();
+            process.joins.insert(request_id, (conn, room.clone()));
+            process.core.join(request_id, slot, room, now);
         }
     }
 
     /// Writes the record as it is; one write at a time.
-    pub(super) fn write(&mut self, host: usize, conn: u64) {
+    pub(super) fn write_record(&mut self, host: usize, conn: u64) {
         let Some(socket) = self.socket(host, conn) else {
             return;
         };
         if socket.is_writing {
-            socket.again = true;
+            socket.needs_rewrite = true;
             return;
         }
-        (socket.is_writing, socket.again) = (true, false);
-        socket.note_names();
-        let (slot, change) = (socket.slot, socket.record.change);
-        let request = Request::Put {
+        (socket.is_writing, socket.needs_rewrite) = (true, false);
+        socket.encode_join_positions();
+        let (slot, change) = (socket.record_slot, socket.record.version);
+        let request = SlotRequest::PutRecord {
             pid: socket.pid.clone(),
             record: socket.record.clone(),
-            taken: socket.taken,
-            last: socket.last,
+            taken_at: socket.taken_at,
+            last_write: socket.last_write,
         };
-        self.ask(host, slot, request, Wanted::Write(conn, change));
+        self.send_request(host, slot, request, RequestPurpose::Write(conn, change));
     }
 
-    pub(super) fn gateway_answered(
+    pub(super) fn on_gateway_response(
         &mut self,
         host: usize,
-        wanted: Wanted,
-        answer: SlotAnswer,
-    ) -> Checked {
-        match wanted {
-            Wanted::Nothing => Ok(()),
-            Wanted::Take(conn, slot, pid) => self.taken(host, conn, slot, pid, answer),
-            Wanted::Write(conn, change) => self.written(host, conn, change, answer),
-            Wanted::Read(conn, slot) => {
-                let Some(Phase::Recovering(recovery)) =
+        purpose: RequestPurpose,
+        response: SlotResponse,
+    ) -> CheckResult {
+        match purpose {
+            RequestPurpose::Ignore => Ok(()),
+            RequestPurpose::Take(conn, slot, pid) => {
+                self.on_record_taken(host, conn, slot, pid, response)
+            }
+            RequestPurpose::Write(conn, change) => {
+                self.on_record_written(host, conn, change, response)
+            }
+            RequestPurpose::Read(conn, slot) => {
+                let Some(SocketPhase::Recovering(recovery)) =
                     self.socket(host, conn).map(|it| &mut it.phase)
                 else {
                     return Ok(());
                 };
-                let step = recovery.read(slot, answer);
+                let step = recovery.on_read_response(slot, response);
                 self.step(host, conn, step)
             }
         }
     }
 
-    fn written(&mut self, host: usize, conn: u64, change: u64, answer: SlotAnswer) -> Checked {
+    fn on_record_written(
+        &mut self,
+        host: usize,
+        conn: u64,
+        change: u64,
+        response: SlotResponse,
+    ) -> CheckResult {
         let Some(socket) = self.socket(host, conn) else {
             return Ok(());
         };
         socket.is_writing = false;
-        let SlotAnswer::Done { position, kept, .. } = answer else {
-            if answer == SlotAnswer::Lost {
-                self.lost(host, conn);
+        let SlotResponse::Committed {
+            position,
+            quorum_committed,
+            ..
+        } = response
+        else {
+            if response == SlotResponse::RecordLost {
+                self.on_record_lost(host, conn);
             }
             self.close(host, conn);
             return Ok(());
         };
-        socket.is_kept = kept;
-        socket.taken.get_or_insert(position);
-        socket.last = Some(position);
-        let acks = std::mem::take(&mut socket.acks);
-        let (now, later) = acks.into_iter().partition(|(of, ..)| *of <= change);
-        socket.acks = later;
-        let (client, again) = (socket.client, socket.again);
-        if matches!(socket.phase, Phase::Opening) {
-            socket.phase = Phase::Live;
+        socket.quorum_committed = quorum_committed;
+        socket.taken_at.get_or_insert(position);
+        socket.last_write = Some(position);
+        let pending_acks = std::mem::take(&mut socket.pending_acks);
+        let (now, later) = pending_acks.into_iter().partition(|(of, ..)| *of <= change);
+        socket.pending_acks = later;
+        let (client, needs_rewrite) = (socket.client, socket.needs_rewrite);
+        if matches!(socket.phase, SocketPhase::Opening) {
+            socket.phase = SocketPhase::Live;
             let (pid, recovered) = (socket.pid.clone(), None);
             let frame = Frame::Connect {
                 pid,
                 recovered,
-                kept,
+                quorum_committed,
             };
-            self.frame(host, conn, client, frame);
+            self.send_frame(host, conn, client, frame);
         }
         let now: Vec<(u64, Room, Option<Position>)> = now;
         for (_, room, start) in now {
             let frame = match start {
-                Some(start) => Frame::Joined { room, start, kept },
+                Some(start) => Frame::Joined {
+                    room,
+                    start,
+                    quorum_committed,
+                },
                 None => {
                     let socket = self.socket(host, conn);
                     let member = socket.and_then(|socket| socket.members.remove(&room));
                     if let Some(member) = member {
                         if let Some(start) = member.start {
-                            self.clients[client].left.insert((room.clone(), start));
+                            self.clients[client]
+                                .left_rooms
+                                .insert((room.clone(), start));
                         }
                         self.leave_room(host, member.slot, &room);
                     }
-                    Frame::Left { room, kept }
+                    Frame::Left {
+                        room,
+                        quorum_committed,
+                    }
                 }
             };
-            self.frame(host, conn, client, frame);
+            self.send_frame(host, conn, client, frame);
         }
-        if again {
-            self.write(host, conn);
+        if needs_rewrite {
+            self.write_record(host, conn);
         }
         Ok(())
     }
 
     /// If it still has its client, that has not been elsewhere since: what it was told it is in was
     /// lost with a branch.
-    fn lost(&mut self, host: usize, conn: u64) {
+    fn on_record_lost(&mut self, host: usize, conn: u64) {
         if let Some(client) = self.client_of(host, conn) {
-            client.is_forked = client.asked == 0;
+            client.is_forked = client.pending_requests == 0;
         }
-        self.void(host, conn);
+        self.invalidate_offset(host, conn);
     }
 
     /// A feed does not go on. If its record was not kept, that may be lost, too, and it is not
     /// waited for what comes of it.
-    pub(super) fn cut_socket(&mut self, host: usize, conn: u64) {
-        let is_kept = self.socket(host, conn).is_none_or(|it| it.is_kept);
-        if let Some(client) = self.client_of(host, conn).filter(|_| !is_kept) {
-            client.is_forked = client.asked == 0;
+    pub(super) fn interrupt_socket(&mut self, host: usize, conn: u64) {
+        let quorum_committed = self.socket(host, conn).is_none_or(|it| it.quorum_committed);
+        if let Some(client) = self.client_of(host, conn).filter(|_| !quorum_committed) {
+            client.is_forked = client.pending_requests == 0;
         }
-        self.void(host, conn);
+        self.invalidate_offset(host, conn);
         self.close(host, conn);
     }
 
@@ -303,16 +334,16 @@ impl World {
     /// before, by which time nobody may be left who knows better: so what the client presents must
     /// be worth nothing. It takes any string for an offset; this one is new, as a stale one would
     /// be ignored.
-    fn void(&mut self, host: usize, conn: u64) {
+    fn invalidate_offset(&mut self, host: usize, conn: u64) {
         let Some(socket) = self.socket(host, conn) else {
             return;
         };
-        let (pid, is_kept) = (socket.pid.clone(), socket.is_kept);
-        if is_kept || !self.rules.keep(Rule::VoidOffset) {
+        let (pid, quorum_committed) = (socket.pid.clone(), socket.quorum_committed);
+        if quorum_committed || !self.rules.is_enabled(Rule::InvalidateOffset) {
             return;
         }
         if let Some(client) = self.client_of(host, conn) {
-            client.take_void(Bytes::from([b"void ", &pid[..]].concat()));
+            client.receive_invalid_offset(Bytes::from([b"void ", &pid[..]].concat()));
         }
     }
 
@@ -321,14 +352,14 @@ impl World {
         let here = Some((host, self.hosts[host].boot, conn));
         let client = self.socket(host, conn)?.client;
         let client = &mut self.clients[client];
-        (client.home == here && client.is_connected).then_some(client)
+        (client.connection == here && client.is_connected).then_some(client)
     }
 
-    pub(super) fn joined(&mut self, host: usize, rid: u64, at: Position) -> Checked {
+    pub(super) fn on_joined(&mut self, host: usize, request_id: u64, at: Position) -> CheckResult {
         let Some(process) = &mut self.hosts[host].process else {
             return Ok(());
         };
-        let Some((conn, room)) = process.joins.remove(&rid) else {
+        let Some((conn, room)) = process.joins.remove(&request_id) else {
             return Ok(());
         };
         let Some(socket) = process.sockets.get_mut(&conn) else {
@@ -338,16 +369,18 @@ impl World {
             return Ok(());
         };
         let slot = member.slot;
-        if let Phase::Recovering(recovery) = &mut socket.phase {
-            let step = recovery.joined(slot, &room);
+        if let SocketPhase::Recovering(recovery) = &mut socket.phase {
+            let step = recovery.on_joined(slot, &room);
             return self.step(host, conn, step);
         }
         if member.start.is_none() {
-            (member.start, member.seen) = (Some(at), at);
-            socket.record.change += 1;
+            (member.start, member.delivered_up_to) = (Some(at), at);
+            socket.record.version += 1;
             socket.record.rooms.insert(room.clone(), (slot, at));
-            socket.acks.push((socket.record.change, room, Some(at)));
-            self.write(host, conn);
+            socket
+                .pending_acks
+                .push((socket.record.version, room, Some(at)));
+            self.write_record(host, conn);
         }
         Ok(())
     }
@@ -355,38 +388,38 @@ impl World {
 
 impl Socket {
     /// What names each membership goes with the record: places in it change.
-    pub(super) fn note_names(&mut self) {
+    pub(super) fn encode_join_positions(&mut self) {
         let rooms = self.record.rooms.keys();
         let named = rooms.filter_map(|room| Some((room, self.members.get(room)?.start?)));
-        let line = |(room, Position { eid, seq }): (&Room, Position)| {
+        let line = |(room, Position { epoch, seq }): (&Room, Position)| {
             let room = String::from_utf8_lossy(room);
-            format!("{room} {} {} {seq}\n", eid.counter, eid.random)
+            format!("{room} {} {} {seq}\n", epoch.counter, epoch.random)
         };
         self.record.data = named.map(line).collect::<String>().into();
     }
 }
 
 /// What names the memberships of a record.
-pub(super) fn names(record: &Record) -> BTreeMap<Room, Position> {
+pub(super) fn decode_join_positions(record: &RecoveryRecord) -> BTreeMap<Room, Position> {
     let text = String::from_utf8_lossy(&record.data);
     let name = |line: &str| {
         let mut words = line.split(' ');
         let room = Bytes::from(words.next()?.to_owned());
         let mut number = || words.next()?.parse().ok();
         let (counter, random, seq) = (number()?, number()?, number()?);
-        let eid = Eid { counter, random };
-        Some((room, Position { eid, seq }))
+        let epoch = EpochId { counter, random };
+        Some((room, Position { epoch, seq }))
     };
     text.lines().filter_map(name).collect()
 }
 
 impl Process {
     /// Live sockets, by pid.
-    pub(super) fn live(&self) -> impl Iterator<Item = (&Bytes, u64)> {
-        let live = self
+    pub(super) fn live_sockets(&self) -> impl Iterator<Item = (&Bytes, u64)> {
+        let live_sockets = self
             .sockets
             .iter()
-            .filter(|(_, it)| matches!(it.phase, Phase::Live));
-        live.map(|(conn, socket)| (&socket.pid, *conn))
+            .filter(|(_, it)| matches!(it.phase, SocketPhase::Live));
+        live_sockets.map(|(conn, socket)| (&socket.pid, *conn))
     }
 }

@@ -5,40 +5,46 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::gateway::{Member, Phase, Wanted, names};
-use super::{Checked, World};
+use super::gateway::{RequestPurpose, RoomMembership, SocketPhase, decode_join_positions};
+use super::{CheckResult, World};
 use crate::sim::client::{Frame, Offset};
 use crate::slots::{
-    Cursor, Entry, Position, Presented, Recovery, Request, Room, Rule, SlotAnswer, SlotNo, Step,
+    Cursor, Entry, Position, PresentedOffset, Recovery, RecoveryStep, Room, Rule, SlotNo,
+    SlotRequest, SlotResponse,
 };
 
 impl World {
-    pub(super) fn taken(
+    pub(super) fn on_record_taken(
         &mut self,
         host: usize,
         conn: u64,
         slot: SlotNo,
         pid: Bytes,
-        answer: SlotAnswer,
-    ) -> Checked {
+        response: SlotResponse,
+    ) -> CheckResult {
         let rules = self.rules;
-        let home = self.home(host, conn);
+        let record_owner = self.home(host, conn);
         let Some(socket) = self.socket(host, conn) else {
-            if let SlotAnswer::Taken { .. } = answer {
+            if let SlotResponse::RecordTaken { .. } = response {
                 // Its client has gone meanwhile.
-                self.ask(host, slot, Request::Leave { pid, home }, Wanted::Nothing);
+                self.send_request(
+                    host,
+                    slot,
+                    SlotRequest::ReleaseRecord { pid, record_owner },
+                    RequestPurpose::Ignore,
+                );
             }
             return Ok(());
         };
-        let (record, position, kept) = match answer {
-            SlotAnswer::Taken {
+        let (record, position, quorum_committed) = match response {
+            SlotResponse::RecordTaken {
                 record,
                 position,
-                kept,
-            } => (record, position, kept),
-            SlotAnswer::Lost => {
-                self.seen.refused += 1;
-                self.begin(host, conn);
+                quorum_committed,
+            } => (record, position, quorum_committed),
+            SlotResponse::RecordLost => {
+                self.stats.recoveries_rejected += 1;
+                self.start_new_session(host, conn);
                 return Ok(());
             }
             _ => {
@@ -46,60 +52,65 @@ impl World {
                 return Ok(());
             }
         };
-        assert_eq!(record.home, home);
+        assert_eq!(record.record_owner, record_owner);
         let offset = socket.offset.clone();
         let presented = match &offset {
-            None => Presented::Nothing,
+            None => PresentedOffset::Absent,
             Some(Offset {
                 text,
                 cursor: Some(cursor),
                 ..
-            }) => Presented::Offset(text, cursor),
-            Some(Offset { text, .. }) => Presented::Unreadable(text),
+            }) => PresentedOffset::Valid(text, cursor),
+            Some(Offset { text, .. }) => PresentedOffset::Unreadable(text),
         };
         let Some(mut recovery) = Recovery::with_rules(&record, presented, rules) else {
-            if record.stale.as_ref() == offset.as_ref().map(|offset| &offset.text) {
+            if record.stale_offset.as_ref() == offset.as_ref().map(|offset| &offset.text) {
                 return Err(format!("told false for {offset:?}, which says nothing"));
             }
-            return self.step(host, conn, Step::Refused);
+            return self.step(host, conn, RecoveryStep::Unrecoverable);
         };
-        let names = names(&record);
+        let join_positions = decode_join_positions(&record);
         for (room, (slot, start)) in &record.rooms {
-            let member = Member {
+            let member = RoomMembership {
                 slot: *slot,
-                start: names.get(room).copied(),
-                seen: *start,
+                start: join_positions.get(room).copied(),
+                delivered_up_to: *start,
                 is_leaving: false,
             };
             socket.members.insert(room.clone(), member);
         }
-        (socket.taken, socket.last) = (Some(position), Some(position));
-        socket.is_kept = kept;
+        (socket.taken_at, socket.last_write) = (Some(position), Some(position));
+        socket.quorum_committed = quorum_committed;
         socket.record = record;
-        let rooms = recovery.rooms();
-        let end = recovery.end();
-        socket.phase = Phase::Recovering(Box::new(recovery));
+        let rooms = recovery.rooms_to_join();
+        let end = recovery.try_finish();
+        socket.phase = SocketPhase::Recovering(Box::new(recovery));
         for (slot, room) in rooms {
             self.join_room(host, conn, slot, &room);
         }
         self.step(host, conn, end)
     }
 
-    pub(super) fn step(&mut self, host: usize, conn: u64, step: Step) -> Checked {
+    pub(super) fn step(&mut self, host: usize, conn: u64, step: RecoveryStep) -> CheckResult {
         match step {
-            Step::Wait => {}
-            Step::Failed => self.close(host, conn),
-            Step::Refused => {
-                self.seen.refused += 1;
+            RecoveryStep::Wait => {}
+            RecoveryStep::RetryLater => self.close(host, conn),
+            RecoveryStep::Unrecoverable => {
+                self.stats.recoveries_rejected += 1;
                 // The record is of no use to anybody.
-                let home = self.home(host, conn);
+                let record_owner = self.home(host, conn);
                 if let Some(socket) = self.socket(host, conn) {
-                    let (slot, pid) = (socket.slot, socket.pid.clone());
-                    self.ask(host, slot, Request::Delete { pid, home }, Wanted::Nothing);
+                    let (slot, pid) = (socket.record_slot, socket.pid.clone());
+                    self.send_request(
+                        host,
+                        slot,
+                        SlotRequest::DeleteRecord { pid, record_owner },
+                        RequestPurpose::Ignore,
+                    );
                 }
-                self.begin(host, conn);
+                self.start_new_session(host, conn);
             }
-            Step::Read(slot) => {
+            RecoveryStep::Read(slot) => {
                 let Some(process) = &mut self.hosts[host].process else {
                     return Ok(());
                 };
@@ -110,86 +121,96 @@ impl World {
                     .members
                     .iter()
                     .filter(|(_, member)| member.slot == slot);
-                let fed: Vec<_> = rooms
-                    .map(|(room, _)| process.core.fed_upto(slot, room))
+                let feed_positions: Vec<_> = rooms
+                    .map(|(room, _)| process.core.feed_position(slot, room))
                     .collect();
-                let (Phase::Recovering(recovery), Some(Some(upto))) =
-                    (&mut socket.phase, fed.first())
+                let (SocketPhase::Recovering(recovery), Some(Some(up_to))) =
+                    (&mut socket.phase, feed_positions.first())
                 else {
                     // Cut meanwhile.
                     self.close(host, conn);
                     return Ok(());
                 };
-                let request = recovery.request(slot, *upto);
-                self.ask(host, slot, request, Wanted::Read(conn, slot));
+                let request = recovery.read_request(slot, *up_to);
+                self.send_request(host, slot, request, RequestPurpose::Read(conn, slot));
             }
-            Step::Recovered {
-                entries,
-                before,
-                after,
-                seen,
+            RecoveryStep::Recovered {
+                missed,
+                cursor_before,
+                cursor_after,
+                replayed_up_to,
                 rooms,
                 ..
             } => {
                 if let Some(socket) = self.socket(host, conn) {
                     socket.record.rooms = rooms;
                 }
-                self.recovered(host, conn, &entries, before, after, &seen)?;
+                self.finish_recovery(
+                    host,
+                    conn,
+                    &missed,
+                    cursor_before,
+                    cursor_after,
+                    &replayed_up_to,
+                )?;
             }
         }
         Ok(())
     }
 
     /// CONNECT, what was missed, what was held.
-    fn recovered(
+    fn finish_recovery(
         &mut self,
         host: usize,
         conn: u64,
         entries: &[Arc<Entry>],
         before: Cursor,
         after: Cursor,
-        seen: &BTreeMap<Room, Position>,
-    ) -> Checked {
-        self.seen.recovered += 1;
-        self.seen.replayed += entries.len() as u64;
+        replayed_up_to: &BTreeMap<Room, Position>,
+    ) -> CheckResult {
+        self.stats.recovered += 1;
+        self.stats.replayed += entries.len() as u64;
         let Some(socket) = self.socket(host, conn) else {
             return Ok(());
         };
-        socket.phase = Phase::Live;
+        socket.phase = SocketPhase::Live;
         socket.cursor = before;
-        let held = std::mem::take(&mut socket.held);
-        let (pid, client, kept) = (socket.pid.clone(), socket.client, socket.is_kept);
-        let recovered = Some(names(&socket.record));
+        let buffered = std::mem::take(&mut socket.buffered);
+        let (pid, client, quorum_committed) =
+            (socket.pid.clone(), socket.client, socket.quorum_committed);
+        let recovered = Some(decode_join_positions(&socket.record));
         let frame = Frame::Connect {
             pid,
             recovered,
-            kept,
+            quorum_committed,
         };
-        self.frame(host, conn, client, frame);
+        self.send_frame(host, conn, client, frame);
         for entry in entries {
-            let slot = self.slot_in(host, conn, entry);
+            let slot = self.slot_of_entry(host, conn, entry);
             let socket = self.socket(host, conn);
             let members = socket.into_iter().flat_map(|socket| &socket.members);
-            let mut of_room = members.filter(|(room, _)| entry.is_of(room));
-            if of_room.any(|(_, member)| member.seen >= entry.position) {
+            let mut of_room = members.filter(|(room, _)| entry.is_in_room(room));
+            if of_room.any(|(_, member)| member.delivered_up_to >= entry.position) {
                 // It is for nobody else to filter.
                 return Err(format!(
                     "5: {entry:?} is replayed, and is not after its place"
                 ));
             }
-            self.event(host, conn, slot, entry);
+            self.send_event(host, conn, slot, entry);
         }
         if let Some(socket) = self.socket(host, conn) {
             socket.cursor = after;
             for (room, member) in &mut socket.members {
-                member.seen = member.seen.max(seen.get(room).copied().unwrap_or_default());
+                member.delivered_up_to = member
+                    .delivered_up_to
+                    .max(replayed_up_to.get(room).copied().unwrap_or_default());
             }
         }
-        for (slot, entry) in held {
-            self.event(host, conn, slot, &entry);
+        for (slot, entry) in buffered {
+            self.send_event(host, conn, slot, &entry);
         }
-        if self.rules.keep(Rule::PutAgain) {
-            self.write(host, conn);
+        if self.rules.is_enabled(Rule::RewriteRecords) {
+            self.write_record(host, conn);
         }
         Ok(())
     }

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use super::host::Emit;
-use super::{Checked, SLOTS, World};
+use super::{CheckResult, SLOT_COUNT, World};
 use crate::slots::{AgreedRoster, NodeId, Position, SlotNo};
 
 impl World {
     /// 12: a version has one roster, which differs from its predecessor by at most one voter, and
     /// no removal goes below the configured size.
-    pub(super) fn check_roster(&mut self, roster: &AgreedRoster) -> Checked {
+    pub(super) fn check_roster(&mut self, roster: &AgreedRoster) -> CheckResult {
         let version = roster.id.version;
         if let Some(known) = self.rosters.get(&version) {
             return match known == roster {
@@ -20,42 +20,44 @@ impl World {
         if let Some(before) = self.rosters.get(&(version - 1)) {
             let changed = &(&before.voters ^ &roster.voters) - &self.forgotten;
             let has_shrunk = changed.iter().any(|node| before.voters.contains(node));
-            if changed.len() > 1 || (has_shrunk && roster.voters.len() < self.hosts[0].size) {
+            if changed.len() > 1 || (has_shrunk && roster.voters.len() < self.hosts[0].cluster_size)
+            {
                 return Err(format!("12: {roster:?} follows {before:?}"));
             }
             let is_absent = |node: &NodeId| {
                 let host = self.present_hosts().find(|host| host.id == *node);
                 host.is_none_or(|host| !host.is_draining)
             };
-            self.seen_elastic.removed_dead +=
+            self.elastic_stats.removed_dead +=
                 u64::from(has_shrunk && changed.iter().all(is_absent));
         }
-        self.seen_elastic.rosters += 1;
+        self.elastic_stats.rosters += 1;
         self.rosters.insert(version, roster.clone());
-        (0..SLOTS as SlotNo).try_for_each(|slot| self.check_reign_is_known(slot))
+        (0..SLOT_COUNT as SlotNo).try_for_each(|slot| self.check_assignment_known(slot))
     }
 
     /// 13: every majority of the latest roster has a voter that has stored the latest kept reign.
-    pub(super) fn check_reign_is_known(&self, slot: SlotNo) -> Checked {
-        let reign = self.truths[usize::from(slot)].reign();
-        let (Some((eid, _)), Some(roster)) = (reign, self.rosters.values().next_back()) else {
+    pub(super) fn check_assignment_known(&self, slot: SlotNo) -> CheckResult {
+        let assignment = self.oracles[usize::from(slot)].latest_assignment();
+        let (Some((epoch, _)), Some(roster)) = (assignment, self.rosters.values().next_back())
+        else {
             return Ok(());
         };
         // The first host with an id is the original; a clone does not vote.
         let original = |id: &NodeId| self.present_hosts().find(|host| host.id == *id);
         let unaware = roster.voters.iter().filter_map(original).filter(|host| {
             let record = host.disk.promises[usize::from(slot)].1.as_ref();
-            record.is_none_or(|reign| reign.eid < eid)
+            record.is_none_or(|assignment| assignment.epoch < epoch)
         });
         let unaware: Vec<NodeId> = unaware.map(|host| host.id).collect();
         match unaware.len() > roster.voters.len() / 2 {
-            true => Err(format!("13: {unaware:?} of {roster:?} lack {eid:?}")),
+            true => Err(format!("13: {unaware:?} of {roster:?} lack {epoch:?}")),
             false => Ok(()),
         }
     }
 
     /// 14: all nodes are voters of the same roster, and no node that is gone counts without need.
-    pub(super) fn is_roster_settled(&self) -> Checked {
+    pub(super) fn check_roster_settled(&self) -> CheckResult {
         let ids: BTreeSet<NodeId> = self.present_hosts().map(|host| host.id).collect();
         if self.has_clone() {
             return Err("14: two hosts have the same id".into());
@@ -66,7 +68,7 @@ impl World {
             let membership = process.core.membership();
             let is_latest = membership.agreed.as_ref() == latest;
             let is_agreed = latest.is_some_and(|it| it.voters == ids) || ids.len() == 1;
-            if membership.counted != ids || !is_latest || !is_agreed || host.is_draining {
+            if membership.voters != ids || !is_latest || !is_agreed || host.is_draining {
                 return Err(format!("14: {:?} has {membership:?}, of {ids:?}", host.id));
             }
             if process.core.unconfirmed_rooms() > 0 {
@@ -80,25 +82,27 @@ impl World {
     /// that was in its room when it was written has been told `false` since.
     ///
     /// Invariant 6 cannot see such a loss, as it compares clients with the surviving branch only.
-    pub(super) fn no_loss_is_silent(&self) -> Checked {
-        for (Emit { slot, room, id }, position) in &self.not_kept {
-            let truth = &self.truths[usize::from(*slot)];
+    pub(super) fn check_losses_reported(&self) -> CheckResult {
+        for (Emit { slot, room, id }, position) in &self.emits_without_quorum {
+            let oracle = &self.oracles[usize::from(*slot)];
             let head = self.head(*slot).ok_or("a slot has no owner")?;
-            let written_ms = truth.fact(*position).map_or(0, |fact| fact.at_ms);
+            let written_ms = oracle
+                .entry_at(*position)
+                .map_or(0, |written| written.at_ms);
             // Nobody can report what the only node that knew of it has lost.
-            let lost_ms = truth
-                .opener(position.eid)
-                .and_then(|it| self.lost_writes.get(&it));
-            if truth.is_on_branch(room, id, head) || lost_ms.is_some_and(|ms| *ms >= written_ms) {
+            let lost_ms = oracle
+                .opener(position.epoch)
+                .and_then(|it| self.lost_writes_at_ms.get(&it));
+            if oracle.is_on_branch(room, id, head) || lost_ms.is_some_and(|ms| *ms >= written_ms) {
                 continue;
             }
             for (index, client) in self.clients.iter().enumerate() {
-                let is_owed = |start: &Position| {
-                    let joined_ms = self.joined_ms.get(&(index, room.clone(), *start));
+                let is_affected = |start: &Position| {
+                    let joined_ms = self.joined_at_ms.get(&(index, room.clone(), *start));
                     joined_ms.is_some_and(|ms| *ms < written_ms)
-                        && !client.left.contains(&(room.clone(), *start))
+                        && !client.left_rooms.contains(&(room.clone(), *start))
                 };
-                if client.rooms.get(room).is_some_and(is_owed) {
+                if client.rooms.get(room).is_some_and(is_affected) {
                     return Err(format!(
                         "11: {id:?} at {position:?} is lost, and client {index} was not told"
                     ));

@@ -6,31 +6,31 @@ use bytes::Bytes;
 
 use super::host::Emit;
 use super::operations::room;
-use super::{Checked, Client, Event, Kind, Odds, World};
-use crate::slots::{Message, Rules};
-use tidings_bounds::sim::Random;
+use super::{CheckResult, Client, Event, FaultProfile, FaultRates, World};
+use crate::slots::{Rules, SlotMessage};
+use tidings_bounds::sim::SimRng;
 
 /// The slot and the room that courses are about.
 const SLOT: u8 = 0;
 const ROOM: &str = "a:0";
 
 /// To which hosts, and what.
-type Which = (BTreeSet<usize>, fn(&Message) -> bool);
+type MessageFilter = (BTreeSet<usize>, fn(&SlotMessage) -> bool);
 
 /// Messages that do not arrive until they are let go, and those that will arrive twice.
 #[derive(Default)]
-pub(super) struct HeldMessages {
-    holds: Option<Which>,
+pub(super) struct MessageInterceptor {
+    hold_filter: Option<MessageFilter>,
     held: Vec<Event>,
-    notes: Option<Which>,
-    noted: Vec<Event>,
+    duplicate_filter: Option<MessageFilter>,
+    duplicates: Vec<Event>,
 }
 
-impl HeldMessages {
+impl MessageInterceptor {
     /// Whether a message that is on its way is held up.
-    pub(super) fn keep(&mut self, event: &Event) -> bool {
-        let Event::Arrive {
-            way: (_, to),
+    pub(super) fn intercept(&mut self, event: &Event) -> bool {
+        let Event::MessageArrives {
+            link: (_, to),
             slot: SLOT,
             message,
             ..
@@ -38,11 +38,12 @@ impl HeldMessages {
         else {
             return false;
         };
-        let is_one = |(hosts, is_it): &Which| hosts.contains(to) && is_it(message);
-        if self.notes.as_ref().is_some_and(is_one) {
-            self.noted.push(event.clone());
+        let is_match =
+            |(hosts, predicate): &MessageFilter| hosts.contains(to) && predicate(message);
+        if self.duplicate_filter.as_ref().is_some_and(is_match) {
+            self.duplicates.push(event.clone());
         }
-        let is_held = self.holds.as_ref().is_some_and(is_one);
+        let is_held = self.hold_filter.as_ref().is_some_and(is_match);
         if is_held {
             self.held.push(event.clone());
         }
@@ -50,44 +51,54 @@ impl HeldMessages {
     }
 }
 
-fn hosts(ids: &[usize]) -> BTreeSet<usize> {
+fn host_indexes(ids: &[usize]) -> BTreeSet<usize> {
     ids.iter().map(|id| id - 1).collect()
 }
 
 /// Hosts are named by their ids here: 1, 3, 2, 4, 5 is the order in which they are to hold the slot.
 impl World {
     /// So many hosts, of which some are started.
-    pub(in crate::sim) fn course(
+    pub(in crate::sim) fn scenario(
         seed: u64,
         hosts: usize,
         started: &[usize],
         rules: Rules,
     ) -> Result<Self, String> {
-        Self::scripted(seed, Odds::fair(hosts), started, rules)
+        Self::scripted(seed, FaultRates::fault_free(hosts), started, rules)
     }
 
     /// So many hosts with automatic membership and this configured size, once all are voters.
-    pub(in crate::sim) fn elastic_course(
+    pub(in crate::sim) fn elastic_scenario(
         seed: u64,
         hosts: usize,
         size: usize,
         rules: Rules,
     ) -> Result<Self, String> {
-        let odds = Odds {
+        let rates = FaultRates {
             is_elastic: true,
-            ..Odds::fair(size)
+            ..FaultRates::fault_free(size)
         };
-        let mut world = Self::scripted(seed, odds, &Vec::from_iter(1..=size), rules)?;
-        world.go_on_until_well()?;
+        let mut world = Self::scripted(seed, rates, &Vec::from_iter(1..=size), rules)?;
+        world.run_until_healthy()?;
         for _ in size..hosts {
-            world.join()?;
-            world.go_on_until_well()?;
+            world.join_new_host()?;
+            world.run_until_healthy()?;
         }
         Ok(world)
     }
 
-    fn scripted(seed: u64, odds: Odds, started: &[usize], rules: Rules) -> Result<Self, String> {
-        let mut world = Self::new(Random::new(seed), Kind::Wild, odds, rules);
+    fn scripted(
+        seed: u64,
+        rates: FaultRates,
+        started: &[usize],
+        rules: Rules,
+    ) -> Result<Self, String> {
+        let mut world = Self::new(
+            SimRng::new(seed),
+            FaultProfile::ConcurrentFaults,
+            rates,
+            rules,
+        );
         world.events.clear();
         world.clients.clear();
         world.delay_ms = 2;
@@ -97,129 +108,129 @@ impl World {
         Ok(world)
     }
 
-    pub(in crate::sim) fn go_on(&mut self, ms: u64) -> Checked {
+    pub(in crate::sim) fn run_for(&mut self, ms: u64) -> CheckResult {
         let until_ms = self.now_ms + ms;
         self.run_until(until_ms)
     }
 
     /// Goes on until the slots that run are opened by somebody, and kept.
-    pub(in crate::sim) fn go_on_until_well(&mut self) -> Checked {
+    pub(in crate::sim) fn run_until_healthy(&mut self) -> CheckResult {
         for _ in 0..200 {
-            self.go_on(50)?;
-            if self.is_well().is_ok() {
+            self.run_for(50)?;
+            if self.check_healthy().is_ok() {
                 return Ok(());
             }
         }
-        Err(format!("a course is not well: {:?}", self.is_well()))
+        Err(format!("a course is not well: {:?}", self.check_healthy()))
     }
 
     /// Goes on until a host owns the slot, and these hold it.
-    pub(in crate::sim) fn go_on_until_open(&mut self, id: usize, by: &[u64]) -> Checked {
+    pub(in crate::sim) fn run_until_open(&mut self, id: usize, by: &[u64]) -> CheckResult {
         for _ in 0..1000 {
-            if let Some(peek) = self.core(id - 1).map(|core| core.peek(SLOT)) {
-                let copies = peek.copies.iter().map(|it| it.0);
-                if peek.open.is_some() && copies.eq(by.iter().copied()) {
+            if let Some(peek) = self.core(id - 1).map(|core| core.snapshot(SLOT)) {
+                let copies = peek.replica_set.iter().map(|it| it.0);
+                if peek.owned_epoch.is_some() && copies.eq(by.iter().copied()) {
                     return Ok(());
                 }
             }
-            self.go_on(5)?;
+            self.run_for(5)?;
         }
         Err(format!("host {id} does not own the slot with {by:?}"))
     }
 
     /// An event that is known by a name.
-    pub(in crate::sim) fn say(&mut self, id: usize, name: &'static str) -> Checked {
-        self.say_in(ROOM, id, name)
+    pub(in crate::sim) fn emit_named(&mut self, id: usize, name: &'static str) -> CheckResult {
+        self.emit_named_in(ROOM, id, name)
     }
 
     /// The same in another room.
-    pub(in crate::sim) fn say_in(
+    pub(in crate::sim) fn emit_named_in(
         &mut self,
-        of: &'static str,
+        room_name: &'static str,
         id: usize,
         name: &'static str,
-    ) -> Checked {
+    ) -> CheckResult {
         let emit = Emit {
             slot: SLOT,
-            room: room(of),
+            room: room(room_name),
             id: Bytes::from_static(name.as_bytes()),
         };
         self.emit(id - 1, emit)
     }
 
     /// An event with a name of its own.
-    pub(in crate::sim) fn emit_numbered(&mut self, id: usize) -> Checked {
-        self.count += 1;
+    pub(in crate::sim) fn emit_numbered(&mut self, id: usize) -> CheckResult {
+        self.next_id += 1;
         let emit = Emit {
             slot: SLOT,
             room: room(ROOM),
-            id: Bytes::from(format!("id{}", self.count)),
+            id: Bytes::from(format!("id{}", self.next_id)),
         };
         self.emit(id - 1, emit)
     }
 
     /// Checks what holds after one failure at a time: every kept event can be read.
-    pub(in crate::sim) fn has_lost_nothing(&mut self) -> Checked {
-        self.kind = Kind::Gentle;
-        self.is_all_there()
+    pub(in crate::sim) fn check_nothing_lost(&mut self) -> CheckResult {
+        self.profile = FaultProfile::SingleFault;
+        self.check_committed_readable()
     }
 
     /// What is on the disk of a host stays there, whatever happens next.
-    pub(in crate::sim) fn settle(&mut self, id: usize) {
+    pub(in crate::sim) fn persist_disk(&mut self, id: usize) {
         let disk = &mut self.hosts[id - 1].disk;
         disk.flush_all();
-        disk.settle();
+        disk.write_back();
     }
 
-    pub(in crate::sim) fn kill_one(&mut self, id: usize) {
-        self.end(id - 1);
-        self.hosts[id - 1].disk.kill(&mut self.random);
+    pub(in crate::sim) fn kill_node(&mut self, id: usize) {
+        self.end_process(id - 1);
+        self.hosts[id - 1].disk.kill(&mut self.rng);
     }
 
     /// Power is lost, and with it what the disk had not written through.
-    pub(in crate::sim) fn power_off_one(&mut self, id: usize) {
-        self.end(id - 1);
-        self.hosts[id - 1].disk.lose_all();
+    pub(in crate::sim) fn power_off_node(&mut self, id: usize) {
+        self.end_process(id - 1);
+        self.hosts[id - 1].disk.lose_unsynced();
         self.hosts[id - 1].is_unclean = true;
     }
 
-    pub(in crate::sim) fn start_one(&mut self, id: usize) -> Checked {
+    pub(in crate::sim) fn start_node(&mut self, id: usize) -> CheckResult {
         self.start(id - 1)
     }
 
     /// Lets a host start to open the slot, whether or not it is its turn.
-    pub(in crate::sim) fn open_now(&mut self, id: usize) -> Checked {
+    pub(in crate::sim) fn open_now(&mut self, id: usize) -> CheckResult {
         if let Some(core) = self.core(id - 1) {
             core.open_now(SLOT);
         }
-        self.act_now(id - 1)
+        self.run_actions(id - 1)
     }
 
     /// Sends a host SIGTERM, after which it never comes back.
     pub(in crate::sim) fn terminate(&mut self, id: usize) {
-        self.hosts[id - 1].is_doomed = true;
+        self.hosts[id - 1].never_returns = true;
         self.start_leaving(id - 1);
     }
 
     /// Kills a host and deletes its disk.
-    pub(in crate::sim) fn destroy_one(&mut self, id: usize) {
+    pub(in crate::sim) fn destroy_node(&mut self, id: usize) {
         self.destroy(id - 1);
     }
 
     /// Starts a new host from a snapshot of another's disk.
-    pub(in crate::sim) fn clone_one(&mut self, id: usize) -> Checked {
+    pub(in crate::sim) fn clone_node(&mut self, id: usize) -> CheckResult {
         self.clone_host(id - 1)
     }
 
     /// Restarts all hosts with another time after which dead voters are removed.
-    pub(in crate::sim) fn remove_after(&mut self, ms: u64) -> Checked {
-        self.odds.remove_after_ms = ms;
+    pub(in crate::sim) fn set_remove_after(&mut self, ms: u64) -> CheckResult {
+        self.rates.remove_after_ms = ms;
         for host in 0..self.hosts.len() {
             self.stop(host);
             self.start(host)?;
         }
-        self.go_on(3000)?;
-        self.go_on_until_well()
+        self.run_for(3000)?;
+        self.run_until_healthy()
     }
 
     /// The voters of the latest roster.
@@ -231,7 +242,7 @@ impl World {
 
     /// So many writes of a hundred take long, on all disks.
     pub(in crate::sim) fn slow_disks(&mut self, percent: u64) {
-        self.odds.slow = percent;
+        self.rates.slow_disk_percent = percent;
     }
 
     /// Each message takes up to so long.
@@ -240,16 +251,16 @@ impl World {
     }
 
     /// The disk of a host does not write anything through.
-    pub(in crate::sim) fn stick(&mut self, id: usize) {
-        self.stuck.insert(id - 1);
+    pub(in crate::sim) fn stall_disk(&mut self, id: usize) {
+        self.stalled_disks.insert(id - 1);
     }
 
-    pub(in crate::sim) fn unstick(&mut self) {
-        self.stuck.clear();
+    pub(in crate::sim) fn resume_disks(&mut self) {
+        self.stalled_disks.clear();
     }
 
     /// One more node.
-    pub(in crate::sim) fn add(&mut self) -> Checked {
+    pub(in crate::sim) fn add_node(&mut self) -> CheckResult {
         let hosts = self.hosts.len();
         self.grow()?;
         if self.hosts.len() == hosts {
@@ -259,107 +270,120 @@ impl World {
     }
 
     /// Nothing passes between some and the others; nor, one way, from one to another.
-    pub(in crate::sim) fn part(&mut self, ids: &[usize]) {
+    pub(in crate::sim) fn partition(&mut self, ids: &[usize]) {
         let is_in = |host: usize| ids.contains(&(host + 1));
         for from in 0..self.hosts.len() {
             for to in 0..self.hosts.len() {
                 if is_in(from) != is_in(to) {
-                    self.cut.insert((from, to));
+                    self.blocked_links.insert((from, to));
                 }
             }
         }
     }
 
-    pub(in crate::sim) fn cut_one_way(&mut self, from: usize, to: usize) {
-        self.cut.insert((from - 1, to - 1));
+    pub(in crate::sim) fn block_link(&mut self, from: usize, to: usize) {
+        self.blocked_links.insert((from - 1, to - 1));
     }
 
     pub(in crate::sim) fn heal(&mut self) {
-        self.cut.clear();
+        self.blocked_links.clear();
     }
 
     /// Messages to some hosts are held up.
-    pub(in crate::sim) fn hold(&mut self, ids: &[usize], what: fn(&Message) -> bool) {
-        self.held.holds = Some((hosts(ids), what));
+    pub(in crate::sim) fn hold_messages(
+        &mut self,
+        ids: &[usize],
+        filter: fn(&SlotMessage) -> bool,
+    ) {
+        self.interceptor.hold_filter = Some((host_indexes(ids), filter));
     }
 
     /// Goes on until so many are held up.
-    pub(in crate::sim) fn go_on_until_held(&mut self, count: usize) -> Checked {
+    pub(in crate::sim) fn run_until_held(&mut self, count: usize) -> CheckResult {
         for _ in 0..1000 {
-            if self.held.held.len() >= count {
+            if self.interceptor.held.len() >= count {
                 return Ok(());
             }
-            self.go_on(5)?;
+            self.run_for(5)?;
         }
-        Err(format!("{} messages are held up", self.held.held.len()))
+        Err(format!(
+            "{} messages are held up",
+            self.interceptor.held.len()
+        ))
     }
 
     /// Goes on until something that a host sent is held up.
-    pub(in crate::sim) fn go_on_until_held_by(&mut self, id: usize) -> Checked {
-        let is_it = |event: &Event| matches!(event, Event::Arrive { way, .. } if way.0 + 1 == id);
+    pub(in crate::sim) fn run_until_held_from(&mut self, id: usize) -> CheckResult {
+        let predicate =
+            |event: &Event| matches!(event, Event::MessageArrives { link, .. } if link.0 + 1 == id);
         for _ in 0..1000 {
-            if self.held.held.iter().any(is_it) {
+            if self.interceptor.held.iter().any(predicate) {
                 return Ok(());
             }
-            self.go_on(5)?;
+            self.run_for(5)?;
         }
         Err(format!("nothing that host {id} sent is held up"))
     }
 
     /// What was held up on its way from one host to another arrives.
-    pub(in crate::sim) fn let_go(&mut self, by: usize, at: usize) {
-        let held = std::mem::take(&mut self.held.held);
-        let way = (by - 1, at - 1);
-        let is_it = |event: &Event| matches!(event, Event::Arrive { way: of, .. } if *of == way);
-        let (now, later): (Vec<_>, Vec<_>) = held.into_iter().partition(is_it);
-        (self.held.holds, self.held.held) = (None, later);
-        now.into_iter().for_each(|event| self.after(1, event));
+    pub(in crate::sim) fn release_held(&mut self, from: usize, to: usize) {
+        let held = std::mem::take(&mut self.interceptor.held);
+        let link = (from - 1, to - 1);
+        let predicate =
+            |event: &Event| matches!(event, Event::MessageArrives { link: of, .. } if *of == link);
+        let (now, later): (Vec<_>, Vec<_>) = held.into_iter().partition(predicate);
+        (self.interceptor.hold_filter, self.interceptor.held) = (None, later);
+        now.into_iter().for_each(|event| self.schedule(1, event));
     }
 
     /// What was held up is lost, and nothing more is held up.
-    pub(in crate::sim) fn lose_held(&mut self) {
-        (self.held.holds, self.held.held) = (None, Vec::new());
+    pub(in crate::sim) fn drop_held(&mut self) {
+        (self.interceptor.hold_filter, self.interceptor.held) = (None, Vec::new());
     }
 
     /// What arrives at some hosts will arrive once more.
-    pub(in crate::sim) fn note(&mut self, ids: &[usize], what: fn(&Message) -> bool) {
-        self.held.notes = Some((hosts(ids), what));
+    pub(in crate::sim) fn capture_duplicates(
+        &mut self,
+        ids: &[usize],
+        filter: fn(&SlotMessage) -> bool,
+    ) {
+        self.interceptor.duplicate_filter = Some((host_indexes(ids), filter));
     }
 
     /// It does, in order.
-    pub(in crate::sim) fn repeat(&mut self) {
-        self.held.notes = None;
-        for event in std::mem::take(&mut self.held.noted) {
-            self.after(1, event);
+    pub(in crate::sim) fn replay_duplicates(&mut self) {
+        self.interceptor.duplicate_filter = None;
+        for event in std::mem::take(&mut self.interceptor.duplicates) {
+            self.schedule(1, event);
         }
     }
 
     /// A host does not hear gossip; or does again.
-    pub(in crate::sim) fn deafen(&mut self, id: usize, is_deaf: bool) {
-        if is_deaf {
-            self.deaf.insert(id - 1);
+    pub(in crate::sim) fn set_gossip_blocked(&mut self, id: usize, is_blocked: bool) {
+        if is_blocked {
+            self.gossip_blocked.insert(id - 1);
         } else {
-            self.deaf.clear();
+            self.gossip_blocked.clear();
         }
     }
 
     /// The first client comes to a host, and joins the room.
-    pub(in crate::sim) fn client_at(&mut self, id: usize) -> Checked {
-        self.comes(0, id)?;
-        self.changes(0, ROOM)?;
-        self.go_on(300)?;
-        self.reads()
+    pub(in crate::sim) fn connect_and_join(&mut self, id: usize) -> CheckResult {
+        self.connect_client(0, id)?;
+        self.toggle_room(0, ROOM)?;
+        self.run_for(300)?;
+        self.drain_client_inboxes()
     }
 
     /// A client comes to a host, with what it has.
-    pub(in crate::sim) fn comes(&mut self, client: usize, id: usize) -> Checked {
+    pub(in crate::sim) fn connect_client(&mut self, client: usize, id: usize) -> CheckResult {
         while self.clients.len() <= client {
             self.clients.push(Client::default());
         }
         self.connect(client, id - 1)?;
         for _ in 0..100 {
-            self.go_on(20)?;
-            self.reads()?;
+            self.run_for(20)?;
+            self.drain_client_inboxes()?;
             if self.clients[client].is_connected {
                 return Ok(());
             }
@@ -368,51 +392,52 @@ impl World {
     }
 
     /// A client joins a room, or leaves it.
-    pub(in crate::sim) fn changes(&mut self, client: usize, name: &'static str) -> Checked {
+    pub(in crate::sim) fn toggle_room(&mut self, client: usize, name: &'static str) -> CheckResult {
         self.change_rooms(client, &room(name), SLOT)
     }
 
     /// A client's connection breaks, and its node knows.
-    pub(in crate::sim) fn breaks(&mut self, client: usize) -> Checked {
-        let Some((host, boot, conn)) = self.clients[client].home else {
+    pub(in crate::sim) fn disconnect_client(&mut self, client: usize) -> CheckResult {
+        let Some((host, boot, conn)) = self.clients[client].connection else {
             return Ok(());
         };
-        self.clients[client].lose();
-        self.notice(host, boot, conn)
+        self.clients[client].disconnect();
+        self.detect_disconnect(host, boot, conn)
     }
 
     /// Goes on until the node of a client has closed its connection.
-    pub(in crate::sim) fn go_on_until_gone(&mut self, client: usize) -> Checked {
+    pub(in crate::sim) fn run_until_disconnected(&mut self, client: usize) -> CheckResult {
         for _ in 0..1000 {
-            self.reads()?;
-            if self.clients[client].home.is_none() {
+            self.drain_client_inboxes()?;
+            if self.clients[client].connection.is_none() {
                 return Ok(());
             }
-            self.go_on(10)?;
+            self.run_for(10)?;
         }
         Err(format!("client {client} is still connected"))
     }
 
     /// The clients take all that has come.
-    pub(in crate::sim) fn reads(&mut self) -> Checked {
+    pub(in crate::sim) fn drain_client_inboxes(&mut self) -> CheckResult {
         for client in &mut self.clients {
-            while client.read(&self.truths)? {}
+            while client.process_next_frame(&self.oracles)? {}
         }
         Ok(())
     }
 
     /// All is well in the end, and an event is on the branch that goes on.
-    pub(in crate::sim) fn ends_with(&mut self, names: &[&'static str]) -> Checked {
+    pub(in crate::sim) fn converge_and_expect(&mut self, names: &[&'static str]) -> CheckResult {
         for client in 0..self.clients.len() {
-            self.after(0, Event::Client(client));
+            self.schedule(0, Event::ClientStep(client));
         }
-        self.quieten()?;
+        self.converge()?;
         let head = self.head(SLOT).ok_or("a slot has no owner")?;
-        let truth = &self.truths[usize::from(SLOT)];
-        let all = truth.all(head.eid, head.seq);
+        let oracle = &self.oracles[usize::from(SLOT)];
+        let all = oracle.branch_positions(head.epoch, head.seq);
         for name in names {
-            let is_it = |position: &_| truth.fact(*position).is_some_and(|it| it.id == *name);
-            if !all.iter().any(is_it) {
+            let predicate =
+                |position: &_| oracle.entry_at(*position).is_some_and(|it| it.id == *name);
+            if !all.iter().any(predicate) {
                 return Err(format!("{name} is not on the branch that goes on"));
             }
         }

@@ -1,18 +1,18 @@
 //! Counts of what happened, over all runs.
 
-use tidings_bounds::seen;
+use tidings_bounds::sim_stats;
 
-seen! { pub(in crate::sim), more than 20:
-    messages lost starts kills power_cuts drains cut_ways clocks grown shrunk
-    opened kept cuts aborted emitted repeated unavailable committed
-    recovered replayed refused cut_sockets
+sim_stats! { pub(in crate::sim), more than 20:
+    messages messages_lost starts kills power_cuts drains links_blocked clock_steps hosts_added hosts_removed
+    epochs_opened epochs_with_quorum history_resets opens_aborted emitted emits_retried unavailable committed
+    recovered replayed recoveries_rejected sockets_interrupted
 }
 
 /// Counts that only worlds with automatic membership have.
 pub(in crate::sim) mod elastic {
-    use tidings_bounds::seen;
+    use tidings_bounds::sim_stats;
 
-    seen! { pub(in crate::sim), more than 20:
+    sim_stats! { pub(in crate::sim), more than 20:
         joined left returned destroyed cloned forgotten resets rosters removed_dead gaps
     }
 }

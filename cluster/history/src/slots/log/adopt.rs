@@ -3,161 +3,178 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::super::{Body, Entry, KeptRecord, Pid, Room};
+use super::super::{Entry, EntryBody, Pid, Room, StoredRecord};
 use super::trim::stub;
-use super::{Basis, Log, Write};
+use super::{LogSnapshot, LogWrite, SlotLog};
 
-impl Log {
+impl SlotLog {
     /// Becomes the log that a basis tells of; keeps what is the same in both.
-    pub(in super::super) fn adopt(&mut self, basis: Basis, writes: &mut Vec<Write>, drop: bool) {
-        let common = self.chain.common(self.end, &basis.chain, basis.end);
+    pub(in super::super) fn adopt(
+        &mut self,
+        snapshot: LogSnapshot,
+        writes: &mut Vec<LogWrite>,
+        truncate_divergent: bool,
+    ) {
+        let common = self
+            .chain
+            .common_prefix_end(self.end_seq, &snapshot.chain, snapshot.end_seq);
         let same = common.unwrap_or(0);
-        if drop {
+        if truncate_divergent {
             self.truncate(same, writes);
         }
-        let own = clip(self.from, self.end.min(same), same);
-        let island = self.island.and_then(|(low, high)| clip(low, high, same));
-        (self.from, self.island) = match own {
+        let own = clip_range(self.complete_above, self.end_seq.min(same), same);
+        let older_range = self
+            .older_range
+            .and_then(|(low, high)| clip_range(low, high, same));
+        (self.complete_above, self.older_range) = match own {
             // All of it is here already.
-            Some(own) if same >= basis.end => (own.0, island),
-            Some(own) if basis.low <= same => (own.0, island),
-            Some(own) => (basis.low, Some(own)),
-            None if same >= basis.end => (self.from.min(basis.end), island),
-            None => (basis.low, island),
+            Some(own) if same >= snapshot.end_seq => (own.0, older_range),
+            Some(own) if snapshot.payloads_above <= same => (own.0, older_range),
+            Some(own) => (snapshot.payloads_above, Some(own)),
+            None if same >= snapshot.end_seq => {
+                (self.complete_above.min(snapshot.end_seq), older_range)
+            }
+            None => (snapshot.payloads_above, older_range),
         };
-        self.end = basis.end;
-        writes.push(Write::End(self.end));
-        self.chain = basis.chain;
-        writes.push(Write::Chain(self.chain.clone()));
-        for entry in basis.entries {
+        self.end_seq = snapshot.end_seq;
+        writes.push(LogWrite::EndSeq(self.end_seq));
+        self.chain = snapshot.chain;
+        writes.push(LogWrite::Chain(self.chain.clone()));
+        for entry in snapshot.entries {
             if entry.position.seq > same {
-                let entry = self.admit(entry);
-                writes.push(Write::Put(Arc::clone(&entry)));
+                let entry = self.stub_if_trimmed(entry);
+                writes.push(LogWrite::PutEntry(Arc::clone(&entry)));
                 self.index(entry);
             }
         }
-        self.raise_marks(basis.marks, writes);
-        self.replace_records(basis.records.into_iter().collect(), writes);
-        self.close_island();
-        writes.push(Write::From(self.from));
+        self.raise_watermarks(snapshot.watermarks, writes);
+        self.replace_records(snapshot.records.into_iter().collect(), writes);
+        self.merge_older_range();
+        writes.push(LogWrite::CompleteAbove(self.complete_above));
     }
 
     /// Nothing that was given out is known any more: the log goes on above every number used.
-    pub(in super::super) fn cut(&mut self, end: u64, writes: &mut Vec<Write>) {
+    pub(in super::super) fn reset_history(&mut self, end: u64, writes: &mut Vec<LogWrite>) {
         self.truncate(0, writes);
-        self.island = None;
-        let rooms = std::mem::take(&mut self.trimmed).into_keys();
-        writes.extend(rooms.map(|room| Write::Mark(room, 0)));
+        self.older_range = None;
+        let rooms = std::mem::take(&mut self.trim_watermarks).into_keys();
+        writes.extend(rooms.map(|room| LogWrite::Watermark(room, 0)));
         self.replace_records(BTreeMap::new(), writes);
-        (self.chain, self.from, self.end) = (super::Chain::default(), end, end);
+        (self.chain, self.complete_above, self.end_seq) = (super::EpochChain::default(), end, end);
         writes.extend([
-            Write::From(end),
-            Write::End(end),
-            Write::Chain(super::Chain::default()),
+            LogWrite::CompleteAbove(end),
+            LogWrite::EndSeq(end),
+            LogWrite::Chain(super::EpochChain::default()),
         ]);
     }
 
     /// From where on everything is here up to a number.
-    pub(in super::super) fn stretch(&self, upto: u64) -> Option<u64> {
-        let island = self.island.filter(|(_, high)| *high >= upto);
-        let stretch = [Some((self.from, self.end)), island];
-        let mut stretch = stretch.into_iter().flatten();
-        stretch.find(|(low, _)| *low < upto).map(|(low, _)| low)
+    pub(in super::super) fn complete_range(&self, up_to: u64) -> Option<u64> {
+        let older_range = self.older_range.filter(|(_, high)| *high >= up_to);
+        let complete_range = [Some((self.complete_above, self.end_seq)), older_range];
+        let mut complete_range = complete_range.into_iter().flatten();
+        complete_range
+            .find(|(low, _)| *low < up_to)
+            .map(|(low, _)| low)
     }
 
     /// Takes older entries, which are complete in `(low, below]`.
-    pub(in super::super) fn fill(
+    pub(in super::super) fn apply_backfill(
         &mut self,
         low: u64,
         below: u64,
         entries: Vec<Arc<Entry>>,
-        marks: Vec<(Room, u64)>,
-        writes: &mut Vec<Write>,
+        watermarks: Vec<(Room, u64)>,
+        writes: &mut Vec<LogWrite>,
     ) -> bool {
-        if below < self.from || low >= self.from {
+        if below < self.complete_above || low >= self.complete_above {
             return false;
         }
         for entry in entries {
             let seq = entry.position.seq;
-            let is_whole = self.entries.get(&seq).is_some_and(|own| !own.is_stub());
-            if low < seq && seq <= self.from && !is_whole {
-                let entry = self.admit(entry);
-                writes.push(Write::Put(Arc::clone(&entry)));
+            let has_payload = self.entries.get(&seq).is_some_and(|own| !own.is_stub());
+            if low < seq && seq <= self.complete_above && !has_payload {
+                let entry = self.stub_if_trimmed(entry);
+                writes.push(LogWrite::PutEntry(Arc::clone(&entry)));
                 self.index(entry);
             }
         }
-        self.raise_marks(marks, writes);
-        self.from = low;
-        self.close_island();
-        writes.push(Write::From(self.from));
+        self.raise_watermarks(watermarks, writes);
+        self.complete_above = low;
+        self.merge_older_range();
+        writes.push(LogWrite::CompleteAbove(self.complete_above));
         true
     }
 
     /// An entry as it may be kept: not whole where its room is trimmed.
-    pub(super) fn admit(&self, entry: Arc<Entry>) -> Arc<Entry> {
+    pub(super) fn stub_if_trimmed(&self, entry: Arc<Entry>) -> Arc<Entry> {
         match &entry.body {
-            Body::Event { room, .. } if entry.position.seq <= self.mark(room) => {
+            EntryBody::Event { room, .. } if entry.position.seq <= self.trim_watermark(room) => {
                 Arc::new(stub(&entry))
             }
             _ => entry,
         }
     }
 
-    fn close_island(&mut self) {
-        if let Some((low, high)) = self.island
-            && high >= self.from
+    fn merge_older_range(&mut self) {
+        if let Some((low, high)) = self.older_range
+            && high >= self.complete_above
         {
-            self.from = self.from.min(low);
-            self.island = None;
+            self.complete_above = self.complete_above.min(low);
+            self.older_range = None;
         }
     }
 
-    fn raise_marks(&mut self, marks: Vec<(Room, u64)>, writes: &mut Vec<Write>) {
-        for (room, mark) in marks {
-            self.trim_room(&room, mark.min(self.end), writes);
+    fn raise_watermarks(&mut self, watermarks: Vec<(Room, u64)>, writes: &mut Vec<LogWrite>) {
+        for (room, watermark) in watermarks {
+            self.trim_room(&room, watermark.min(self.end_seq), writes);
         }
     }
 
     /// Writes only what differs.
-    fn replace_records(&mut self, records: BTreeMap<Pid, KeptRecord>, writes: &mut Vec<Write>) {
-        for (pid, kept) in &records {
-            if self.records.get(pid) != Some(kept) {
-                writes.push(Write::Record(pid.clone(), Some(kept.clone())));
+    fn replace_records(
+        &mut self,
+        records: BTreeMap<Pid, StoredRecord>,
+        writes: &mut Vec<LogWrite>,
+    ) {
+        for (pid, stored) in &records {
+            if self.records.get(pid) != Some(stored) {
+                writes.push(LogWrite::Record(pid.clone(), Some(stored.clone())));
             }
         }
         let gone = self
             .records
             .keys()
             .filter(|pid| !records.contains_key(*pid));
-        writes.extend(gone.map(|pid| Write::Record(pid.clone(), None)));
+        writes.extend(gone.map(|pid| LogWrite::Record(pid.clone(), None)));
         self.records = records;
     }
 
-    fn truncate(&mut self, end: u64, writes: &mut Vec<Write>) {
+    fn truncate(&mut self, end: u64, writes: &mut Vec<LogWrite>) {
         let above = self.entries.range(end + 1..).map(|(seq, _)| *seq);
         for seq in above.collect::<Vec<_>>() {
             self.unindex(seq);
-            writes.push(Write::Remove(seq));
+            writes.push(LogWrite::RemoveEntry(seq));
         }
-        let marks: Vec<_> = self
-            .trimmed
+        let watermarks: Vec<_> = self
+            .trim_watermarks
             .iter()
-            .map(|(room, mark)| (room.clone(), *mark))
+            .map(|(room, watermark)| (room.clone(), *watermark))
             .collect();
-        for (room, mark) in marks {
-            if mark > end {
-                writes.push(Write::Mark(room.clone(), end));
-                self.trimmed.insert(room, end);
+        for (room, watermark) in watermarks {
+            if watermark > end {
+                writes.push(LogWrite::Watermark(room.clone(), end));
+                self.trim_watermarks.insert(room, end);
             }
         }
-        self.trimmed.retain(|_, mark| *mark > 0);
-        self.marks_changed = true;
-        writes.push(Write::End(end));
-        self.end = end;
+        self.trim_watermarks.retain(|_, watermark| *watermark > 0);
+        self.watermarks_changed = true;
+        writes.push(LogWrite::EndSeq(end));
+        self.end_seq = end;
     }
 }
 
 /// What of a stretch is not above a number.
-fn clip(low: u64, high: u64, most: u64) -> Option<(u64, u64)> {
-    (low < high.min(most)).then_some((low, high.min(most)))
+fn clip_range(low: u64, high: u64, max: u64) -> Option<(u64, u64)> {
+    (low < high.min(max)).then_some((low, high.min(max)))
 }

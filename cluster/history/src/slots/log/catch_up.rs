@@ -3,146 +3,176 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::super::chunk::Piece;
-use super::super::{Chain, Entry, KeptRecord, Pid, Room};
-use super::Log;
+use super::super::chunk::ChunkBudget;
+use super::super::{Entry, EpochChain, Pid, Room, StoredRecord};
+use super::SlotLog;
 use super::trim::stub;
 
 /// What an epoch starts from: everything of a log but, perhaps, its older entries; or a piece of it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Basis {
+pub(crate) struct LogSnapshot {
     /// Its epochs.
-    pub chain: Chain,
+    pub chain: EpochChain,
     /// Where it ends.
-    pub end: u64,
+    pub end_seq: u64,
     /// `entries` are whole above this number, but for what `marks` say. Those below are without
     /// what only a reader needs: their ids must be known at once.
-    pub low: u64,
+    pub payloads_above: u64,
     /// Entries, rising.
     pub entries: Vec<Arc<Entry>>,
     /// Up to where rooms are trimmed.
-    pub marks: Vec<(Room, u64)>,
+    pub watermarks: Vec<(Room, u64)>,
     /// Records of connections.
-    pub records: Vec<(Pid, KeptRecord)>,
+    pub records: Vec<(Pid, StoredRecord)>,
 }
 
 /// Where the next piece of a basis begins.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Rest {
+pub(crate) struct SnapshotCursor {
     /// See [`Basis::low`]: as it was for the pieces before.
-    pub low: u64,
+    pub payloads_above: u64,
     /// The last that came.
-    pub after: After,
+    pub last_item: SnapshotKey,
 }
 
 /// The last that a piece of a basis brought: first come entries, then marks, then records.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum After {
+pub(crate) enum SnapshotKey {
     /// An entry.
     Entry { seq: u64 },
     /// The mark of a room.
-    Mark { room: Room },
+    Watermark { room: Room },
     /// The record of a connection.
     Record { pid: Pid },
 }
 
 /// One thing of a basis.
-enum Item<'a> {
+enum SnapshotItem<'a> {
     Entry(&'a Arc<Entry>),
-    Mark(&'a Room, u64),
-    Record(&'a Pid, &'a KeptRecord),
+    Watermark(&'a Room, u64),
+    Record(&'a Pid, &'a StoredRecord),
 }
 
-impl Log {
+impl SlotLog {
     /// What a node with this chain and end lacks of the log: the piece that goes on at `rest`, and
     /// where the next one does. Whole are as many of the newest entries as fit into one.
-    pub(in super::super) fn basis(
+    pub(in super::super) fn snapshot_chunk(
         &self,
-        chain: &Chain,
+        chain: &EpochChain,
         end: u64,
-        rest: Option<Rest>,
-        mut piece: Piece,
-    ) -> (Basis, Option<Rest>) {
-        let common = self.chain.common(self.end, chain, end).unwrap_or(0);
-        let (low, mut after) = match rest {
-            Some(rest) => (rest.low.max(self.from), rest.after),
+        cursor: Option<SnapshotCursor>,
+        mut budget: ChunkBudget,
+    ) -> (LogSnapshot, Option<SnapshotCursor>) {
+        let common = self
+            .chain
+            .common_prefix_end(self.end_seq, chain, end)
+            .unwrap_or(0);
+        let (low, mut last_item) = match cursor {
+            Some(cursor) => (
+                cursor.payloads_above.max(self.complete_above),
+                cursor.last_item,
+            ),
             None => {
-                let (low, _) = self.newest(common.max(self.from), self.end, piece);
-                (low, After::Entry { seq: common })
+                let (low, _) =
+                    self.newest_entries(common.max(self.complete_above), self.end_seq, budget);
+                (low, SnapshotKey::Entry { seq: common })
             }
         };
-        let mut basis = Basis {
+        let mut snapshot_chunk = LogSnapshot {
             chain: self.chain.clone(),
-            end: self.end,
-            low,
-            ..Basis::default()
+            end_seq: self.end_seq,
+            payloads_above: low,
+            ..LogSnapshot::default()
         };
-        for item in self.items(&after.clone()) {
+        for item in self.items_after(&last_item.clone()) {
             match item {
-                Item::Entry(entry) => {
+                SnapshotItem::Entry(entry) => {
                     let seq = entry.position.seq;
                     let entry = if seq > low {
                         Arc::clone(entry)
                     } else {
                         Arc::new(stub(entry))
                     };
-                    if !piece.fits(entry.size()) {
-                        return (basis, Some(Rest { low, after }));
+                    if !budget.try_add(entry.encoded_len()) {
+                        return (
+                            snapshot_chunk,
+                            Some(SnapshotCursor {
+                                payloads_above: low,
+                                last_item,
+                            }),
+                        );
                     }
-                    after = After::Entry { seq };
-                    basis.entries.push(entry);
+                    last_item = SnapshotKey::Entry { seq };
+                    snapshot_chunk.entries.push(entry);
                 }
-                Item::Mark(room, mark) => {
-                    if !piece.fits(mark_size(room)) {
-                        return (basis, Some(Rest { low, after }));
+                SnapshotItem::Watermark(room, watermark) => {
+                    if !budget.try_add(watermark_size(room)) {
+                        return (
+                            snapshot_chunk,
+                            Some(SnapshotCursor {
+                                payloads_above: low,
+                                last_item,
+                            }),
+                        );
                     }
-                    basis.marks.push((room.clone(), mark));
+                    snapshot_chunk.watermarks.push((room.clone(), watermark));
                     let room = room.clone();
-                    after = After::Mark { room };
+                    last_item = SnapshotKey::Watermark { room };
                 }
-                Item::Record(pid, kept) => {
-                    if !piece.fits(pid.len() + kept.record.size()) {
-                        return (basis, Some(Rest { low, after }));
+                SnapshotItem::Record(pid, stored) => {
+                    if !budget.try_add(pid.len() + stored.record.encoded_len()) {
+                        return (
+                            snapshot_chunk,
+                            Some(SnapshotCursor {
+                                payloads_above: low,
+                                last_item,
+                            }),
+                        );
                     }
-                    basis.records.push((pid.clone(), kept.clone()));
+                    snapshot_chunk.records.push((pid.clone(), stored.clone()));
                     let pid = pid.clone();
-                    after = After::Record { pid };
+                    last_item = SnapshotKey::Record { pid };
                 }
             }
         }
-        (basis, None)
+        (snapshot_chunk, None)
     }
 
     /// All that comes after one of them.
-    fn items<'a>(&'a self, after: &'a After) -> impl Iterator<Item = Item<'a>> {
+    fn items_after<'a>(&'a self, after: &'a SnapshotKey) -> impl Iterator<Item = SnapshotItem<'a>> {
         let all = || Some(Bound::Unbounded);
-        let (entries, marks, records) = match after {
-            After::Entry { seq } => (Some(*seq), all(), Some(Bound::Unbounded)),
-            After::Mark { room } => (None, Some(Bound::Excluded(room)), Some(Bound::Unbounded)),
-            After::Record { pid } => (None, None, Some(Bound::Excluded(pid))),
+        let (entries, watermarks, records) = match after {
+            SnapshotKey::Entry { seq } => (Some(*seq), all(), Some(Bound::Unbounded)),
+            SnapshotKey::Watermark { room } => {
+                (None, Some(Bound::Excluded(room)), Some(Bound::Unbounded))
+            }
+            SnapshotKey::Record { pid } => (None, None, Some(Bound::Excluded(pid))),
         };
         let entries = entries.into_iter();
-        let entries = entries.flat_map(|seq| self.range(seq, self.end));
-        let marks = marks.into_iter();
-        let marks = marks.flat_map(|low| self.trimmed.range::<Room, _>((low, Bound::Unbounded)));
+        let entries = entries.flat_map(|seq| self.range(seq, self.end_seq));
+        let watermarks = watermarks.into_iter();
+        let watermarks = watermarks.flat_map(|low| {
+            self.trim_watermarks
+                .range::<Room, _>((low, Bound::Unbounded))
+        });
         let records = records.into_iter();
         let records = records.flat_map(|low| self.records.range::<Pid, _>((low, Bound::Unbounded)));
         entries
-            .map(Item::Entry)
-            .chain(marks.map(|(room, mark)| Item::Mark(room, *mark)))
-            .chain(records.map(|(pid, kept)| Item::Record(pid, kept)))
+            .map(SnapshotItem::Entry)
+            .chain(watermarks.map(|(room, watermark)| SnapshotItem::Watermark(room, *watermark)))
+            .chain(records.map(|(pid, stored)| SnapshotItem::Record(pid, stored)))
     }
 
     /// The newest entries of `(above, upto]`, and the number above which they are all.
-    pub(in super::super) fn newest(
+    pub(in super::super) fn newest_entries(
         &self,
         above: u64,
-        upto: u64,
-        mut piece: Piece,
+        up_to: u64,
+        mut budget: ChunkBudget,
     ) -> (u64, Vec<Arc<Entry>>) {
         let (mut low, mut entries) = (above, Vec::new());
-        for entry in self.range(above, upto).rev() {
-            if !piece.fits(entry.size()) {
+        for entry in self.range(above, up_to).rev() {
+            if !budget.try_add(entry.encoded_len()) {
                 low = entry.position.seq;
                 break;
             }
@@ -153,15 +183,23 @@ impl Log {
     }
 
     /// Up to where rooms are trimmed, if above a number, and the bytes that this takes.
-    pub(in super::super) fn marks(&self, above: u64) -> (Vec<(Room, u64)>, usize) {
-        let marks = self.trimmed.iter().filter(|(_, mark)| **mark > above);
-        let marks: Vec<_> = marks.map(|(room, mark)| (room.clone(), *mark)).collect();
-        let size = marks.iter().map(|(room, _)| mark_size(room)).sum();
-        (marks, size)
+    pub(in super::super) fn watermarks(&self, above: u64) -> (Vec<(Room, u64)>, usize) {
+        let watermarks_above = self
+            .trim_watermarks
+            .iter()
+            .filter(|(_, watermark)| **watermark > above);
+        let watermarks_above: Vec<_> = watermarks_above
+            .map(|(room, watermark)| (room.clone(), *watermark))
+            .collect();
+        let size = watermarks_above
+            .iter()
+            .map(|(room, _)| watermark_size(room))
+            .sum();
+        (watermarks_above, size)
     }
 }
 
 /// The bytes of a mark in a message.
-fn mark_size(room: &Room) -> usize {
+fn watermark_size(room: &Room) -> usize {
     4 + room.len() + 8
 }

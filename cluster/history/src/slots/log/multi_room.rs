@@ -5,27 +5,29 @@
 
 use std::sync::Arc;
 
-use super::super::chunk::Piece;
+use super::super::chunk::ChunkBudget;
 use super::super::{Entry, Position, Room};
-use super::Log;
+use super::SlotLog;
 use super::trim::stub;
 
-impl Log {
+impl SlotLog {
     /// The copies that rooms had up to a position each, without their payloads, as long as their ids
     /// are known. Of more than fit into the piece the newest.
-    pub(in super::super) fn copies(
+    pub(in super::super) fn multi_room_copies_before(
         &self,
         rooms: &[(Room, Position)],
-        mut piece: Piece,
+        mut budget: ChunkBudget,
     ) -> Vec<Arc<Entry>> {
         let mut seqs = Vec::new();
-        for (room, upto) in rooms {
-            let of_room = (room.clone(), 0)..=(room.clone(), upto.seq);
-            seqs.extend(self.copies.range(of_room).map(|(_, seq)| *seq));
+        for (room, up_to) in rooms {
+            let of_room = (room.clone(), 0)..=(room.clone(), up_to.seq);
+            seqs.extend(self.multi_room_copies.range(of_room).map(|(_, seq)| *seq));
         }
         seqs.sort_unstable_by(|one, other| other.cmp(one));
         let copies = seqs.iter().filter_map(|seq| self.entries.get(seq));
         let stubs = copies.map(|entry| Arc::new(stub(entry)));
-        stubs.take_while(|stub| piece.fits(stub.size())).collect()
+        stubs
+            .take_while(|stub| budget.try_add(stub.encoded_len()))
+            .collect()
     }
 }

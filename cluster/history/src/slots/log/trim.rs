@@ -6,122 +6,136 @@
 
 use std::sync::Arc;
 
-use super::super::{Body, Entry, Room};
-use super::{Log, Write};
+use super::super::{Entry, EntryBody, Room};
+use super::{LogWrite, SlotLog};
 
 /// How much is kept of a slot.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct LogLimits {
     /// How long an id is known, milliseconds.
-    pub known_ms: u64,
+    pub id_ttl_ms: u64,
     /// Rooms of one slot whose trimming is remembered one by one.
-    pub marks: usize,
+    pub max_watermarks: usize,
     /// Bytes of memory for the entries of all slots of a node. The oldest go first.
-    pub memory: u64,
+    pub max_memory_bytes: u64,
 }
 
 /// What an entry takes besides its payload, with its places in the indexes.
-const ENTRY: u64 = 256;
+const ENTRY_OVERHEAD_BYTES: u64 = 256;
 
-impl Log {
+impl SlotLog {
     /// Trims what must not be kept. Only what is committed may go. If nothing must, this costs next
     /// to nothing.
     pub(in super::super) fn trim(
         &mut self,
-        limits: &Limits,
+        limits: &LogLimits,
         wall_ms: u64,
-        upto: u64,
-        writes: &mut Vec<Write>,
+        up_to: u64,
+        writes: &mut Vec<LogWrite>,
     ) {
-        for room in std::mem::take(&mut self.full) {
-            let excess = self.rooms.get(&room).and_then(|held| held.excess(self));
+        for room in std::mem::take(&mut self.over_limit_rooms) {
+            let excess = self
+                .rooms
+                .get(&room)
+                .and_then(|readable| readable.excess_up_to(self));
             let Some(excess) = excess else {
                 continue;
             };
-            self.trim_room(&room, excess.min(upto), writes);
-            if excess > upto {
-                self.full.insert(room);
+            self.trim_room(&room, excess.min(up_to), writes);
+            if excess > up_to {
+                self.over_limit_rooms.insert(room);
             }
         }
         let end = self.entries.len();
-        while let Some(seq) = self.over(wall_ms, upto) {
-            self.age(seq, writes);
+        while let Some(seq) = self.next_expired(wall_ms, up_to) {
+            self.expire(seq, writes);
         }
         if self.entries.len() < end {
-            writes.push(Write::End(self.end));
+            writes.push(LogWrite::EndSeq(self.end_seq));
         }
-        self.collapse(limits, writes);
+        self.collapse_watermarks(limits, writes);
     }
 
     /// The memory that the entries take. The limit and the figures that operators see count this.
-    pub(in super::super) fn cost(&self) -> u64 {
-        self.bytes + ENTRY * self.entries.len() as u64
+    pub(in super::super) fn memory_bytes(&self) -> u64 {
+        self.payload_bytes + ENTRY_OVERHEAD_BYTES * self.entries.len() as u64
     }
 
     /// The oldest entry that is committed, and when it was taken.
-    pub(in super::super) fn first_to_go(&self, upto: u64) -> Option<(u64, u64)> {
-        let seqs = self.ages.oldest().map(|(_, seq)| seq);
-        let taken = |seq| Some((self.entries.get(&seq)?.at_ms, seq));
-        seqs.filter(|seq| *seq <= upto).filter_map(taken).min()
+    pub(in super::super) fn oldest_evictable(&self, up_to: u64) -> Option<(u64, u64)> {
+        let seqs = self.expiry_index.oldest().map(|(_, seq)| seq);
+        let with_time = |seq| Some((self.entries.get(&seq)?.appended_at_ms, seq));
+        seqs.filter(|seq| *seq <= up_to).filter_map(with_time).min()
     }
 
     /// Ages the oldest entries, some at a time, until so much less memory is taken.
-    pub(in super::super) fn shed(&mut self, upto: u64, excess: u64, writes: &mut Vec<Write>) {
-        const SOME: usize = 16;
-        let cost = self.cost();
-        for _ in 0..SOME {
-            if cost - self.cost() >= excess {
+    pub(in super::super) fn evict_oldest(
+        &mut self,
+        up_to: u64,
+        excess: u64,
+        writes: &mut Vec<LogWrite>,
+    ) {
+        const MAX_EVICTIONS_PER_CALL: usize = 16;
+        let before = self.memory_bytes();
+        for _ in 0..MAX_EVICTIONS_PER_CALL {
+            if before - self.memory_bytes() >= excess {
                 break;
             }
-            let Some((_, seq)) = self.first_to_go(upto) else {
+            let Some((_, seq)) = self.oldest_evictable(up_to) else {
                 break;
             };
-            self.age(seq, writes);
+            self.expire(seq, writes);
         }
-        self.marks_changed = true;
-        writes.push(Write::End(self.end));
+        self.watermarks_changed = true;
+        writes.push(LogWrite::EndSeq(self.end_seq));
     }
 
     /// An entry whose time is over.
-    fn over(&self, wall_ms: u64, upto: u64) -> Option<u64> {
-        let is_over = |(span_ms, seq): &(u64, u64)| {
-            let at_ms = self.entries.get(seq).map_or(0, |entry| entry.at_ms);
-            *seq <= upto && wall_ms.saturating_sub(at_ms) > *span_ms
+    fn next_expired(&self, wall_ms: u64, up_to: u64) -> Option<u64> {
+        let is_expired = |(retention_ms, seq): &(u64, u64)| {
+            let at_ms = self
+                .entries
+                .get(seq)
+                .map_or(0, |entry| entry.appended_at_ms);
+            *seq <= up_to && wall_ms.saturating_sub(at_ms) > *retention_ms
         };
-        self.ages.oldest().find(is_over).map(|(_, seq)| seq)
+        self.expiry_index
+            .oldest()
+            .find(is_expired)
+            .map(|(_, seq)| seq)
     }
 
     /// It cannot be read any more; or, if that is so already, it is forgotten.
-    fn age(&mut self, seq: u64, writes: &mut Vec<Write>) {
+    fn expire(&mut self, seq: u64, writes: &mut Vec<LogWrite>) {
         let room = self.entries.get(&seq).and_then(|entry| match &entry.body {
-            Body::Event { room, payload, .. } if payload.is_some() => Some(room.clone()),
+            EntryBody::Event { room, payload, .. } if payload.is_some() => Some(room.clone()),
             _ => None,
         });
-        if let Some(room) = room.filter(|room| self.mark(room) < seq) {
+        if let Some(room) = room.filter(|room| self.trim_watermark(room) < seq) {
             self.trim_room(&room, seq, writes);
         } else {
             self.unindex(seq);
-            writes.push(Write::Remove(seq));
+            writes.push(LogWrite::RemoveEntry(seq));
         }
     }
 
     /// Takes a room's entries up to a number out of what can be read. Their ids stay known.
-    pub(super) fn trim_room(&mut self, room: &Room, upto: u64, writes: &mut Vec<Write>) {
-        if self.trimmed.get(room).copied().unwrap_or(0) >= upto {
+    pub(super) fn trim_room(&mut self, room: &Room, up_to: u64, writes: &mut Vec<LogWrite>) {
+        if self.trim_watermarks.get(room).copied().unwrap_or(0) >= up_to {
             return;
         }
-        self.trimmed.insert(room.clone(), upto);
-        writes.push(Write::Mark(room.clone(), upto));
-        self.marks_changed = true;
-        let Some(held) = self.rooms.get(room) else {
+        self.trim_watermarks.insert(room.clone(), up_to);
+        writes.push(LogWrite::Watermark(room.clone(), up_to));
+        self.watermarks_changed = true;
+        let Some(readable) = self.rooms.get(room) else {
             return;
         };
-        let count = held.seqs.partition_point(|seq| *seq <= upto);
-        let gone: Vec<u64> = held.seqs.range(..count).copied().collect();
+        let count = readable.seqs.partition_point(|seq| *seq <= up_to);
+        let gone: Vec<u64> = readable.seqs.range(..count).copied().collect();
         for seq in gone {
             if let Some(entry) = self.unindex(seq) {
                 let entry = Arc::new(stub(&entry));
-                writes.push(Write::Put(Arc::clone(&entry)));
+                writes.push(LogWrite::PutEntry(Arc::clone(&entry)));
                 self.index(entry);
             }
         }
@@ -129,39 +143,42 @@ impl Log {
 
     /// Positions below an epoch that is forgotten cannot be asked for; nor need marks be kept
     /// below. If there are too many marks, the lowest become part of `from`.
-    fn collapse(&mut self, limits: &Limits, writes: &mut Vec<Write>) {
-        let state = (self.chain.lowest(), self.from);
-        if !std::mem::take(&mut self.marks_changed) && self.collapsed == state {
+    fn collapse_watermarks(&mut self, limits: &LogLimits, writes: &mut Vec<LogWrite>) {
+        let state = (self.chain.lowest_seq(), self.complete_above);
+        if !std::mem::take(&mut self.watermarks_changed) && self.last_collapse == state {
             return;
         }
         let mut from = self
-            .from
-            .max(self.chain.lowest().saturating_sub(1).min(self.end));
-        if self.trimmed.len() > limits.marks {
-            let mut marks: Vec<u64> = self.trimmed.values().copied().collect();
-            marks.sort_unstable();
-            from = from.max(marks[marks.len() - limits.marks - 1]);
+            .complete_above
+            .max(self.chain.lowest_seq().saturating_sub(1).min(self.end_seq));
+        if self.trim_watermarks.len() > limits.max_watermarks {
+            let mut watermarks: Vec<u64> = self.trim_watermarks.values().copied().collect();
+            watermarks.sort_unstable();
+            from = from.max(watermarks[watermarks.len() - limits.max_watermarks - 1]);
         }
-        if from > self.from {
-            self.from = from;
-            self.island = self.island.filter(|(low, _)| *low > from);
-            writes.push(Write::From(from));
+        if from > self.complete_above {
+            self.complete_above = from;
+            self.older_range = self.older_range.filter(|(low, _)| *low > from);
+            writes.push(LogWrite::CompleteAbove(from));
         }
         // `from` may fall to the low end of the island, which has holes of its own.
-        let from = self.island.map_or(from, |(low, _)| low);
-        let low = self.trimmed.iter().filter(|(_, mark)| **mark <= from);
+        let from = self.older_range.map_or(from, |(low, _)| low);
+        let low = self
+            .trim_watermarks
+            .iter()
+            .filter(|(_, watermark)| **watermark <= from);
         let low: Vec<Room> = low.map(|(room, _)| room.clone()).collect();
         for room in low {
-            self.trimmed.remove(&room);
-            writes.push(Write::Mark(room, 0));
+            self.trim_watermarks.remove(&room);
+            writes.push(LogWrite::Watermark(room, 0));
         }
-        self.collapsed = (self.chain.lowest(), self.from);
+        self.last_collapse = (self.chain.lowest_seq(), self.complete_above);
     }
 }
 
 pub(super) fn stub(entry: &Entry) -> Entry {
     let mut stub = entry.clone();
-    if let Body::Event { payload, .. } = &mut stub.body {
+    if let EntryBody::Event { payload, .. } = &mut stub.body {
         *payload = None;
     }
     stub

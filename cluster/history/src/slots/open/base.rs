@@ -4,74 +4,84 @@ use std::collections::BTreeMap;
 
 use super::super::context::Context;
 use super::super::rules::Rule;
-use super::super::{NodeId, Reign, Sealed};
+use super::super::{EpochAssignment, NodeId, SealReport};
 
 /// What an epoch starts from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Choice {
+pub(super) enum BaseChoice {
     /// A node's log, which ends here.
-    Base(NodeId, u64),
+    Log(NodeId, u64),
     /// Nothing: no log can be trusted. Numbers go on above this.
-    Cut(u64),
+    Reset(u64),
 }
 
-type Answers = BTreeMap<NodeId, Sealed>;
+type SealReports = BTreeMap<NodeId, SealReport>;
 
-fn record(answers: &Answers) -> Option<&Reign> {
-    let records = answers.values().filter_map(|sealed| sealed.record.as_ref());
-    records.max_by_key(|reign| reign.eid)
+fn latest_assignment(reports: &SealReports) -> Option<&EpochAssignment> {
+    let assignments = reports
+        .values()
+        .filter_map(|report| report.assignment.as_ref());
+    assignments.max_by_key(|assignment| assignment.epoch)
 }
 
-fn is_candidate(sealed: &Sealed, record: Option<&Reign>, context: &Context) -> bool {
-    let trusted = !sealed.suspect || !context.rules.keep(Rule::SuspectIsNoBase);
-    let has = |reign: &Reign| sealed.chain.has(reign.eid);
-    trusted && (record.is_none_or(has) || !context.rules.keep(Rule::BaseHasRecord))
+fn is_candidate(report: &SealReport, latest: Option<&EpochAssignment>, context: &Context) -> bool {
+    let trusted = !report.suspect || !context.rules.is_enabled(Rule::ExcludeSuspectBase);
+    let has = |assignment: &EpochAssignment| report.chain.contains_epoch(assignment.epoch);
+    trusted && (latest.is_none_or(has) || !context.rules.is_enabled(Rule::BaseHasAssignment))
 }
 
 /// Rule *base*.
-pub(super) fn choose(answers: &Answers, context: &Context) -> Choice {
-    let record = record(answers);
-    let candidates = answers
+pub(super) fn choose(reports: &SealReports, context: &Context) -> BaseChoice {
+    let latest = latest_assignment(reports);
+    let candidates = reports
         .iter()
-        .filter(|(_, it)| is_candidate(it, record, context));
-    let base = candidates.max_by_key(|(node, sealed)| {
-        let eid = sealed.chain.last().unwrap_or_default();
-        let eid = if context.rules.keep(Rule::LatestBase) {
-            eid
+        .filter(|(_, it)| is_candidate(it, latest, context));
+    let base = candidates.max_by_key(|(node, report)| {
+        let epoch = report.chain.last_epoch().unwrap_or_default();
+        let epoch = if context.rules.is_enabled(Rule::PreferLatestEpochBase) {
+            epoch
         } else {
-            super::Eid::default()
+            super::EpochId::default()
         };
         // Of equals the opener itself, as it need not fetch.
         let own = **node == context.id;
-        (eid, sealed.end, std::cmp::Reverse(sealed.from), own)
+        (
+            epoch,
+            report.end_seq,
+            std::cmp::Reverse(report.complete_above),
+            own,
+        )
     });
-    if let Some((node, sealed)) = base {
-        return Choice::Base(*node, sealed.end);
+    if let Some((node, report)) = base {
+        return BaseChoice::Log(*node, report.end_seq);
     }
-    let end = answers.values().map(|sealed| sealed.end).max();
-    Choice::Cut(end.unwrap_or(0))
+    let end = reports.values().map(|report| report.end_seq).max();
+    BaseChoice::Reset(end.unwrap_or(0))
 }
 
 /// Rule *install*: no other branch can come to be known to a quorum, and none that is can be lost.
-pub(super) fn may_install(answers: &Answers, context: &Context) -> bool {
-    if !super::install::is_quorum_sealed(answers, context) && context.rules.keep(Rule::QuorumSealed)
+pub(super) fn may_install(reports: &SealReports, context: &Context) -> bool {
+    if !super::install::is_quorum_sealed(reports, context)
+        && context.rules.is_enabled(Rule::QuorumSealed)
     {
         return false;
     }
-    let Some(record) = record(answers) else {
+    let Some(latest) = latest_assignment(reports) else {
         return true;
     };
-    let strict = context.rules.keep(Rule::CopyHasReign);
+    let strict = context.rules.is_enabled(Rule::ReplicaHasAssignment);
     // A copy that was cut off from the reign is as good as lost, though it is not suspect any more.
-    let has = |sealed: &Sealed| !sealed.suspect && (sealed.chain.has(record.eid) || !strict);
-    let sealed = |node: &NodeId| answers.get(node).is_some_and(has);
-    let hopeless = |node: &NodeId| {
+    let has = |report: &SealReport| {
+        !report.suspect && (report.chain.contains_epoch(latest.epoch) || !strict)
+    };
+    let report = |node: &NodeId| reports.get(node).is_some_and(has);
+    let is_lost = |node: &NodeId| {
         let is_removed = !context.is_voter(*node) && !context.is_alive(*node);
-        answers.get(node).is_some_and(|it| !has(it))
+        reports.get(node).is_some_and(|it| !has(it))
             || is_removed
             || context.membership.forgotten.contains(node)
     };
-    record.copies.iter().any(sealed)
-        || record.copies.iter().all(hopeless)
-        || !context.rules.keep(Rule::CopySealed)
+    latest.replica_set.iter().any(report)
+        || latest.replica_set.iter().all(is_lost)
+        || !context.rules.is_enabled(Rule::ReplicaSealed)
 }

@@ -3,115 +3,126 @@
 use std::collections::BTreeMap;
 
 use super::super::context::Context;
-use super::super::owner::Ownership;
-use super::super::replica::{Machine, Role};
+use super::super::owner::OwnerState;
+use super::super::replica::{Role, SlotReplica};
 use super::super::rules::Rule;
-use super::super::{Action, Eid, Message, NodeId, QuorumBasis, Reign, Sealed};
-use super::{Stage, base};
+use super::super::{
+    Action, EpochAssignment, EpochId, NodeId, QuorumBasis, SealReport, SlotMessage,
+};
+use super::{OpenStage, base};
 
-impl Machine {
+impl SlotReplica {
     /// Rule *install*: who holds the slot is to be known to a quorum, if it may be.
-    pub(super) fn install(&mut self, context: &mut Context) {
+    pub(super) fn start_install(&mut self, context: &mut Context) {
         let Role::Opening(opening) = &self.role else {
             return;
         };
-        let copied = opening.in_step || context.size() == 1;
-        let mut copies = opening.copies(context.id).into_iter();
-        let by_voters =
-            copies.all(|node| context.is_voter(node)) || !context.rules.keep(Rule::VotersHold);
-        if copied && by_voters && base::may_install(&opening.answers, context) {
-            self.enter(Stage::Installing, context);
-            self.ask_installs(context);
+        let is_replicated = opening.is_follower_ready || context.cluster_size() == 1;
+        let mut replica_set = opening.replica_set(context.id).into_iter();
+        let by_voters = replica_set.all(|node| context.is_voter(node))
+            || !context.rules.is_enabled(Rule::OnlyVotersHoldSlots);
+        if is_replicated && by_voters && base::may_install(&opening.seal_reports, context) {
+            self.enter_stage(OpenStage::Installing, context);
+            self.send_install_requests(context);
         } else {
-            self.finish(false, context);
+            self.finish_open(false, context);
         }
     }
 
-    pub(super) fn ask_installs(&mut self, context: &mut Context) {
+    pub(super) fn send_install_requests(&mut self, context: &mut Context) {
         let Role::Opening(opening) = &mut self.role else {
             return;
         };
-        opening.asked_ms = context.now.ms;
-        let reign = Reign {
-            eid: opening.eid,
-            copies: opening.copies(context.id),
+        opening.requested_at_ms = context.now.monotonic_ms;
+        let assignment = EpochAssignment {
+            epoch: opening.epoch,
+            replica_set: opening.replica_set(context.id),
         };
-        let sealed = under_own_roster(&opening.answers, context);
-        let missing = sealed.filter(|node| !opening.installed.contains(node));
+        let sealed = sealed_under_own_roster(&opening.seal_reports, context);
+        let missing = sealed.filter(|node| !opening.installed_by.contains(node));
         for node in missing.collect::<Vec<_>>() {
-            let reign = reign.clone();
-            context.send(node, self.slot, Message::Install { reign });
+            let assignment = assignment.clone();
+            context.send(node, self.slot, SlotMessage::Install { assignment });
         }
     }
 
-    pub(in super::super) fn on_installed(&mut self, from: NodeId, eid: Eid, context: &mut Context) {
-        if let Some(opening) = self.opening(eid)
-            && opening.stage == Stage::Installing
+    pub(in super::super) fn on_installed(
+        &mut self,
+        from: NodeId,
+        epoch: EpochId,
+        context: &mut Context,
+    ) {
+        if let Some(opening) = self.opening(epoch)
+            && opening.stage == OpenStage::Installing
         {
-            opening.installed.insert(from);
-            self.advance(context);
+            opening.installed_by.insert(from);
+            self.advance_open(context);
         }
     }
 
     /// Rule *open*.
-    pub(super) fn finish(&mut self, kept: bool, context: &mut Context) {
+    pub(super) fn finish_open(&mut self, quorum_committed: bool, context: &mut Context) {
         let Role::Opening(opening) = std::mem::take(&mut self.role) else {
             return;
         };
-        if self.promise != opening.eid {
-            return self.abort(context);
+        if self.promise != opening.epoch {
+            return self.abort_open(context);
         }
-        let copies = opening.copies(context.id);
+        let replica_set = opening.replica_set(context.id);
         context.actions.push(Action::Opened {
             slot: self.slot,
-            eid: opening.eid,
-            copies: copies.clone(),
-            kept,
-            cut: opening.is_cut,
+            epoch: opening.epoch,
+            replica_set: replica_set.clone(),
+            quorum_committed,
+            history_reset: opening.resets_history,
         });
-        context.opened.push(self.slot);
+        context.newly_opened.push(self.slot);
         self.claims.remove(&context.id);
         self.due_since_ms = None;
-        if kept {
-            self.attempts = 0;
+        if quorum_committed {
+            self.failed_attempts = 0;
         } else {
-            self.back_off(context);
+            self.start_backoff(context);
         }
-        let (eid, end) = (opening.eid, opening.base_end);
-        let size = size(&opening.answers, context);
-        let owned = Ownership::new(eid, copies, kept, size, end, context);
-        self.role = Role::Open(Box::new(owned));
+        let (epoch, end) = (opening.epoch, opening.base_end);
+        let size = cluster_size(&opening.seal_reports, context);
+        let owner_state = OwnerState::new(epoch, replica_set, quorum_committed, size, end, context);
+        self.role = Role::Owner(Box::new(owner_state));
     }
 }
 
 /// How many nodes the cluster has, by what all that were sealed know.
-fn size(answers: &BTreeMap<NodeId, Sealed>, context: &Context) -> u64 {
-    let sizes = answers.values().filter_map(|sealed| match sealed.basis {
-        QuorumBasis::Provisional(size) if context.membership.agreed.is_none() => Some(size),
-        _ => None,
-    });
-    sizes.fold(context.size(), u64::max)
+fn cluster_size(reports: &BTreeMap<NodeId, SealReport>, context: &Context) -> u64 {
+    let sizes = reports
+        .values()
+        .filter_map(|sealed| match sealed.quorum_basis {
+            QuorumBasis::Provisional(cluster_size) if context.membership.agreed.is_none() => {
+                Some(cluster_size)
+            }
+            _ => None,
+        });
+    sizes.fold(context.cluster_size(), u64::max)
 }
 
 /// The nodes that gave their promise under the opener's roster.
-fn under_own_roster<'a>(
-    answers: &'a BTreeMap<NodeId, Sealed>,
+fn sealed_under_own_roster<'a>(
+    reports: &'a BTreeMap<NodeId, SealReport>,
     context: &'a Context,
 ) -> impl Iterator<Item = NodeId> + 'a {
     let own = context.membership.roster_id();
-    let is_own = move |sealed: &Sealed| {
-        sealed.basis.roster_id() == own || !context.rules.keep(Rule::FenceSeal)
+    let is_own = move |sealed: &SealReport| {
+        sealed.quorum_basis.roster_id() == own || !context.rules.is_enabled(Rule::FenceSeal)
     };
-    let answers = answers.iter().filter(move |(_, sealed)| is_own(sealed));
-    answers.map(|(node, _)| *node)
+    let reports = reports.iter().filter(move |(_, sealed)| is_own(sealed));
+    reports.map(|(node, _)| *node)
 }
 
 /// Whether a quorum of the voters has promised.
-pub(super) fn is_quorum_sealed(answers: &BTreeMap<NodeId, Sealed>, context: &Context) -> bool {
-    let voters = under_own_roster(answers, context).filter(|node| context.is_voter(*node));
-    voters.count() as u64 >= quorum(answers, context)
+pub(super) fn is_quorum_sealed(reports: &BTreeMap<NodeId, SealReport>, context: &Context) -> bool {
+    let voters = sealed_under_own_roster(reports, context).filter(|node| context.is_voter(*node));
+    voters.count() as u64 >= quorum_size(reports, context)
 }
 
-pub(super) fn quorum(answers: &BTreeMap<NodeId, Sealed>, context: &Context) -> u64 {
-    size(answers, context) / 2 + 1
+pub(super) fn quorum_size(reports: &BTreeMap<NodeId, SealReport>, context: &Context) -> u64 {
+    cluster_size(reports, context) / 2 + 1
 }

@@ -11,10 +11,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::context::Then;
+use super::super::context::AfterWrite;
 use super::super::message::RosterPromise;
 use super::super::rules::Rule;
-use super::super::{Eid, Message, NodeId, Reign, SlotNo, Slots};
+use super::super::{EpochAssignment, EpochId, NodeId, SlotMessage, SlotNo, Slots};
 use super::{AgreedRoster, RosterId};
 
 /// Interval at which unanswered requests are sent again.
@@ -29,7 +29,7 @@ const RECHECK_DELAY_MS: u64 = 1000;
 /// The proposing side of the agreement.
 #[derive(Clone, Debug, Default)]
 pub(in super::super) struct Proposer {
-    round: Option<Round>,
+    round: Option<ProposalRound>,
     /// The highest ballot counter that an acceptor has reported.
     highest_counter: u64,
     retry_at_ms: u64,
@@ -40,18 +40,18 @@ impl Proposer {
         self.round.is_some()
     }
 
-    fn round(&mut self, ballot: Eid) -> Option<&mut Round> {
+    fn round(&mut self, ballot: EpochId) -> Option<&mut ProposalRound> {
         self.round.as_mut().filter(|round| round.ballot == ballot)
     }
 }
 
 /// One attempt to agree on the next roster.
 #[derive(Clone, Debug)]
-struct Round {
-    ballot: Eid,
+struct ProposalRound {
+    ballot: EpochId,
     acceptors: BTreeSet<NodeId>,
     /// Number of acceptors that must respond in each phase.
-    needed: usize,
+    quorum_size: usize,
     started_at_ms: u64,
     sent_at_ms: u64,
     promises: BTreeMap<NodeId, RosterPromise>,
@@ -63,30 +63,30 @@ struct Round {
 impl Slots {
     pub(super) fn start_proposal(&mut self) {
         let context = &mut self.context;
-        if context.now.ms < self.proposer.retry_at_ms {
+        if context.now.monotonic_ms < self.proposer.retry_at_ms {
             return;
         }
         let membership = &context.membership;
-        let (acceptors, needed) = if membership.agreed.is_none() {
+        let (acceptors, quorum_size) = if membership.agreed.is_none() {
             let alive = context.live_nodes();
             let needed = alive.len();
             (alive, needed)
-        } else if context.rules.keep(Rule::RosterMajority) {
-            (membership.counted.clone(), membership.counted.len() / 2 + 1)
+        } else if context.rules.is_enabled(Rule::RosterMajority) {
+            (membership.voters.clone(), membership.voters.len() / 2 + 1)
         } else {
-            (membership.counted.clone(), 1)
+            (membership.voters.clone(), 1)
         };
         let counter = membership.promised.counter;
-        let ballot = Eid {
+        let ballot = EpochId {
             counter: counter.max(self.proposer.highest_counter) + 1,
-            random: context.random(),
+            random: context.next_random(),
         };
-        self.proposer.round = Some(Round {
+        self.proposer.round = Some(ProposalRound {
             ballot,
             acceptors,
-            needed,
-            started_at_ms: context.now.ms,
-            sent_at_ms: context.now.ms,
+            quorum_size,
+            started_at_ms: context.now.monotonic_ms,
+            sent_at_ms: context.now.monotonic_ms,
             promises: BTreeMap::new(),
             proposal: None,
             accepted_by: BTreeSet::new(),
@@ -99,7 +99,7 @@ impl Slots {
         let Some(round) = &self.proposer.round else {
             return;
         };
-        let now_ms = self.context.now.ms;
+        let now_ms = self.context.now.monotonic_ms;
         if now_ms >= round.started_at_ms + PROPOSAL_TIMEOUT_MS {
             self.abandon_round(0);
         } else if now_ms >= round.sent_at_ms + RESEND_INTERVAL_MS {
@@ -108,29 +108,29 @@ impl Slots {
     }
 
     fn abandon_round(&mut self, delay_ms: u64) {
-        let jitter_ms = self.context.random() % MAX_BACKOFF_MS;
+        let jitter_ms = self.context.next_random() % MAX_BACKOFF_MS;
         self.proposer.round = None;
-        self.proposer.retry_at_ms = self.context.now.ms + delay_ms + jitter_ms;
+        self.proposer.retry_at_ms = self.context.now.monotonic_ms + delay_ms + jitter_ms;
     }
 
     /// Sends the request of the current phase to the acceptors that have not responded.
     fn send_round(&mut self) {
-        let reigns = self.reigns();
+        let assignments = self.assignments();
         let (Some(round), context) = (&mut self.proposer.round, &mut self.context) else {
             return;
         };
-        round.sent_at_ms = context.now.ms;
+        round.sent_at_ms = context.now.monotonic_ms;
         let ballot = round.ballot;
         for node in &round.acceptors {
             let message = match &round.proposal {
-                None if !round.promises.contains_key(node) => Message::Prepare {
+                None if !round.promises.contains_key(node) => SlotMessage::Prepare {
                     current: context.membership.agreed.clone(),
                     ballot,
                 },
-                Some(proposal) if !round.accepted_by.contains(node) => Message::Accept {
+                Some(proposal) if !round.accepted_by.contains(node) => SlotMessage::Accept {
                     ballot,
                     proposal: proposal.clone(),
-                    reigns: reigns.clone(),
+                    assignments: assignments.clone(),
                 },
                 _ => continue,
             };
@@ -139,29 +139,30 @@ impl Slots {
     }
 
     /// The latest reign of each slot that this node knows.
-    fn reigns(&self) -> Vec<(SlotNo, Reign)> {
-        let machines = self.machines.iter();
-        let reigns = machines.filter_map(|machine| Some((machine.slot, machine.record.clone()?)));
-        reigns.collect()
+    fn assignments(&self) -> Vec<(SlotNo, EpochAssignment)> {
+        let replicas = self.replicas.iter();
+        let latest_assignments =
+            replicas.filter_map(|replica| Some((replica.slot, replica.assignment.clone()?)));
+        latest_assignments.collect()
     }
 
     /// Rule *transfer*: stores the reigns that are later than this node's own.
-    fn merge_reigns(&mut self, reigns: Vec<(SlotNo, Reign)>) {
-        if !self.context.rules.keep(Rule::TransferReigns) {
+    fn merge_assignments(&mut self, assignments: Vec<(SlotNo, EpochAssignment)>) {
+        if !self.context.rules.is_enabled(Rule::TransferAssignments) {
             return;
         }
-        for (slot, reign) in reigns {
-            if let Some(machine) = self.machines.get_mut(usize::from(slot)) {
-                machine.merge_reign(reign, &mut self.context);
+        for (slot, assignment) in assignments {
+            if let Some(replica) = self.replicas.get_mut(usize::from(slot)) {
+                replica.merge_assignment(assignment, &mut self.context);
             }
         }
     }
 
     /// Promises `ballot` unless a higher one was promised; then rejects it.
-    fn promise(&mut self, from: NodeId, ballot: Eid) -> bool {
+    fn try_promise(&mut self, from: NodeId, ballot: EpochId) -> bool {
         let promised = self.context.membership.promised;
-        if ballot < promised && self.context.rules.keep(Rule::RosterPromise) {
-            let rejection = Message::Rejected { ballot, promised };
+        if ballot < promised && self.context.rules.is_enabled(Rule::RejectLowerBallot) {
+            let rejection = SlotMessage::BallotRejected { ballot, promised };
             self.context.send(from, 0, rejection);
             return false;
         }
@@ -169,16 +170,16 @@ impl Slots {
         true
     }
 
-    fn respond_when_stored(&mut self, to: NodeId, response: Message) {
-        let then = Then::Send(to, 0, Box::new(response));
-        self.context.store_membership(Some(then));
+    fn respond_when_stored(&mut self, to: NodeId, response: SlotMessage) {
+        let after_write = AfterWrite::Send(to, 0, Box::new(response));
+        self.context.store_membership(Some(after_write));
     }
 
     pub(in super::super) fn on_prepare(
         &mut self,
         from: NodeId,
         current: Option<AgreedRoster>,
-        ballot: Eid,
+        ballot: EpochId,
     ) {
         let id = current.as_ref().map(|it| it.id).unwrap_or_default();
         if let Some(current) = current {
@@ -187,23 +188,23 @@ impl Slots {
         if id != self.context.membership.roster_id() {
             return self.context.send_roster(from);
         }
-        if !self.promise(from, ballot) {
+        if !self.try_promise(from, ballot) {
             return;
         }
-        let counters = self.machines.iter().map(|it| it.promise.counter);
+        let counters = self.replicas.iter().map(|it| it.promise.counter);
         let promise = RosterPromise {
             accepted: self.context.membership.accepted.clone(),
-            counted: self.context.membership.counted.clone(),
-            reigns: self.reigns(),
+            voters: self.context.membership.voters.clone(),
+            assignments: self.assignments(),
             highest_epoch: counters.max().unwrap_or(0),
         };
-        self.respond_when_stored(from, Message::Promised { ballot, promise });
+        self.respond_when_stored(from, SlotMessage::Promised { ballot, promise });
     }
 
     pub(in super::super) fn on_promised(
         &mut self,
         from: NodeId,
-        ballot: Eid,
+        ballot: EpochId,
         promise: RosterPromise,
     ) {
         let Some(round) = self.proposer.round(ballot) else {
@@ -213,16 +214,18 @@ impl Slots {
             return;
         }
         round.promises.insert(from, promise);
-        if round.promises.len() < round.needed {
+        if round.promises.len() < round.quorum_size {
             return;
         }
         let mut promises = std::mem::take(&mut round.promises);
         for promise in promises.values_mut() {
-            self.merge_reigns(std::mem::take(&mut promise.reigns));
+            self.merge_assignments(std::mem::take(&mut promise.assignments));
         }
         let accepted = promises.values().filter_map(|it| it.accepted.as_ref());
         let accepted = accepted.max_by_key(|(ballot, _)| *ballot);
-        let proposal = match accepted.filter(|_| self.context.rules.keep(Rule::RosterValue)) {
+        let proposal = match accepted
+            .filter(|_| self.context.rules.is_enabled(Rule::ReproposeAcceptedRoster))
+        {
             // It may have been agreed already.
             Some((_, roster)) => Some(roster.clone()),
             None => self.next_roster(&promises),
@@ -249,7 +252,7 @@ impl Slots {
                 ..current.id
             },
             founded_at_ms: current.founded_at_ms,
-            voters: self.autopilot.next_voters(&self.context, &self.machines)?,
+            voters: self.autopilot.next_voters(&self.context, &self.replicas)?,
             epoch_floor: current.epoch_floor.max(highest_epoch),
         })
     }
@@ -260,9 +263,9 @@ impl Slots {
         promises: &BTreeMap<NodeId, RosterPromise>,
         epoch_floor: u64,
     ) -> Option<AgreedRoster> {
-        let counted = promises.values().flat_map(|promise| &promise.counted);
-        let reigns = self.machines.iter().filter_map(|it| it.record.as_ref());
-        let holders = reigns.flat_map(|reign| &reign.copies);
+        let counted = promises.values().flat_map(|promise| &promise.voters);
+        let assignments = self.replicas.iter().filter_map(|it| it.assignment.as_ref());
+        let holders = assignments.flat_map(|assignment| &assignment.replica_set);
         let voters: BTreeSet<NodeId> = counted.chain(holders).copied().collect();
         let voters = &voters - &self.context.membership.forgotten;
         let present = voters.iter().filter(|node| promises.contains_key(node));
@@ -271,7 +274,7 @@ impl Slots {
         }
         Some(AgreedRoster {
             id: RosterId {
-                lineage: self.context.random() as u32 % RosterId::LINEAGES,
+                lineage: self.context.next_random() as u32 % RosterId::LINEAGE_LIMIT,
                 version: 1,
             },
             founded_at_ms: self.context.now.wall_ms,
@@ -283,41 +286,41 @@ impl Slots {
     pub(in super::super) fn on_accept(
         &mut self,
         from: NodeId,
-        ballot: Eid,
+        ballot: EpochId,
         proposal: AgreedRoster,
-        reigns: Vec<(SlotNo, Reign)>,
+        assignments: Vec<(SlotNo, EpochAssignment)>,
     ) {
         let own = self.context.membership.roster_id();
         let is_next = proposal.id.supersedes(own) && proposal.id.version - own.version == 1;
         if !is_next {
             return self.context.send_roster(from);
         }
-        if self.promise(from, ballot) {
-            self.merge_reigns(reigns);
+        if self.try_promise(from, ballot) {
+            self.merge_assignments(assignments);
             self.context.membership.accepted = Some((ballot, proposal));
-            self.respond_when_stored(from, Message::Accepted { ballot });
+            self.respond_when_stored(from, SlotMessage::Accepted { ballot });
         }
     }
 
-    pub(in super::super) fn on_accepted(&mut self, from: NodeId, ballot: Eid) {
+    pub(in super::super) fn on_accepted(&mut self, from: NodeId, ballot: EpochId) {
         let Some(round) = self.proposer.round(ballot) else {
             return;
         };
         if round.acceptors.contains(&from) {
             round.accepted_by.insert(from);
         }
-        let is_agreed = round.accepted_by.len() >= round.needed;
+        let is_agreed = round.accepted_by.len() >= round.quorum_size;
         let Some(roster) = round.proposal.take_if(|_| is_agreed) else {
             return;
         };
         self.proposer.round = None;
         for peer in self.context.live_nodes() {
             let roster = roster.clone();
-            self.context.send(peer, 0, Message::Roster { roster });
+            self.context.send(peer, 0, SlotMessage::Roster { roster });
         }
     }
 
-    pub(in super::super) fn on_rejected(&mut self, ballot: Eid, promised: Eid) {
+    pub(in super::super) fn on_rejected(&mut self, ballot: EpochId, promised: EpochId) {
         if self.proposer.round(ballot).is_some() {
             self.proposer.highest_counter = promised.counter;
             self.abandon_round(0);

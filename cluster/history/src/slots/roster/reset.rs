@@ -1,7 +1,7 @@
 //! Starting over under a new identity, when a node's stored promises cannot be trusted.
 
-use super::super::context::Then;
-use super::super::{Action, NodeId, Slots, View, Write};
+use super::super::context::AfterWrite;
+use super::super::{Action, ClusterView, LogWrite, NodeId, Slots};
 use super::{AgreedRoster, Autopilot, Proposer};
 
 /// The reason why a node needs a new identity.
@@ -20,26 +20,26 @@ impl Slots {
     ///
     /// The edge must store the resulting changes of the logs, then the new id, then the rest, and
     /// only then let the node speak. After a crash in between, the reset is simply due again.
-    pub(crate) fn reset(&mut self, id: NodeId, cause: ResetCause) {
+    pub(crate) fn reset_identity(&mut self, id: NodeId, cause: ResetCause) {
         let context = &mut self.context;
-        for machine in &mut self.machines {
-            machine.close(context);
-            let mut writes = vec![Write::Suspect(true)];
+        for replica in &mut self.replicas {
+            replica.close(context);
+            let mut writes = vec![LogWrite::Suspect(true)];
             if matches!(cause, ResetCause::OtherCluster(_)) {
-                machine.mark_unconfirmed_after(0, &mut writes, context);
+                replica.mark_unconfirmed_after(0, &mut writes, context);
             }
             // Without any reign to compare it with, a log that was never used can still be a base.
-            if machine.log.chain.last().is_some() {
-                machine.suspect = true;
-                context.store(machine.slot, writes, None);
+            if replica.log.chain.last_epoch().is_some() {
+                replica.suspect = true;
+                context.store(replica.slot, writes, None);
             }
-            (machine.record, machine.sealed, machine.fill) = (None, None, None);
-            context.sync_slot(machine, Then::Nothing);
+            (replica.assignment, replica.sealed_epoch, replica.backfill) = (None, None, None);
+            context.sync_slot(replica, AfterWrite::Nothing);
         }
-        for (slot, listening) in std::mem::take(&mut self.listening) {
-            let rooms = listening.into_rooms();
-            let cuts = rooms.map(|room| Action::Cut { slot, room });
-            context.actions.extend(cuts);
+        for (slot, subscriber) in std::mem::take(&mut self.subscribers) {
+            let rooms = subscriber.into_rooms();
+            let interrupts = rooms.map(|room| Action::InterruptFeed { slot, room });
+            context.actions.extend(interrupts);
         }
         context.change_identity(id);
         let membership = &mut context.membership;
@@ -47,13 +47,13 @@ impl Slots {
             ResetCause::OtherCluster(roster) => Some(roster),
             ResetCause::Forgotten | ResetCause::Cloned => membership.agreed.take(),
         };
-        let counted = std::mem::take(&mut membership.counted);
+        let counted = std::mem::take(&mut membership.voters);
         membership.set_agreed(roster);
         if membership.agreed.is_none() {
-            membership.counted = counted;
+            membership.voters = counted;
         }
-        context.view = View::default();
-        context.count();
+        context.view = ClusterView::default();
+        context.recompute_placement();
         context.store_membership(None);
         (self.proposer, self.autopilot) = (Proposer::default(), Autopilot::default());
     }

@@ -2,22 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use super::{Changes, Damaged, load};
+use super::{CorruptRowError, RowChanges, load};
 use crate::slots::{SlotNo, StoredSlot};
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Rows {
+pub(crate) struct MemoryRows {
     pub(super) entries: BTreeMap<(SlotNo, u64), Vec<u8>>,
     pub(super) state: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
-impl Rows {
-    pub(crate) fn store(&mut self, changes: &Changes) {
+impl MemoryRows {
+    pub(crate) fn store(&mut self, changes: &RowChanges) {
         apply(&mut self.entries, &changes.entries);
         apply(&mut self.state, &changes.state);
     }
 
-    pub(crate) fn load(&self, table: Option<&[u8]>) -> Result<Vec<StoredSlot>, Damaged> {
+    pub(crate) fn load(&self, table: Option<&[u8]>) -> Result<Vec<StoredSlot>, CorruptRowError> {
         let entries = self.entries.iter();
         let entries = entries.map(|((slot, seq), row)| (*slot, *seq, row.clone()));
         load(entries, self.state.clone(), table)

@@ -4,69 +4,73 @@
 use proptest::prelude::{Just, ProptestConfig, Strategy, any, proptest};
 use proptest::{collection, prop_assert_eq, prop_oneof};
 
-use super::memory::Rows;
+use super::memory::MemoryRows;
 use super::*;
-use crate::slots::Stored;
+use crate::slots::StoredLog;
 use crate::slots::samples::Sample;
-use crate::slots::{AgreedRoster, Chain, KeptRecord, NodeId};
+use crate::slots::{AgreedRoster, EpochChain, NodeId, StoredRecord};
 
 fn seqs() -> impl Strategy<Value = u64> {
     prop_oneof![1..20_u64, 0..=MAX_SEQ]
 }
 
-fn writes() -> impl Strategy<Value = Vec<Write>> {
+fn writes() -> impl Strategy<Value = Vec<LogWrite>> {
     let put = (Entry::sample(), seqs()).prop_map(|(mut entry, seq)| {
         entry.position.seq = seq;
-        Write::Put(Arc::new(entry))
+        LogWrite::PutEntry(Arc::new(entry))
     });
     let write = prop_oneof![
         put,
-        seqs().prop_map(Write::Remove),
-        Chain::sample().prop_map(Write::Chain),
-        seqs().prop_map(Write::From),
-        seqs().prop_map(Write::End),
-        (Bytes::sample(), seqs()).prop_map(|(room, mark)| Write::Mark(room, mark)),
-        Bytes::sample().prop_map(|room| Write::Mark(room, 0)),
-        <(Bytes, Option<KeptRecord>)>::sample().prop_map(|(pid, kept)| Write::Record(pid, kept)),
-        any::<bool>().prop_map(Write::Suspect),
-        <(Bytes, Eid, Option<u64>)>::sample()
-            .prop_map(|(room, eid, seq)| Write::Unconfirmed(room, eid, seq)),
+        seqs().prop_map(LogWrite::RemoveEntry),
+        EpochChain::sample().prop_map(LogWrite::Chain),
+        seqs().prop_map(LogWrite::CompleteAbove),
+        seqs().prop_map(LogWrite::EndSeq),
+        (Bytes::sample(), seqs())
+            .prop_map(|(room, watermark)| LogWrite::Watermark(room, watermark)),
+        Bytes::sample().prop_map(|room| LogWrite::Watermark(room, 0)),
+        <(Bytes, Option<StoredRecord>)>::sample()
+            .prop_map(|(pid, stored_record)| LogWrite::Record(pid, stored_record)),
+        any::<bool>().prop_map(LogWrite::Suspect),
+        <(Bytes, EpochId, Option<u64>)>::sample()
+            .prop_map(|(room, epoch, seq)| LogWrite::Unconfirmed(room, epoch, seq)),
     ];
     collection::vec(write, 0..8)
 }
 
 /// What each write says.
-fn apply(stored: &mut Stored, write: &Write) {
+fn apply(stored: &mut StoredLog, write: &LogWrite) {
     match write.clone() {
-        Write::Put(entry) => drop(stored.entries.insert(entry.position.seq, entry)),
-        Write::Remove(seq) => drop(stored.entries.remove(&seq)),
-        Write::Chain(chain) => stored.chain = chain,
-        Write::From(from) => stored.from = from,
-        Write::End(end) => stored.end = end,
-        Write::Mark(room, 0) => drop(stored.marks.remove(&room)),
-        Write::Mark(room, mark) => drop(stored.marks.insert(room, mark)),
-        Write::Record(pid, Some(kept)) => drop(stored.records.insert(pid, kept)),
-        Write::Record(pid, None) => drop(stored.records.remove(&pid)),
-        Write::Suspect(suspect) => stored.suspect = suspect,
-        Write::Unconfirmed(room, eid, Some(seq)) => {
-            stored.unconfirmed.insert((room, eid), seq);
+        LogWrite::PutEntry(entry) => drop(stored.entries.insert(entry.position.seq, entry)),
+        LogWrite::RemoveEntry(seq) => drop(stored.entries.remove(&seq)),
+        LogWrite::Chain(chain) => stored.chain = chain,
+        LogWrite::CompleteAbove(from) => stored.complete_above = from,
+        LogWrite::EndSeq(end) => stored.end_seq = end,
+        LogWrite::Watermark(room, 0) => drop(stored.watermarks.remove(&room)),
+        LogWrite::Watermark(room, watermark) => drop(stored.watermarks.insert(room, watermark)),
+        LogWrite::Record(pid, Some(stored_record)) => {
+            drop(stored.records.insert(pid, stored_record))
         }
-        Write::Unconfirmed(room, eid, None) => drop(stored.unconfirmed.remove(&(room, eid))),
+        LogWrite::Record(pid, None) => drop(stored.records.remove(&pid)),
+        LogWrite::Suspect(suspect) => stored.suspect = suspect,
+        LogWrite::Unconfirmed(room, epoch, Some(seq)) => {
+            stored.unconfirmed.insert((room, epoch), seq);
+        }
+        LogWrite::Unconfirmed(room, epoch, None) => drop(stored.unconfirmed.remove(&(room, epoch))),
     }
 }
 
 /// Changes of some slots: each piece is stored by itself or with the next.
-fn pieces() -> impl Strategy<Value = Vec<(SlotNo, Vec<Write>, bool)>> {
+fn batches() -> impl Strategy<Value = Vec<(SlotNo, Vec<LogWrite>, bool)>> {
     let slot = prop_oneof![Just(0_u8), Just(7), Just(255)];
     collection::vec((slot, writes(), any::<bool>()), 0..12)
 }
 
-fn stored(pieces: &[(SlotNo, Vec<Write>, bool)]) -> (Rows, Vec<StoredSlot>) {
-    let (mut rows, mut changes) = (Rows::default(), Changes::default());
-    let mut model = vec![StoredSlot::default(); SLOTS];
-    for (slot, writes, ends) in pieces {
+fn store_batches(batches: &[(SlotNo, Vec<LogWrite>, bool)]) -> (MemoryRows, Vec<StoredSlot>) {
+    let (mut rows, mut changes) = (MemoryRows::default(), RowChanges::default());
+    let mut model = vec![StoredSlot::default(); SLOT_COUNT];
+    for (slot, writes, ends_batch) in batches {
         changes.add(*slot, writes);
-        if *ends {
+        if *ends_batch {
             rows.store(&std::mem::take(&mut changes));
         }
         let log = &mut model[usize::from(*slot)].log;
@@ -80,61 +84,61 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn what_is_stored_is_loaded(
-        pieces in pieces(), promise in Eid::sample(), record in Option::<Reign>::sample(),
+    fn stored_rows_round_trip(
+        batches in batches(), promise in EpochId::sample(), assignment in Option::<EpochAssignment>::sample(),
     ) {
-        let (rows, mut model) = stored(&pieces);
-        let mut table = Table::default();
-        table.set(7, promise, record.clone());
-        (model[7].promise, model[7].record) = (promise, record);
-        prop_assert_eq!(Table::of(&model), table.clone());
+        let (rows, mut model) = store_batches(&batches);
+        let mut table = PromiseTable::default();
+        table.set(7, promise, assignment.clone());
+        (model[7].promise, model[7].assignment) = (promise, assignment);
+        prop_assert_eq!(PromiseTable::from_stored(&model), table.clone());
         prop_assert_eq!(rows.load(Some(&table.encode())), Ok(model));
     }
 
     #[test]
-    fn a_damaged_row_is_named(pieces in pieces(), at: usize, cut: usize) {
-        let (mut rows, _) = stored(&pieces);
-        let table = Table::default().encode();
+    fn error_names_corrupt_row(batches in batches(), at: usize, cut: usize) {
+        let (mut rows, _) = store_batches(&batches);
+        let table = PromiseTable::default().encode();
         let count = rows.entries.len();
         if let Some((key, row)) = rows.entries.iter_mut().nth(at % count.max(1)) {
             row.truncate(cut % row.len());
             let (slot, seq) = *key;
             let found = rows.load(Some(&table)).unwrap_err();
-            prop_assert_eq!(found, Damaged::new(Row::Entry { slot, seq }, Why::Content));
+            prop_assert_eq!(found, CorruptRowError::new(RowId::Entry { slot, seq }, Corruption::Malformed));
         } else if let Some((key, value)) = rows.state.iter_mut().next() {
             value.push(0);
-            let row = Row::State(key.clone());
-            prop_assert_eq!(rows.load(Some(&table)), Err(Damaged::new(row, Why::Content)));
+            let row = RowId::State(key.clone());
+            prop_assert_eq!(rows.load(Some(&table)), Err(CorruptRowError::new(row, Corruption::Malformed)));
         }
     }
 
     #[test]
-    fn no_bytes_make_it_panic(
+    fn arbitrary_bytes_do_not_panic(
         key in collection::vec(any::<u8>(), 0..6),
-        kind in prop_oneof![Just(CHAIN), Just(END), Just(FROM), Just(MARK), Just(RECORD), Just(UNCONFIRMED)],
+        kind in prop_oneof![Just(KEY_CHAIN), Just(KEY_END_SEQ), Just(KEY_COMPLETE_ABOVE), Just(KEY_WATERMARK), Just(KEY_RECORD), Just(KEY_UNCONFIRMED)],
         value in collection::vec(any::<u8>(), 0..60),
     ) {
-        let row = [&[VERSION], &value[..]].concat();
-        let table = Table::default().encode();
+        let row = [&[FORMAT_VERSION], &value[..]].concat();
+        let table = PromiseTable::default().encode();
         let _ = load([], [(key.clone(), row.clone())], Some(&table));
         let _ = load([], [(vec![kind, 1], row.clone())], Some(&table));
         let _ = load([(1, 1, row.clone())], [], Some(&table));
-        let _ = (Table::decode(&row), decode_membership(&row), Table::decode(&value));
+        let _ = (PromiseTable::decode(&row), decode_membership(&row), PromiseTable::decode(&value));
     }
 
     #[test]
     fn memberships_round_trip(
-        (counted, forgotten) in <(std::collections::BTreeSet<NodeId>, _)>::sample(),
+        (voters, forgotten) in <(std::collections::BTreeSet<NodeId>, _)>::sample(),
         (agreed, promised, accepted) in <(Option<AgreedRoster>, _, _)>::sample(),
     ) {
-        let membership = Membership { counted, forgotten, agreed, promised, accepted };
+        let membership = Membership { voters, forgotten, agreed, promised, accepted };
         prop_assert_eq!(decode_membership(&encode_membership(&membership)), Ok(membership));
     }
 }
 
 /// The bytes are what `encode_roster` of commit d454573 makes of the ids 1 and 2, with 7 forgotten.
 #[test]
-fn a_roster_of_an_earlier_version_is_provisional() {
+fn legacy_roster_decodes_as_provisional() {
     let ids = |ids: &[u64]| {
         let bytes = ids.iter().flat_map(|id| id.to_be_bytes());
         [0, 0, 0, ids.len() as u8]
@@ -143,7 +147,7 @@ fn a_roster_of_an_earlier_version_is_provisional() {
             .collect()
     };
     let membership = Membership {
-        counted: [NodeId(1), NodeId(2)].into(),
+        voters: [NodeId(1), NodeId(2)].into(),
         forgotten: [NodeId(7)].into(),
         ..Membership::default()
     };
@@ -152,32 +156,35 @@ fn a_roster_of_an_earlier_version_is_provisional() {
 }
 
 #[test]
-fn rows_of_one_nodes_form_are_told_apart() {
-    let table = Table::default().encode();
+fn version_1_rows_are_reported_as_unknown_version() {
+    let table = PromiseTable::default().encode();
     let found = load([(3, 9, vec![1, 0, 0])], [], Some(&table)).unwrap_err();
-    assert_eq!(found.why, Why::Version(1));
+    assert_eq!(found.cause, Corruption::UnknownVersion(1));
     assert_eq!(
         found.to_string(),
         "entry 9 of slot 3 has format 1, this version knows 2"
     );
-    assert_eq!(Table::decode(&[1, 2, 3]).unwrap_err().why, Why::Version(1));
+    assert_eq!(
+        PromiseTable::decode(&[1, 2, 3]).unwrap_err().cause,
+        Corruption::UnknownVersion(1)
+    );
 }
 
 #[test]
-fn a_number_that_no_log_reaches_is_damage() {
-    let table = Table::default().encode();
-    let from = (vec![FROM, 2], encode(&(MAX_SEQ + 1)));
+fn seq_above_maximum_is_corruption() {
+    let table = PromiseTable::default().encode();
+    let from = (vec![KEY_COMPLETE_ABOVE, 2], encode(&(MAX_SEQ + 1)));
     let found = load([], [from], Some(&table)).unwrap_err();
     assert_eq!(found.to_string(), "state 'f' of slot 2 is damaged");
 }
 
 #[test]
-fn rows_without_their_table_are_refused() {
-    let mut changes = Changes::default();
-    changes.add(1, &[Write::End(4)]);
-    let mut rows = Rows::default();
+fn rows_without_promise_table_are_rejected() {
+    let mut changes = RowChanges::default();
+    changes.add(1, &[LogWrite::EndSeq(4)]);
+    let mut rows = MemoryRows::default();
     rows.store(&changes);
     let found = rows.load(None).unwrap_err();
     assert_eq!(found.to_string(), "the table of promises is missing");
-    assert!(Rows::default().load(None).is_ok());
+    assert!(MemoryRows::default().load(None).is_ok());
 }

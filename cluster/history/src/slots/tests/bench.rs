@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::cluster::{Group, home, settings};
+use super::cluster::{TestCluster, record_owner, settings};
 use crate::slots::*;
 
-fn group(count: u64) -> Group {
-    Group::new(
+fn cluster_of(count: u64) -> TestCluster {
+    TestCluster::new(
         count,
-        &Settings {
-            slots: 256,
+        &SlotSettings {
+            slot_count: 256,
             ..settings()
         },
     )
@@ -20,94 +20,98 @@ fn group(count: u64) -> Group {
 
 #[test]
 #[ignore = "a measurement"]
-fn an_idle_tick() {
-    let mut group = group(3);
+fn bench_idle_tick() {
+    let mut cluster = cluster_of(3);
     for number in 0..1000_u64 {
         let pid = Bytes::from(format!("pid{number}"));
-        let record = Record {
-            home: home(NodeId(1 + number % 3), number),
-            ..Record::default()
+        let record = RecoveryRecord {
+            record_owner: record_owner(NodeId(1 + number % 3), number),
+            ..RecoveryRecord::default()
         };
-        let (taken, last) = (None, None);
-        let request = Request::Put {
+        let (taken_at, last_write) = (None, None);
+        let request = SlotRequest::PutRecord {
             pid,
             record,
-            taken,
-            last,
+            taken_at,
+            last_write,
         };
-        group.ask(NodeId(1), (number % 256) as SlotNo, request);
+        cluster.request(NodeId(1), (number % 256) as SlotNo, request);
     }
-    group.run(3000);
-    let (mut took, start) = (Vec::new(), at_work());
+    cluster.run_for(3000);
+    let (mut took, start) = (Vec::new(), thread_cpu_time());
     for _ in 0..1000 {
-        group.ms += 100;
-        let now = group.now();
-        for node in group.nodes.values_mut() {
+        cluster.now_ms += 100;
+        let now = cluster.now();
+        for node in cluster.nodes.values_mut() {
             let start = Instant::now();
             node.tick(now);
             took.push(start.elapsed());
         }
-        group.settle();
+        cluster.run_actions();
     }
-    let mean = (at_work() - start) / 3000;
+    let mean = (thread_cpu_time() - start) / 3000;
     took.sort();
     let (p50, p99) = (took[took.len() / 2], took[took.len() * 99 / 100]);
     println!("an idle tick and all it brings: mean {mean:?}; itself: p50 {p50:?}, p99 {p99:?}");
 }
 
 /// Time that this thread was at work, whoever else was: from Linux.
-fn at_work() -> Duration {
+fn thread_cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
     let nanos = stat.split(' ').next().unwrap().parse().unwrap();
     Duration::from_nanos(nanos)
 }
 
-const APPENDS: u64 = 100_000;
+const APPEND_COUNT: u64 = 100_000;
 
-fn emits() -> Vec<(u64, Request)> {
-    let emit = |id: u64| Request::Emit {
+fn emits() -> Vec<(u64, SlotRequest)> {
+    let emit = |id: u64| SlotRequest::Emit {
         room: Bytes::from_static(b"trades:u1"),
         id: Bytes::from(format!("{id}")),
         payload: Bytes::from(vec![b'x'; 200]),
     };
-    (0..APPENDS).map(|id| (id, emit(id))).collect()
+    (0..APPEND_COUNT).map(|id| (id, emit(id))).collect()
 }
 
 #[test]
 #[ignore = "a measurement"]
-fn an_append_of_one() {
-    let mut group = group(1);
-    let (emits, now) = (emits(), group.now());
-    let node = group.nodes.get_mut(&NodeId(1)).unwrap();
-    let start = at_work();
-    for (rid, emit) in emits {
-        node.ask(rid, 7, emit, now);
-        for action in node.actions() {
-            if let Action::Store { token, .. } = action {
-                node.persisted(token.unwrap(), now);
+fn bench_append_single_node() {
+    let mut cluster = cluster_of(1);
+    let (emits, now) = (emits(), cluster.now());
+    let node = cluster.nodes.get_mut(&NodeId(1)).unwrap();
+    let start = thread_cpu_time();
+    for (request_id, emit) in emits {
+        node.request(request_id, 7, emit, now);
+        for action in node.take_actions() {
+            if let Action::StoreLog { token, .. } = action {
+                node.on_persisted(token.unwrap(), now);
             }
         }
-        drop(node.actions());
+        drop(node.take_actions());
     }
     println!(
         "an append of one: {:?}",
-        (at_work() - start) / APPENDS as u32
+        (thread_cpu_time() - start) / APPEND_COUNT as u32
     );
 }
 
 #[test]
 #[ignore = "a measurement"]
-fn an_append_of_three() {
-    let mut group = group(3);
-    group.measures = false;
-    let owner = group.owner(7).unwrap();
-    let (emits, now) = (emits(), group.now());
-    let start = at_work();
-    for (rid, emit) in emits {
-        group.nodes.get_mut(&owner).unwrap().ask(rid, 7, emit, now);
-        group.settle();
-        group.rest.clear();
+fn bench_append_three_nodes() {
+    let mut cluster = cluster_of(3);
+    cluster.measure_sizes = false;
+    let owner = cluster.owner(7).unwrap();
+    let (emits, now) = (emits(), cluster.now());
+    let start = thread_cpu_time();
+    for (request_id, emit) in emits {
+        cluster
+            .nodes
+            .get_mut(&owner)
+            .unwrap()
+            .request(request_id, 7, emit, now);
+        cluster.run_actions();
+        cluster.other_actions.clear();
     }
-    let each = (at_work() - start) / APPENDS as u32;
+    let each = (thread_cpu_time() - start) / APPEND_COUNT as u32;
     println!("an append of three, on owner and follower together: {each:?}");
 }

@@ -6,34 +6,34 @@ use bytes::Bytes;
 
 use crate::slots::*;
 
-pub(super) fn settings() -> Settings {
-    Settings {
-        slots: 2,
-        size: 1,
+pub(super) fn settings() -> SlotSettings {
+    SlotSettings {
+        slot_count: 2,
+        cluster_size: 1,
         remove_after_ms: u64::MAX,
         requires_quorum: false,
-        window_ms: 120_000,
-        limits: Limits {
-            known_ms: 120_000,
-            marks: 1000,
-            memory: u64::MAX,
+        recovery_window_ms: 120_000,
+        limits: LogLimits {
+            id_ttl_ms: 120_000,
+            max_watermarks: 1000,
+            max_memory_bytes: u64::MAX,
         },
-        limits_of: LimitsOf::default(),
-        fetch_entries: 1000,
-        fetch_bytes: 1 << 20,
+        room_limits: RoomLimitsFn::default(),
+        max_chunk_entries: 1000,
+        max_chunk_bytes: 1 << 20,
     }
 }
 
 /// Where something is that was answered as done.
-pub(super) fn place(answer: SlotAnswer) -> Position {
-    match answer {
-        SlotAnswer::Done { position, .. } => position,
+pub(super) fn committed_position(response: SlotResponse) -> Position {
+    match response {
+        SlotResponse::Committed { position, .. } => position,
         other => panic!("{other:?}"),
     }
 }
 
-pub(super) fn home(node: NodeId, connection: u64) -> Home {
-    Home {
+pub(super) fn record_owner(node: NodeId, connection: u64) -> RecordOwner {
+    RecordOwner {
         node,
         boot: 1,
         connection,
@@ -41,39 +41,39 @@ pub(super) fn home(node: NodeId, connection: u64) -> Home {
 }
 
 /// Nodes by id, and the time.
-pub(super) struct Group {
+pub(super) struct TestCluster {
     pub(super) nodes: BTreeMap<NodeId, Slots>,
-    pub(super) ms: u64,
+    pub(super) now_ms: u64,
     /// What was not for the disk or for another node.
-    pub(super) rest: BTreeMap<NodeId, Vec<Action>>,
+    pub(super) other_actions: BTreeMap<NodeId, Vec<Action>>,
     /// The largest message, and how many there were.
-    pub(super) largest: usize,
-    pub(super) messages: usize,
+    pub(super) largest_message_bytes: usize,
+    pub(super) message_count: usize,
     /// Whether messages are measured.
-    pub(super) measures: bool,
+    pub(super) measure_sizes: bool,
     /// Which messages do not arrive but are held: to whom, from whom, of which slot.
-    pub(super) holds: fn(&Message) -> bool,
-    pub(super) held: Vec<(NodeId, NodeId, SlotNo, Message)>,
-    rid: u64,
+    pub(super) hold_filter: fn(&SlotMessage) -> bool,
+    pub(super) held: Vec<(NodeId, NodeId, SlotNo, SlotMessage)>,
+    last_request_id: u64,
 }
 
-impl Group {
+impl TestCluster {
     /// So many nodes, of which one owns each slot.
-    pub(super) fn new(count: u64, settings: &Settings) -> Self {
-        let mut group = Self {
+    pub(super) fn new(count: u64, settings: &SlotSettings) -> Self {
+        let mut cluster = Self {
             nodes: BTreeMap::new(),
-            ms: 0,
-            rest: BTreeMap::new(),
-            largest: 0,
-            messages: 0,
-            measures: true,
-            holds: |_| false,
+            now_ms: 0,
+            other_actions: BTreeMap::new(),
+            largest_message_bytes: 0,
+            message_count: 0,
+            measure_sizes: true,
+            hold_filter: |_| false,
             held: Vec::new(),
-            rid: 0,
+            last_request_id: 0,
         };
         for id in 1..=count {
-            let settings = Settings {
-                size: count,
+            let settings = SlotSettings {
+                cluster_size: count,
                 ..settings.clone()
             };
             let node = Slots::new(
@@ -85,41 +85,41 @@ impl Group {
                 id,
                 Rules::default(),
             );
-            group.nodes.insert(NodeId(id), node);
+            cluster.nodes.insert(NodeId(id), node);
         }
-        group.look();
-        group.run(3000);
-        group.rest.clear();
-        group
+        cluster.mark_all_ready();
+        cluster.run_for(3000);
+        cluster.other_actions.clear();
+        cluster
     }
 
     /// All see each other, and are ready.
-    pub(super) fn look(&mut self) {
+    pub(super) fn mark_all_ready(&mut self) {
         let all = self.nodes.keys().copied().collect();
-        self.look_at(&all);
+        self.set_ready(&all);
     }
 
     /// All see each other, and which are ready.
-    pub(super) fn look_at(&mut self, ready: &BTreeSet<NodeId>) {
-        let view = View {
+    pub(super) fn set_ready(&mut self, ready: &BTreeSet<NodeId>) {
+        let view = ClusterView {
             ready: ready.clone(),
-            ..View::of(self.nodes.keys().copied())
+            ..ClusterView::all_ready(self.nodes.keys().copied())
         };
         let now = self.now();
         for node in self.nodes.values_mut() {
-            node.view(view.clone(), now);
+            node.update_view(view.clone(), now);
         }
     }
 
     /// No node knows `Message::Ahead`.
-    pub(super) fn all_are_older(&mut self) {
+    pub(super) fn disable_early_notify(&mut self) {
         let now = self.now();
-        let view = View {
-            hears_ahead: BTreeSet::new(),
-            ..View::of(self.nodes.keys().copied())
+        let view = ClusterView {
+            early_notify_peers: BTreeSet::new(),
+            ..ClusterView::all_ready(self.nodes.keys().copied())
         };
         for node in self.nodes.values_mut() {
-            node.view(view.clone(), now);
+            node.update_view(view.clone(), now);
         }
     }
 
@@ -127,31 +127,31 @@ impl Group {
         self.nodes.get_mut(&id).unwrap()
     }
 
-    pub(super) fn now(&self) -> Now {
-        Now {
-            ms: self.ms,
-            wall_ms: self.ms,
+    pub(super) fn now(&self) -> ClockReading {
+        ClockReading {
+            monotonic_ms: self.now_ms,
+            wall_ms: self.now_ms,
         }
     }
 
     /// Time passes.
-    pub(super) fn run(&mut self, ms: u64) {
-        let until_ms = self.ms + ms;
-        while self.ms < until_ms {
-            self.ms += 100;
+    pub(super) fn run_for(&mut self, ms: u64) {
+        let until_ms = self.now_ms + ms;
+        while self.now_ms < until_ms {
+            self.now_ms += 100;
             let now = self.now();
             self.nodes.values_mut().for_each(|node| node.tick(now));
-            self.settle();
+            self.run_actions();
         }
     }
 
     /// Does all that there is to do.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn run_actions(&mut self) {
         let now = self.now();
         loop {
             let nodes = self.nodes.iter_mut();
             let actions = nodes.flat_map(|(id, node)| {
-                let actions = node.actions().into_iter();
+                let actions = node.take_actions().into_iter();
                 actions.map(|action| (*id, action)).collect::<Vec<_>>()
             });
             let actions: Vec<_> = actions.collect();
@@ -159,94 +159,112 @@ impl Group {
                 return;
             }
             for (id, action) in actions {
-                self.act(id, action, now);
+                self.run_action(id, action, now);
             }
         }
     }
 
-    fn act(&mut self, id: NodeId, action: Action, now: Now) {
+    fn run_action(&mut self, id: NodeId, action: Action, now: ClockReading) {
         match action {
             Action::Send { to, slot, message } => {
-                self.messages += 1;
-                if self.measures {
-                    self.largest = self.largest.max(message.encode(slot).len());
+                self.message_count += 1;
+                if self.measure_sizes {
+                    self.largest_message_bytes =
+                        self.largest_message_bytes.max(message.encode(slot).len());
                 }
-                if (self.holds)(&message) {
+                if (self.hold_filter)(&message) {
                     self.held.push((to, id, slot, message));
                 } else if let Some(node) = self.nodes.get_mut(&to) {
-                    node.message(id, slot, message, now);
+                    node.on_message(id, slot, message, now);
                 }
             }
-            Action::Store { token, .. } => {
+            Action::StoreLog { token, .. } => {
                 let node = self.nodes.get_mut(&id);
                 if let (Some(node), Some(token)) = (node, token) {
-                    node.persisted(token, now);
+                    node.on_persisted(token, now);
                 }
             }
-            Action::Sync { token, .. } => {
+            Action::SyncPromise { token, .. } => {
                 if let Some(node) = self.nodes.get_mut(&id) {
-                    node.persisted(token, now);
+                    node.on_persisted(token, now);
                 }
             }
             Action::Opened {
-                slot, eid, kept, ..
-            } => self.claim(id, slot, Some(Claim { kept, eid })),
-            Action::Closed { slot } => self.claim(id, slot, None),
-            other => self.rest.entry(id).or_default().push(other),
+                slot,
+                epoch,
+                quorum_committed,
+                ..
+            } => self.broadcast_claim(
+                id,
+                slot,
+                Some(OwnershipClaim {
+                    quorum_committed,
+                    epoch,
+                }),
+            ),
+            Action::Closed { slot } => self.broadcast_claim(id, slot, None),
+            other => self.other_actions.entry(id).or_default().push(other),
         }
     }
 
-    fn claim(&mut self, owner: NodeId, slot: SlotNo, claim: Option<Claim>) {
+    fn broadcast_claim(&mut self, owner: NodeId, slot: SlotNo, claim: Option<OwnershipClaim>) {
         for node in self.nodes.values_mut() {
-            node.claimed(owner, slot, claim);
+            node.on_claim(owner, slot, claim);
         }
     }
 
     /// Who owns a slot.
     pub(super) fn owner(&self, slot: SlotNo) -> Option<NodeId> {
-        let open = |node: &Slots| node.peek(slot).open.is_some();
+        let open = |node: &Slots| node.snapshot(slot).owned_epoch.is_some();
         let mut nodes = self.nodes.iter();
         nodes.find(|(_, node)| open(node)).map(|(id, _)| *id)
     }
 
     /// Asks at a node and waits for the answer.
-    pub(super) fn ask(&mut self, at: NodeId, slot: SlotNo, request: Request) -> SlotAnswer {
-        self.rid += 1;
-        let (rid, now) = (self.rid, self.now());
-        self.node(at).ask(rid, slot, request, now);
-        self.settle();
+    pub(super) fn request(
+        &mut self,
+        at: NodeId,
+        slot: SlotNo,
+        request: SlotRequest,
+    ) -> SlotResponse {
+        self.last_request_id += 1;
+        let (request_id, now) = (self.last_request_id, self.now());
+        self.node(at).request(request_id, slot, request, now);
+        self.run_actions();
         for _ in 0..40 {
-            let rest = self.rest.entry(at).or_default();
-            let is_it = |it: &Action| matches!(it, Action::Answer { rid: of, .. } if *of == rid);
-            if let Some(found) = rest.iter().position(is_it)
-                && let Action::Answer { answer, .. } = rest.remove(found)
+            let other_actions = self.other_actions.entry(at).or_default();
+            let is_response = |it: &Action| matches!(it, Action::Respond { request_id: of, .. } if *of == request_id);
+            if let Some(found) = other_actions.iter().position(is_response)
+                && let Action::Respond { response, .. } = other_actions.remove(found)
             {
-                return answer;
+                return response;
             }
-            self.run(100);
+            self.run_for(100);
         }
         panic!("no answer");
     }
 
     /// Joins a room at a node; returns from where on it is fed.
     pub(super) fn join(&mut self, at: NodeId, slot: SlotNo, room: &str) -> Position {
-        self.rid += 1;
-        let (of, now) = (self.rid, self.now());
+        self.last_request_id += 1;
+        let (of, now) = (self.last_request_id, self.now());
         let room = Bytes::copy_from_slice(room.as_bytes());
         self.node(at).join(of, slot, &room, now);
-        self.settle();
-        let rest = self.rest.get(&at).into_iter().flatten();
-        let mut joined = rest.filter_map(|action| match action {
-            Action::Joined { rid, at, .. } if *rid == of => Some(*at),
+        self.run_actions();
+        let other_actions = self.other_actions.get(&at).into_iter().flatten();
+        let mut joined = other_actions.filter_map(|action| match action {
+            Action::Joined {
+                request_id, start, ..
+            } if *request_id == of => Some(*start),
             _ => None,
         });
         joined.next().expect("a room is fed at once")
     }
 
     /// Appends an event at a node.
-    pub(super) fn emit(&mut self, at: NodeId, room: &str, id: u64, payload: Bytes) -> SlotAnswer {
+    pub(super) fn emit(&mut self, at: NodeId, room: &str, id: u64, payload: Bytes) -> SlotResponse {
         let (slot, room) = (0, Bytes::copy_from_slice(room.as_bytes()));
         let id = Bytes::from(id.to_string());
-        self.ask(at, slot, Request::Emit { room, id, payload })
+        self.request(at, slot, SlotRequest::Emit { room, id, payload })
     }
 }

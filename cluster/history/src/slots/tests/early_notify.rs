@@ -2,59 +2,65 @@
 
 use bytes::Bytes;
 
-use super::cluster::{Group, place, settings};
+use super::cluster::{TestCluster, committed_position, settings};
 use crate::slots::*;
 
 /// How many messages it takes until a follower that asks for an event, and listens, has its answer
 /// and the event.
-fn messages(hears_ahead: bool) -> usize {
-    let mut group = Group::new(3, &settings());
-    if !hears_ahead {
-        group.all_are_older();
+fn count_messages(early_notify: bool) -> usize {
+    let mut cluster = TestCluster::new(3, &settings());
+    if !early_notify {
+        cluster.disable_early_notify();
     }
-    let owner = group.owner(0).expect("a slot is owned");
-    let follower = group.nodes[&owner].peek(0).copies[1];
-    group.join(follower, 0, "trades:1");
-    group.rest.clear();
-    let before = group.messages;
-    let answer = group.emit(follower, "trades:1", 1, Bytes::from_static(b"!"));
+    let owner = cluster.owner(0).expect("a slot is owned");
+    let follower = cluster.nodes[&owner].snapshot(0).replica_set[1];
+    cluster.join(follower, 0, "trades:1");
+    cluster.other_actions.clear();
+    let before = cluster.message_count;
+    let response = cluster.emit(follower, "trades:1", 1, Bytes::from_static(b"!"));
     assert!(
-        matches!(answer, SlotAnswer::Done { copies: 2, .. }),
-        "{answer:?}"
+        matches!(
+            response,
+            SlotResponse::Committed {
+                replica_count: 2,
+                ..
+            }
+        ),
+        "{response:?}"
     );
-    let rest = group.rest.remove(&follower).unwrap_or_default();
+    let actions = cluster.other_actions.remove(&follower).unwrap_or_default();
     let delivered =
         |it: &Action| matches!(it, Action::Deliver { entries, .. } if entries.len() == 1);
     assert_eq!(
-        rest.iter().filter(|it| delivered(it)).count(),
+        actions.iter().filter(|it| delivered(it)).count(),
         1,
-        "{rest:?}"
+        "{actions:?}"
     );
-    group.messages - before
+    cluster.message_count - before
 }
 
 #[test]
-fn a_follower_is_told_with_the_copy_if_it_knows_that() {
+fn early_notify_saves_one_message() {
     // It asks, is sent the entry and what to do then, and answers.
-    assert_eq!(messages(true), 4);
+    assert_eq!(count_messages(true), 4);
     // It asks, is sent the entry, and answers; then come the event and the answer.
-    assert_eq!(messages(false), 5);
+    assert_eq!(count_messages(false), 5);
 }
 
 /// Its answer to the owner is lost, so the owner learns later than anybody else that all have the event.
 #[test]
-fn a_place_that_only_the_follower_knows_is_waited_for() {
-    let mut group = Group::new(3, &settings());
-    let owner = group.owner(0).expect("a slot is owned");
-    let follower = group.nodes[&owner].peek(0).copies[1];
-    group.holds = |message| matches!(message, Message::Copied { .. });
-    let answer = group.emit(follower, "trades:1", 1, Bytes::from_static(b"!"));
-    group.holds = |_| false;
-    let after = Some(place(answer));
+fn read_waits_for_position_known_only_to_follower() {
+    let mut cluster = TestCluster::new(3, &settings());
+    let owner = cluster.owner(0).expect("a slot is owned");
+    let follower = cluster.nodes[&owner].snapshot(0).replica_set[1];
+    cluster.hold_filter = |message| matches!(message, SlotMessage::ReplicateAck { .. });
+    let response = cluster.emit(follower, "trades:1", 1, Bytes::from_static(b"!"));
+    cluster.hold_filter = |_| false;
+    let after = Some(committed_position(response));
     let (room, limit) = (Bytes::from_static(b"trades:1"), 1);
-    let read = group.ask(owner, 0, Request::History { room, after, limit });
+    let read = cluster.request(owner, 0, SlotRequest::ReadRoom { room, after, limit });
     assert!(
-        matches!(&read, SlotAnswer::Entries { entries, .. } if entries.is_empty()),
+        matches!(&read, SlotResponse::Entries { entries, .. } if entries.is_empty()),
         "{read:?}"
     );
 }

@@ -4,76 +4,84 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::cluster::{Group, home, place, settings};
+use super::cluster::{TestCluster, committed_position, record_owner, settings};
 use crate::slots::*;
 
-const TURNS: u64 = MAX_EPOCHS as u64 + 60;
+const OWNER_CHANGES: u64 = MAX_EPOCHS as u64 + 60;
 /// Where the sockets are; whose turns do not matter.
-const AT: NodeId = NodeId(2);
+const SOCKET_NODE: NodeId = NodeId(2);
 
 /// A connection at a home, whose record is in the first slot and whose rooms are in both.
-struct Member {
+struct TestSocket {
     pid: Bytes,
-    record: Record,
-    taken: Option<Position>,
-    last: Option<Position>,
+    record: RecoveryRecord,
+    taken_at: Option<Position>,
+    last_write: Option<Position>,
 }
 
-impl Member {
-    fn new(group: &mut Group, connection: u64) -> Self {
+impl TestSocket {
+    fn new(cluster: &mut TestCluster, connection: u64) -> Self {
         let mut member = Self {
             pid: Bytes::from(format!("pid{connection}")),
-            record: Record {
-                home: home(AT, connection),
-                ..Record::default()
+            record: RecoveryRecord {
+                record_owner: record_owner(SOCKET_NODE, connection),
+                ..RecoveryRecord::default()
             },
-            taken: None,
-            last: None,
+            taken_at: None,
+            last_write: None,
         };
         for (slot, room) in ROOMS {
-            let at = group.join(AT, slot, room);
+            let at = cluster.join(SOCKET_NODE, slot, room);
             let room = Bytes::from_static(room.as_bytes());
             member.record.rooms.insert(room, (slot, at));
         }
-        member.put(group);
+        member.put_record(cluster);
         member
     }
 
-    fn put(&mut self, group: &mut Group) {
-        let request = Request::Put {
+    fn put_record(&mut self, cluster: &mut TestCluster) {
+        let request = SlotRequest::PutRecord {
             pid: self.pid.clone(),
             record: self.record.clone(),
-            taken: self.taken,
-            last: self.last,
+            taken_at: self.taken_at,
+            last_write: self.last_write,
         };
-        let position = place(group.ask(AT, 0, request));
-        self.taken.get_or_insert(position);
-        self.last = Some(position);
+        let position = committed_position(cluster.request(SOCKET_NODE, 0, request));
+        self.taken_at.get_or_insert(position);
+        self.last_write = Some(position);
     }
 
     /// Its client comes back at another node, with what the last event said.
-    fn back(&self, group: &mut Group, slot: SlotNo, seen: Position) -> Step {
-        let home = home(NodeId(3), 99);
+    fn reconnect(&self, cluster: &mut TestCluster, slot: SlotNo, seen: Position) -> RecoveryStep {
+        let record_owner = record_owner(NodeId(3), 99);
         let text = Bytes::from_static(b"offset");
-        let offset = Some((text.clone(), self.last.unwrap()));
+        let offset = Some((text.clone(), self.last_write.unwrap()));
         let pid = self.pid.clone();
-        let answer = group.ask(home.node, 0, Request::Take { pid, home, offset });
-        let SlotAnswer::Taken { record, .. } = answer else {
-            return Step::Refused;
+        let response = cluster.request(
+            record_owner.node,
+            0,
+            SlotRequest::TakeOverRecord {
+                pid,
+                record_owner,
+                offset,
+            },
+        );
+        let SlotResponse::RecordTaken { record, .. } = response else {
+            return RecoveryStep::Unrecoverable;
         };
         let cursor = Cursor::from([(slot, seen)]);
-        let presented = Presented::Offset(&text, &cursor);
+        let presented = PresentedOffset::Valid(&text, &cursor);
         let mut recovery = Recovery::with_rules(&record, presented, Rules::default()).unwrap();
-        let mut step = recovery.end();
-        for (slot, room) in recovery.rooms() {
+        let mut step = recovery.try_finish();
+        for (slot, room) in recovery.rooms_to_join() {
             let name = std::str::from_utf8(&room).unwrap();
-            let upto = group.join(home.node, slot, name);
-            step = recovery.joined(slot, &room);
-            if let Step::Read(slot) = step {
-                let request = recovery.request(slot, upto);
-                let answer = group.ask(home.node, slot, request);
-                step = recovery.read(slot, answer);
-                if matches!(step, Step::Refused) {
+            let up_to = cluster.join(record_owner.node, slot, name);
+            step = recovery.on_joined(slot, &room);
+            if let RecoveryStep::Read(slot) = step {
+                let request = recovery.read_request(slot, up_to);
+                let response = cluster.request(record_owner.node, slot, request);
+                step = recovery.on_read_response(slot, response);
+                if matches!(step, RecoveryStep::Unrecoverable) {
                     break;
                 }
             }
@@ -85,36 +93,42 @@ impl Member {
 const ROOMS: [(SlotNo, &str); 3] = [(0, "busy"), (0, "quiet"), (1, "elsewhere")];
 
 #[test]
-fn a_socket_outlives_the_epochs_that_are_remembered() {
-    let mut group = Group::new(3, &settings());
-    let mut member = Member::new(&mut group, 1);
-    let idle = Member::new(&mut group, 2);
-    let all: BTreeSet<NodeId> = group.nodes.keys().copied().collect();
+fn renewed_record_outlives_epoch_chain_limit() {
+    let mut cluster = TestCluster::new(3, &settings());
+    let mut member = TestSocket::new(&mut cluster, 1);
+    let idle = TestSocket::new(&mut cluster, 2);
+    let all: BTreeSet<NodeId> = cluster.nodes.keys().copied().collect();
     let mut seen = Position::default();
     let mut epochs = BTreeSet::new();
-    for turn in 0..TURNS {
+    for turn in 0..OWNER_CHANGES {
         // The first of each slot's order comes and goes.
         let firsts = [0, 1].map(|slot| rendezvous(slot, all.iter().copied())[0]);
         let away = if turn % 2 == 0 { &firsts[..] } else { &[] };
         let ready = all.iter().copied().filter(|node| !away.contains(node));
-        group.look_at(&ready.collect());
-        group.run(2500);
-        let (mut again, rest) = (false, group.rest.remove(&AT).unwrap_or_default());
-        for action in rest {
+        cluster.set_ready(&ready.collect());
+        cluster.run_for(2500);
+        let (mut must_rewrite, actions) = (
+            false,
+            cluster
+                .other_actions
+                .remove(&SOCKET_NODE)
+                .unwrap_or_default(),
+        );
+        for action in actions {
             match action {
-                Action::Epoch { slot, eid } => {
-                    again |= slot == 0;
-                    epochs.insert((slot, eid));
+                Action::EpochChanged { slot, epoch } => {
+                    must_rewrite |= slot == 0;
+                    epochs.insert((slot, epoch));
                 }
-                Action::Renew { .. } => again = true,
-                Action::Cut { .. } => panic!("a room is cut in turn {turn}"),
+                Action::RenewRecords { .. } => must_rewrite = true,
+                Action::InterruptFeed { .. } => panic!("a room is cut in turn {turn}"),
                 _ => {}
             }
         }
-        if again {
-            member.put(&mut group);
+        if must_rewrite {
+            member.put_record(&mut cluster);
         }
-        seen = place(group.emit(AT, "busy", turn, Bytes::new()));
+        seen = committed_position(cluster.emit(SOCKET_NODE, "busy", turn, Bytes::new()));
     }
     let of = |slot| epochs.iter().filter(|(of, _)| *of == slot).count();
     assert!(
@@ -124,15 +138,15 @@ fn a_socket_outlives_the_epochs_that_are_remembered() {
         of(1)
     );
     // It has missed two events.
-    group.emit(AT, "quiet", TURNS, Bytes::new());
-    group.emit(AT, "busy", TURNS + 1, Bytes::new());
-    let step = member.back(&mut group, 0, seen);
-    let Step::Recovered { entries, rooms, .. } = step else {
+    cluster.emit(SOCKET_NODE, "quiet", OWNER_CHANGES, Bytes::new());
+    cluster.emit(SOCKET_NODE, "busy", OWNER_CHANGES + 1, Bytes::new());
+    let step = member.reconnect(&mut cluster, 0, seen);
+    let RecoveryStep::Recovered { missed, rooms, .. } = step else {
         panic!("{step:?}");
     };
-    assert_eq!(entries.len(), 2);
+    assert_eq!(missed.len(), 2);
     assert_eq!(rooms.len(), 3);
     // One whose record nobody wrote again cannot be recovered.
-    let step = idle.back(&mut group, 0, seen);
-    assert!(matches!(step, Step::Refused), "{step:?}");
+    let step = idle.reconnect(&mut cluster, 0, seen);
+    assert!(matches!(step, RecoveryStep::Unrecoverable), "{step:?}");
 }

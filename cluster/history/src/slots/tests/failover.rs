@@ -2,280 +2,304 @@
 
 use bytes::Bytes;
 
-use super::cluster::{Group, home, place, settings};
+use super::cluster::{TestCluster, committed_position, record_owner, settings};
 use crate::slots::*;
 
-fn joined(group: &Group, at: NodeId, of: u64) -> bool {
-    let rest = group.rest.get(&at).into_iter().flatten();
-    let mut rest = rest.filter(|it| matches!(it, Action::Joined { rid, .. } if *rid == of));
-    rest.next().is_some()
+fn has_joined(cluster: &TestCluster, at: NodeId, of: u64) -> bool {
+    let actions = cluster.other_actions.get(&at).into_iter().flatten();
+    let mut actions =
+        actions.filter(|it| matches!(it, Action::Joined { request_id, .. } if *request_id == of));
+    actions.next().is_some()
 }
 
 #[test]
-fn a_room_is_fed_at_once_wherever_its_owner_is() {
-    let mut group = Group::new(3, &settings());
+fn join_completes_immediately_on_any_node() {
+    let mut cluster = TestCluster::new(3, &settings());
     let room = Bytes::from_static(b"a:0");
     for id in 1..=3 {
-        let now = group.now();
-        let node = group.nodes.get_mut(&NodeId(id)).unwrap();
+        let now = cluster.now();
+        let node = cluster.nodes.get_mut(&NodeId(id)).unwrap();
         node.join(77, 0, &room, now);
-        group.settle();
-        assert!(joined(&group, NodeId(id), 77), "{id}");
+        cluster.run_actions();
+        assert!(has_joined(&cluster, NodeId(id), 77), "{id}");
     }
 }
 
 #[test]
-fn what_waits_goes_on_when_an_owner_is_known() {
-    let mut group = Group::new(3, &settings());
-    let owner = group.owner(0).unwrap();
-    let at = *group.nodes.keys().find(|id| **id != owner).unwrap();
+fn pending_requests_resume_when_owner_is_known() {
+    let mut cluster = TestCluster::new(3, &settings());
+    let owner = cluster.owner(0).unwrap();
+    let at = *cluster.nodes.keys().find(|id| **id != owner).unwrap();
     let room = Bytes::from_static(b"a:0");
-    group.nodes.remove(&owner);
-    group.look();
-    let (now, answer) = (group.now(), |it: &Action| {
+    cluster.nodes.remove(&owner);
+    cluster.mark_all_ready();
+    let (now, response) = (cluster.now(), |it: &Action| {
         matches!(
             it,
-            Action::Answer {
-                rid: 78,
-                answer: SlotAnswer::Done { .. }
+            Action::Respond {
+                request_id: 78,
+                response: SlotResponse::Committed { .. }
             }
         )
     });
-    let node = group.nodes.get_mut(&at).unwrap();
+    let node = cluster.nodes.get_mut(&at).unwrap();
     node.join(77, 0, &room, now);
     let id = Bytes::from_static(b"id");
     let payload = Bytes::new();
-    let emit = Request::Emit { room, id, payload };
-    node.ask(78, 0, emit, now);
-    while group.owner(0).is_none() {
-        assert!(!joined(&group, at, 77));
-        group.run(100);
+    let emit = SlotRequest::Emit { room, id, payload };
+    node.request(78, 0, emit, now);
+    while cluster.owner(0).is_none() {
+        assert!(!has_joined(&cluster, at, 77));
+        cluster.run_for(100);
     }
     // Both were done within the tick in which the slot was opened.
-    assert!(joined(&group, at, 77));
-    assert!(group.rest[&at].iter().any(answer));
+    assert!(has_joined(&cluster, at, 77));
+    assert!(cluster.other_actions[&at].iter().any(response));
 }
 
 /// A cluster whose owner of slot 0 was stopped, with an event on its way to the follower; meanwhile
 /// another opened the slot and a client's record was put. Returns the stopped node, which is not
 /// among the others, and the request of the client, which comes back to it.
-fn stopped() -> (Group, (NodeId, Slots), Request) {
-    let mut group = Group::new(3, &settings());
-    let owner = group.owner(0).unwrap();
-    let mut stopped = group.nodes.remove(&owner).unwrap();
-    let emit = Request::Emit {
+fn paused() -> (TestCluster, (NodeId, Slots), SlotRequest) {
+    let mut cluster = TestCluster::new(3, &settings());
+    let owner = cluster.owner(0).unwrap();
+    let mut paused_owner = cluster.nodes.remove(&owner).unwrap();
+    let emit = SlotRequest::Emit {
         room: Bytes::from_static(b"a:0"),
         id: Bytes::from_static(b"id"),
         payload: Bytes::new(),
     };
-    stopped.ask(77, 0, emit, group.now());
-    for action in stopped.actions() {
-        if let Action::Store {
+    paused_owner.request(77, 0, emit, cluster.now());
+    for action in paused_owner.take_actions() {
+        if let Action::StoreLog {
             token: Some(token), ..
         } = action
         {
-            stopped.persisted(token, group.now());
+            paused_owner.on_persisted(token, cluster.now());
         }
     }
-    group.look();
-    group.run(8000);
-    let other = group.owner(0).unwrap();
+    cluster.mark_all_ready();
+    cluster.run_for(8000);
+    let other = cluster.owner(0).unwrap();
     let pid = Bytes::from_static(b"pid");
-    let put = Request::Put {
+    let put = SlotRequest::PutRecord {
         pid: pid.clone(),
-        record: Record {
-            home: home(other, 1),
-            ..Record::default()
+        record: RecoveryRecord {
+            record_owner: record_owner(other, 1),
+            ..RecoveryRecord::default()
         },
-        taken: None,
-        last: None,
+        taken_at: None,
+        last_write: None,
     };
     assert!(matches!(
-        group.ask(other, 0, put),
-        SlotAnswer::Done { kept: true, .. }
+        cluster.request(other, 0, put),
+        SlotResponse::Committed {
+            quorum_committed: true,
+            ..
+        }
     ));
-    let take = Request::Take {
+    let take = SlotRequest::TakeOverRecord {
         pid,
-        home: home(owner, 1),
+        record_owner: record_owner(owner, 1),
         offset: None,
     };
-    (group, (owner, stopped), take)
+    (cluster, (owner, paused_owner), take)
 }
 
 #[test]
-fn what_a_stopped_owner_does_not_know_is_not_lost() {
-    let (mut group, (owner, stopped), take) = stopped();
-    group.nodes.insert(owner, stopped);
-    let answer = group.ask(owner, 0, take);
-    assert!(matches!(answer, SlotAnswer::Taken { .. }), "{answer:?}");
+fn paused_owner_does_not_report_record_lost() {
+    let (mut cluster, (owner, paused), take) = paused();
+    cluster.nodes.insert(owner, paused);
+    let response = cluster.request(owner, 0, take);
+    assert!(
+        matches!(response, SlotResponse::RecordTaken { .. }),
+        "{response:?}"
+    );
 }
 
 /// When it goes on, its gossip takes all others for dead until it has heard of them again.
 #[test]
-fn nor_is_it_while_the_stopped_owner_sees_nobody() {
-    let (mut group, (owner, mut stopped), take) = stopped();
-    stopped.view(View::of([owner]), group.now());
-    stopped.tick(group.now());
-    stopped.ask(78, 0, take, group.now());
-    group.nodes.insert(owner, stopped);
-    group.settle();
-    group.run(1000);
-    group.look();
-    group.run(2000);
-    let mut rest = group.rest.remove(&owner).unwrap().into_iter();
-    let answer = rest.find_map(|action| match action {
-        Action::Answer { rid: 78, answer } => Some(answer),
+fn paused_owner_without_peers_does_not_report_record_lost() {
+    let (mut cluster, (owner, mut paused), take) = paused();
+    paused.update_view(ClusterView::all_ready([owner]), cluster.now());
+    paused.tick(cluster.now());
+    paused.request(78, 0, take, cluster.now());
+    cluster.nodes.insert(owner, paused);
+    cluster.run_actions();
+    cluster.run_for(1000);
+    cluster.mark_all_ready();
+    cluster.run_for(2000);
+    let mut actions = cluster.other_actions.remove(&owner).unwrap().into_iter();
+    let response = actions.find_map(|action| match action {
+        Action::Respond {
+            request_id: 78,
+            response,
+        } => Some(response),
         _ => None,
     });
     assert!(
-        matches!(answer, Some(SlotAnswer::Taken { .. })),
-        "{answer:?}"
+        matches!(response, Some(SlotResponse::RecordTaken { .. })),
+        "{response:?}"
     );
 }
 
 /// A node that was stopped, and sees nobody for longer, is as any other that is cut off.
 #[test]
-fn a_stopped_node_that_stays_alone_goes_on() {
-    let (mut group, (owner, mut stopped), _) = stopped();
-    group.nodes.clear();
-    stopped.view(View::of([owner]), group.now());
-    group.nodes.insert(owner, stopped);
-    group.run(5000);
-    assert_eq!(group.owner(0), Some(owner));
-    let answer = group.emit(owner, "a:0", 1, Bytes::new());
-    let kept = matches!(answer, SlotAnswer::Done { kept: true, .. });
+fn paused_node_that_stays_isolated_continues_without_quorum() {
+    let (mut cluster, (owner, mut paused), _) = paused();
+    cluster.nodes.clear();
+    paused.update_view(ClusterView::all_ready([owner]), cluster.now());
+    cluster.nodes.insert(owner, paused);
+    cluster.run_for(5000);
+    assert_eq!(cluster.owner(0), Some(owner));
+    let response = cluster.emit(owner, "a:0", 1, Bytes::new());
+    let quorum_committed = matches!(
+        response,
+        SlotResponse::Committed {
+            quorum_committed: true,
+            ..
+        }
+    );
     assert!(
-        matches!(answer, SlotAnswer::Done { .. }) && !kept,
-        "{answer:?}"
+        matches!(response, SlotResponse::Committed { .. }) && !quorum_committed,
+        "{response:?}"
     );
 }
 
 /// Nor is it said of a client that what it missed cannot be known.
 #[test]
-fn what_a_stopped_owner_cannot_follow_is_not_refused() {
+fn paused_owner_does_not_reject_unknown_position() {
     let room = Bytes::from_static(b"a:0");
-    let read = |after| Request::Read {
+    let read = |after| SlotRequest::ReadMissed {
         rooms: vec![(room.clone(), after)],
-        known: vec![after],
-        upto: None,
+        required_positions: vec![after],
+        up_to: None,
     };
-    let history = |after| Request::History {
+    let history = |after| SlotRequest::ReadRoom {
         room: room.clone(),
         after: Some(after),
         limit: 10,
     };
-    for request in [&read as &dyn Fn(Position) -> Request, &history] {
-        let (mut group, (owner, stopped), _) = stopped();
-        let other = group.owner(0).unwrap();
-        let position = place(group.emit(other, "a:0", 1, Bytes::new()));
-        group.emit(other, "a:0", 2, Bytes::new());
-        group.nodes.insert(owner, stopped);
-        let answer = group.ask(owner, 0, request(position));
-        let found = matches!(&answer, SlotAnswer::Entries { entries, .. } if entries.len() == 1);
-        assert!(found, "{answer:?}");
+    for request in [&read as &dyn Fn(Position) -> SlotRequest, &history] {
+        let (mut cluster, (owner, paused), _) = paused();
+        let other = cluster.owner(0).unwrap();
+        let position = committed_position(cluster.emit(other, "a:0", 1, Bytes::new()));
+        cluster.emit(other, "a:0", 2, Bytes::new());
+        cluster.nodes.insert(owner, paused);
+        let response = cluster.request(owner, 0, request(position));
+        let found =
+            matches!(&response, SlotResponse::Entries { entries, .. } if entries.len() == 1);
+        assert!(found, "{response:?}");
     }
 }
 
 /// What it was opening when it was stopped, it does not open alone with an answer from before.
 #[test]
-fn what_a_stopped_node_was_opening_is_given_up() {
-    let mut group = Group::new(3, &settings());
-    let owner = group.owner(0).unwrap();
-    let away = group.nodes.remove(&owner).unwrap();
-    group.look();
-    group.run(3000);
-    let other = group.owner(0).unwrap();
-    group.emit(other, "a:0", 1, Bytes::new());
-    group.nodes.insert(owner, away);
-    group.look();
+fn paused_node_aborts_open_attempt() {
+    let mut cluster = TestCluster::new(3, &settings());
+    let owner = cluster.owner(0).unwrap();
+    let away = cluster.nodes.remove(&owner).unwrap();
+    cluster.mark_all_ready();
+    cluster.run_for(3000);
+    let other = cluster.owner(0).unwrap();
+    cluster.emit(other, "a:0", 1, Bytes::new());
+    cluster.nodes.insert(owner, away);
+    cluster.mark_all_ready();
     // It comes back and fetches what it lacks.
-    group.holds = |message| matches!(message, Message::Fetched { .. });
-    let is_of_0 = |it: &(NodeId, NodeId, SlotNo, Message)| (it.0, it.2) == (owner, 0);
-    while !group.held.iter().any(is_of_0) {
-        group.run(100);
+    cluster.hold_filter = |message| matches!(message, SlotMessage::Fetched { .. });
+    let is_of_0 = |it: &(NodeId, NodeId, SlotNo, SlotMessage)| (it.0, it.2) == (owner, 0);
+    while !cluster.held.iter().any(is_of_0) {
+        cluster.run_for(100);
     }
-    let mut stopped = group.nodes.remove(&owner).unwrap();
-    group.holds = |_| false;
-    group.look();
-    group.run(8000);
-    assert!(group.owner(0).is_some());
-    let held = std::mem::take(&mut group.held).into_iter();
+    let mut paused = cluster.nodes.remove(&owner).unwrap();
+    cluster.hold_filter = |_| false;
+    cluster.mark_all_ready();
+    cluster.run_for(8000);
+    assert!(cluster.owner(0).is_some());
+    let held = std::mem::take(&mut cluster.held).into_iter();
     for (_, from, slot, fetched) in held.filter(is_of_0) {
-        stopped.message(from, slot, fetched, group.now());
+        paused.on_message(from, slot, fetched, cluster.now());
     }
-    stopped.view(View::of([owner]), group.now());
-    group.nodes.insert(owner, stopped);
-    group.run(2000);
-    assert!(group.nodes[&owner].peek(0).open.is_none());
+    paused.update_view(ClusterView::all_ready([owner]), cluster.now());
+    cluster.nodes.insert(owner, paused);
+    cluster.run_for(2000);
+    assert!(cluster.nodes[&owner].snapshot(0).owned_epoch.is_none());
 }
 
 /// However many are told so, and however often they ask.
 #[test]
-fn what_is_not_known_costs_no_more_than_an_entry_at_a_time() {
-    let mut group = Group::new(3, &settings());
-    let owner = group.owner(0).unwrap();
-    let entries = |group: &Group| group.nodes[&owner].look(0).owned.unwrap().entries;
-    let (before, now) = (entries(&group), group.now());
-    let node = group.nodes.get_mut(&owner).unwrap();
-    for rid in 100..200 {
-        let take = Request::Take {
-            pid: Bytes::from(format!("pid {rid}")),
-            home: home(owner, rid),
+fn denials_share_one_barrier_entry() {
+    let mut cluster = TestCluster::new(3, &settings());
+    let owner = cluster.owner(0).unwrap();
+    let entries = |cluster: &TestCluster| cluster.nodes[&owner].slot_view(0).owned.unwrap().entries;
+    let (before, now) = (entries(&cluster), cluster.now());
+    let node = cluster.nodes.get_mut(&owner).unwrap();
+    for request_id in 100..200 {
+        let take = SlotRequest::TakeOverRecord {
+            pid: Bytes::from(format!("pid {request_id}")),
+            record_owner: record_owner(owner, request_id),
             offset: None,
         };
-        node.ask(rid, 0, take, now);
+        node.request(request_id, 0, take, now);
     }
-    group.settle();
-    let rest = group.rest.remove(&owner).unwrap().into_iter();
+    cluster.run_actions();
+    let actions = cluster.other_actions.remove(&owner).unwrap().into_iter();
     let is_lost = |action: &Action| {
-        let answer = SlotAnswer::Lost;
-        matches!(action, Action::Answer { answer: it, .. } if *it == answer)
+        let response = SlotResponse::RecordLost;
+        matches!(action, Action::Respond { response: it, .. } if *it == response)
     };
-    assert_eq!(rest.filter(is_lost).count(), 100);
-    assert!(entries(&group) <= before + 2, "{before}");
+    assert_eq!(actions.filter(is_lost).count(), 100);
+    assert!(entries(&cluster) <= before + 2, "{before}");
 }
 
 #[test]
-fn a_node_rests_while_nothing_is_under_way() {
-    let mut group = Group::new(3, &settings());
-    let rests = |group: &Group| group.nodes.values().all(Slots::rests);
-    group.run(100);
+fn node_is_idle_only_without_pending_work() {
+    let mut cluster = TestCluster::new(3, &settings());
+    let is_idle = |cluster: &TestCluster| cluster.nodes.values().all(Slots::is_idle);
+    cluster.run_for(100);
     // Until the next tick a node knows only that something has come.
     assert!((0..5).any(|_| {
-        group.run(100);
-        rests(&group)
+        cluster.run_for(100);
+        is_idle(&cluster)
     }));
-    let (owner, now) = (group.owner(0).unwrap(), group.now());
+    let (owner, now) = (cluster.owner(0).unwrap(), cluster.now());
     let room = Bytes::from_static(b"a:0");
     let (id, payload) = (Bytes::from_static(b"id"), Bytes::new());
-    let node = group.nodes.get_mut(&owner).unwrap();
-    node.ask(78, 0, Request::Emit { room, id, payload }, now);
-    assert!(!node.rests());
+    let node = cluster.nodes.get_mut(&owner).unwrap();
+    node.request(78, 0, SlotRequest::Emit { room, id, payload }, now);
+    assert!(!node.is_idle());
     // The disk and the follower have not answered.
     node.tick(now);
-    assert!(!node.rests());
-    group.nodes.remove(&owner);
-    group.look();
-    while group.owner(0).is_none() {
-        assert!(!rests(&group));
-        group.run(100);
+    assert!(!node.is_idle());
+    cluster.nodes.remove(&owner);
+    cluster.mark_all_ready();
+    while cluster.owner(0).is_none() {
+        assert!(!is_idle(&cluster));
+        cluster.run_for(100);
     }
 }
 
 /// After a partition heals, the side without a quorum may claim a higher epoch than the side with one.
 #[test]
-fn a_higher_epoch_displaces_a_kept_one_only_if_it_is_kept_too() {
-    for kept in [false, true] {
-        let mut group = Group::new(3, &settings());
-        let owner = group.owner(0).unwrap();
-        let other = *group.nodes.keys().find(|id| **id != owner).unwrap();
-        let eid = Eid {
+fn higher_epoch_displaces_owner_only_with_quorum() {
+    for quorum_committed in [false, true] {
+        let mut cluster = TestCluster::new(3, &settings());
+        let owner = cluster.owner(0).unwrap();
+        let other = *cluster.nodes.keys().find(|id| **id != owner).unwrap();
+        let epoch = EpochId {
             counter: 1000,
             random: 1,
         };
-        let node = group.node(owner);
-        node.claimed(other, 0, Some(Claim { kept, eid }));
-        group.run(200);
-        assert_eq!(group.owner(0), (!kept).then_some(owner));
+        let node = cluster.node(owner);
+        node.on_claim(
+            other,
+            0,
+            Some(OwnershipClaim {
+                quorum_committed,
+                epoch,
+            }),
+        );
+        cluster.run_for(200);
+        assert_eq!(cluster.owner(0), (!quorum_committed).then_some(owner));
     }
 }

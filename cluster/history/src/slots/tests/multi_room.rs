@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::cluster::{Group, place, settings};
-use super::settings_of;
+use super::cluster::{TestCluster, committed_position, settings};
+use super::settings_with_chunk_entries;
 use crate::slots::*;
-use tidings_bounds::sim::Random;
+use tidings_bounds::sim::SimRng;
 
 const ROOMS: [TestRoom; 4] = [
     TestRoom::new("a:0", 0),
@@ -31,52 +31,52 @@ impl TestRoom {
 
 /// A client and its socket, as a gateway keeps it.
 struct Client {
-    at: NodeId,
-    record: Record,
+    node: NodeId,
+    record: RecoveryRecord,
     cursor: Cursor,
     /// The cursor that came with the last event.
     offset: Cursor,
     /// The emits of which the socket has a copy.
-    had: BTreeSet<Bytes>,
+    received_ids: BTreeSet<Bytes>,
     /// What the client has, in order.
-    got: Vec<Bytes>,
+    received: Vec<Bytes>,
 }
 
 impl Client {
     fn new(at: NodeId) -> Self {
         Self {
-            at,
-            record: Record::default(),
+            node: at,
+            record: RecoveryRecord::default(),
             cursor: Cursor::new(),
             offset: Cursor::new(),
-            had: BTreeSet::new(),
-            got: Vec::new(),
+            received_ids: BTreeSet::new(),
+            received: Vec::new(),
         }
     }
 
-    fn join(&mut self, group: &mut Group, room: TestRoom) {
+    fn join(&mut self, cluster: &mut TestCluster, room: TestRoom) {
         let TestRoom { name, slot } = room;
-        let start = group.join(self.at, slot, name);
+        let start = cluster.join(self.node, slot, name);
         let room = Bytes::copy_from_slice(name.as_bytes());
         self.record.rooms.entry(room).or_insert((slot, start));
     }
 
     /// Takes what its node was fed.
-    fn take(&mut self, group: &mut Group) {
-        let rest = group.rest.remove(&self.at).unwrap_or_default();
-        for action in rest {
+    fn receive(&mut self, cluster: &mut TestCluster) {
+        let actions = cluster.other_actions.remove(&self.node).unwrap_or_default();
+        for action in actions {
             let Action::Deliver { slot, entries } = action else {
                 continue;
             };
             for entry in entries {
-                let Some((room, id)) = entry.copy() else {
+                let Some((room, id)) = entry.multi_room_copy() else {
                     continue;
                 };
                 let start = self.record.rooms.get(room);
                 if start.is_some_and(|(_, start)| *start < entry.position) {
                     self.cursor.insert(slot, entry.position);
-                    if self.had.insert(id.clone()) {
-                        self.got.push(id.clone());
+                    if self.received_ids.insert(id.clone()) {
+                        self.received.push(id.clone());
                         self.offset.clone_from(&self.cursor);
                     }
                 }
@@ -85,128 +85,140 @@ impl Client {
     }
 
     /// Its connection broke; it comes back to another node, or the same.
-    fn come_back(&mut self, group: &mut Group, at: NodeId) {
-        self.at = at;
+    fn reconnect(&mut self, cluster: &mut TestCluster, at: NodeId) {
+        self.node = at;
         let text = Bytes::from_static(b"offset");
-        let presented = Presented::Offset(&text, &self.offset);
-        let mut way = Recovery::with_rules(&self.record, presented, Rules::default()).unwrap();
-        let mut step = way.end();
-        for (slot, room) in way.rooms() {
-            group.join(at, slot, std::str::from_utf8(&room).unwrap());
-            step = way.joined(slot, &room);
-            while let Step::Read(slot) = step {
-                let upto = group.nodes[&at].fed_upto(slot, &room).unwrap();
-                let request = way.request(slot, upto);
-                let answer = group.ask(at, slot, request);
-                step = way.read(slot, answer);
+        let presented = PresentedOffset::Valid(&text, &self.offset);
+        let mut recovery = Recovery::with_rules(&self.record, presented, Rules::default()).unwrap();
+        let mut step = recovery.try_finish();
+        for (slot, room) in recovery.rooms_to_join() {
+            cluster.join(at, slot, std::str::from_utf8(&room).unwrap());
+            step = recovery.on_joined(slot, &room);
+            while let RecoveryStep::Read(slot) = step {
+                let up_to = cluster.nodes[&at].feed_position(slot, &room).unwrap();
+                let request = recovery.read_request(slot, up_to);
+                let response = cluster.request(at, slot, request);
+                step = recovery.on_read_response(slot, response);
             }
         }
-        let Step::Recovered {
-            entries,
-            had,
-            before,
-            after,
+        let RecoveryStep::Recovered {
+            missed,
+            received_copies: received_ids,
+            cursor_before,
+            cursor_after,
             rooms,
             ..
         } = step
         else {
             panic!("{step:?}");
         };
-        group.rest.clear();
-        self.offset = before;
-        for entry in &entries {
-            let (room, id) = entry.copy().expect("all are copies");
+        cluster.other_actions.clear();
+        self.offset = cursor_before;
+        for entry in &missed {
+            let (room, id) = entry.multi_room_copy().expect("all are copies");
             let (slot, _) = self.record.rooms[room];
             self.offset.insert(slot, entry.position);
-            self.got.push(id.clone());
+            self.received.push(id.clone());
         }
-        let had = had.iter().filter_map(|entry| entry.copy());
-        self.had = had.map(|(_, id)| id.clone()).collect();
-        (self.cursor, self.record.rooms) = (after, rooms);
+        let received_ids = received_ids
+            .iter()
+            .filter_map(|entry| entry.multi_room_copy());
+        self.received_ids = received_ids.map(|(_, id)| id.clone()).collect();
+        (self.cursor, self.record.rooms) = (cursor_after, rooms);
     }
 }
 
-fn copy(group: &mut Group, emit: usize, room: TestRoom) -> Position {
+fn emit_copy(cluster: &mut TestCluster, emit: usize, room: TestRoom) -> Position {
     let TestRoom { name, slot } = room;
     let room = Bytes::copy_from_slice(name.as_bytes());
-    let id = Bytes::from(format!("{emit}{MANY}"));
+    let id = Bytes::from(format!("{emit}{MULTI_ROOM_SUFFIX}"));
     let payload = Bytes::from_static(b"!");
-    place(group.ask(NodeId(1), slot, Request::Emit { room, id, payload }))
+    committed_position(cluster.request(NodeId(1), slot, SlotRequest::Emit { room, id, payload }))
 }
 
 /// Copies in any order and however late, while the client comes back time and again and joins more
 /// rooms: it has each emit that it was owed by any of its rooms, and none twice.
 #[test]
-fn a_client_in_several_rooms_has_each_emit_once() {
+fn client_in_several_rooms_receives_each_emit_once() {
     for seed in 0..300 {
-        let mut random = Random::new(seed);
-        let mut group = Group::new(2, &settings());
+        let mut rng = SimRng::new(seed);
+        let mut cluster = TestCluster::new(2, &settings());
         let mut client = Client::new(NodeId(1));
-        client.join(&mut group, ROOMS[random.below(4) as usize]);
-        let mut due: Vec<_> = (0..6)
+        client.join(&mut cluster, ROOMS[rng.below(4) as usize]);
+        let mut pending: Vec<_> = (0..6)
             .flat_map(|emit| ROOMS.map(|room| (emit, room)))
             .collect();
-        let mut owed = BTreeSet::new();
-        while !due.is_empty() {
-            match random.below(10) {
-                0 | 1 => client.come_back(&mut group, NodeId(1 + random.below(2))),
-                2 => client.join(&mut group, ROOMS[random.below(4) as usize]),
+        let mut expected = BTreeSet::new();
+        while !pending.is_empty() {
+            match rng.below(10) {
+                0 | 1 => client.reconnect(&mut cluster, NodeId(1 + rng.below(2))),
+                2 => client.join(&mut cluster, ROOMS[rng.below(4) as usize]),
                 _ => {
                     // Mostly those of the first emits.
-                    let nth = random.below(due.len().min(6) as u64) as usize;
-                    let (emit, room) = due.remove(nth);
-                    copy(&mut group, emit, room);
+                    let nth = rng.below(pending.len().min(6) as u64) as usize;
+                    let (emit, room) = pending.remove(nth);
+                    emit_copy(&mut cluster, emit, room);
                     if client.record.rooms.contains_key(room.name.as_bytes()) {
-                        owed.insert(emit);
+                        expected.insert(emit);
                     }
                 }
             }
-            if random.below(3) > 0 {
-                client.take(&mut group);
+            if rng.below(3) > 0 {
+                client.receive(&mut cluster);
             }
         }
-        client.come_back(&mut group, NodeId(2));
+        client.reconnect(&mut cluster, NodeId(2));
         let mut counts = BTreeMap::<_, usize>::new();
         client
-            .got
+            .received
             .iter()
             .for_each(|id| *counts.entry(id.clone()).or_default() += 1);
-        let all = owed.iter().map(|emit| format!("{emit}{MANY}"));
+        let all = expected
+            .iter()
+            .map(|emit| format!("{emit}{MULTI_ROOM_SUFFIX}"));
         let all: BTreeMap<Bytes, usize> = all.map(|id| (id.into(), 1)).collect();
-        assert_eq!(counts, all, "seed {seed}: {:?}", client.got);
+        assert_eq!(counts, all, "seed {seed}: {:?}", client.received);
     }
 }
 
 /// Of a long absence the second piece names what was in the first.
 #[test]
-fn what_was_just_read_is_not_what_was_had() {
-    let mut group = Group::new(2, &settings_of(4));
+fn copies_from_previous_chunk_are_still_replayed() {
+    let mut cluster = TestCluster::new(2, &settings_with_chunk_entries(4));
     let mut client = Client::new(NodeId(1));
-    client.join(&mut group, ROOMS[0]);
+    client.join(&mut cluster, ROOMS[0]);
     for emit in 0..3 {
-        copy(&mut group, emit, ROOMS[0]);
+        emit_copy(&mut cluster, emit, ROOMS[0]);
     }
-    client.take(&mut group);
+    client.receive(&mut cluster);
     for emit in 3..30 {
-        copy(&mut group, emit, ROOMS[0]);
+        emit_copy(&mut cluster, emit, ROOMS[0]);
     }
-    client.come_back(&mut group, NodeId(2));
-    let all = (0..30).map(|emit: usize| format!("{emit}{MANY}"));
-    assert_eq!(client.got, all.collect::<Vec<_>>());
+    client.reconnect(&mut cluster, NodeId(2));
+    let all = (0..30).map(|emit: usize| format!("{emit}{MULTI_ROOM_SUFFIX}"));
+    assert_eq!(client.received, all.collect::<Vec<_>>());
 }
 
 /// An owner names them without their payloads, and only to whoever reads on from behind them.
 #[test]
-fn those_before_are_named_and_no_more() {
-    let mut group = Group::new(1, &settings());
-    let first = copy(&mut group, 1, ROOMS[0]);
-    group.emit(NodeId(1), "a:0", 7, Bytes::from_static(b"!"));
-    let last = copy(&mut group, 2, ROOMS[0]);
+fn earlier_copies_are_returned_as_stubs() {
+    let mut cluster = TestCluster::new(1, &settings());
+    let first = emit_copy(&mut cluster, 1, ROOMS[0]);
+    cluster.emit(NodeId(1), "a:0", 7, Bytes::from_static(b"!"));
+    let last = emit_copy(&mut cluster, 2, ROOMS[0]);
     let mut read = |after: Position| {
         let rooms = vec![(Bytes::from_static(b"a:0"), after)];
-        let (known, upto) = (Vec::new(), None);
-        match group.ask(NodeId(1), 0, Request::Read { rooms, known, upto }) {
-            SlotAnswer::Entries { entries, .. } => entries,
+        let (required_positions, up_to) = (Vec::new(), None);
+        match cluster.request(
+            NodeId(1),
+            0,
+            SlotRequest::ReadMissed {
+                rooms,
+                required_positions,
+                up_to,
+            },
+        ) {
+            SlotResponse::Entries { entries, .. } => entries,
             other => panic!("{other:?}"),
         }
     };

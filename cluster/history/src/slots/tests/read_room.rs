@@ -2,127 +2,150 @@
 
 use bytes::Bytes;
 
-use super::cluster::{Group, place, settings};
+use super::cluster::{TestCluster, committed_position, settings};
 use crate::slots::*;
 
 /// The entries may take so much memory.
-fn within(memory: u64) -> Settings {
+fn with_memory_limit(memory: u64) -> SlotSettings {
     let mut settings = settings();
-    settings.limits.memory = memory;
+    settings.limits.max_memory_bytes = memory;
     settings
 }
 
-fn history(group: &mut Group, after: Option<Position>, limit: u32) -> SlotAnswer {
+fn read_room(cluster: &mut TestCluster, after: Option<Position>, limit: u32) -> SlotResponse {
     let room = Bytes::from_static(b"a:0");
-    group.ask(NodeId(1), 0, Request::History { room, after, limit })
+    cluster.request(NodeId(1), 0, SlotRequest::ReadRoom { room, after, limit })
 }
 
 /// The ids that were read, and up to where.
-fn read(answer: SlotAnswer) -> (Vec<Bytes>, Position) {
-    let SlotAnswer::Entries { entries, upto } = answer else {
-        panic!("{answer:?}");
+fn ids_and_position(response: SlotResponse) -> (Vec<Bytes>, Position) {
+    let SlotResponse::Entries { entries, up_to } = response else {
+        panic!("{response:?}");
     };
     let id = |entry: &std::sync::Arc<Entry>| match &entry.body {
-        Body::Event { id, .. } => id.clone(),
-        Body::Record { .. } => panic!("a record is no event"),
+        EntryBody::Event { id, .. } => id.clone(),
+        EntryBody::Record { .. } => panic!("a record is no event"),
     };
-    (entries.iter().map(id).collect(), upto)
+    (entries.iter().map(id).collect(), up_to)
 }
 
 #[test]
-fn a_history_is_read_page_by_page() {
-    let mut group = Group::new(3, &settings());
+fn room_history_is_paginated() {
+    let mut cluster = TestCluster::new(3, &settings());
     for id in 0..7 {
         let room = if id == 3 { "b:0" } else { "a:0" };
-        group.emit(NodeId(2), room, id, Bytes::from_static(b"!"));
+        cluster.emit(NodeId(2), room, id, Bytes::from_static(b"!"));
     }
-    let (first, upto) = read(history(&mut group, None, 4));
+    let (first, up_to) = ids_and_position(read_room(&mut cluster, None, 4));
     assert_eq!(first, ["0", "1", "2", "4"]);
-    let (rest, end) = read(history(&mut group, Some(upto), 4));
+    let (rest, end) = ids_and_position(read_room(&mut cluster, Some(up_to), 4));
     assert_eq!(rest, ["5", "6"]);
-    let (none, same) = read(history(&mut group, Some(end), 4));
+    let (none, same) = ids_and_position(read_room(&mut cluster, Some(end), 4));
     assert!(none.is_empty() && same == end);
     let wrong = Position {
         seq: end.seq + 1,
         ..end
     };
-    assert_eq!(history(&mut group, Some(wrong), 4), SlotAnswer::Invalid);
+    assert_eq!(
+        read_room(&mut cluster, Some(wrong), 4),
+        SlotResponse::Invalid
+    );
     let unknown = Position {
-        eid: Eid {
+        epoch: EpochId {
             counter: 99,
             random: 1,
         },
         seq: 1,
     };
-    assert_eq!(history(&mut group, Some(unknown), 4), SlotAnswer::Invalid);
+    assert_eq!(
+        read_room(&mut cluster, Some(unknown), 4),
+        SlotResponse::Invalid
+    );
 }
 
 #[test]
-fn what_was_trimmed_is_not_gone_on_from() {
-    let mut group = Group::new(
+fn read_after_trimmed_position_is_invalid() {
+    let mut cluster = TestCluster::new(
         1,
-        &Settings {
-            limits_of: LimitsOf::from(RoomLimits {
-                entries: 2,
-                ..RoomLimits::NONE
+        &SlotSettings {
+            room_limits: RoomLimitsFn::from(RoomLimits {
+                max_entries: 2,
+                ..RoomLimits::UNLIMITED
             }),
             ..settings()
         },
     );
-    let position = place(group.emit(NodeId(1), "a:0", 0, Bytes::new()));
+    let position = committed_position(cluster.emit(NodeId(1), "a:0", 0, Bytes::new()));
     for id in 1..5 {
-        group.emit(NodeId(1), "a:0", id, Bytes::new());
+        cluster.emit(NodeId(1), "a:0", id, Bytes::new());
     }
-    group.run(100);
-    assert_eq!(history(&mut group, Some(position), 9), SlotAnswer::Invalid);
-    assert_eq!(read(history(&mut group, None, 9)).0, ["3", "4"]);
+    cluster.run_for(100);
+    assert_eq!(
+        read_room(&mut cluster, Some(position), 9),
+        SlotResponse::Invalid
+    );
+    assert_eq!(
+        ids_and_position(read_room(&mut cluster, None, 9)).0,
+        ["3", "4"]
+    );
 }
 
 #[test]
-fn of_all_rooms_the_oldest_go_when_memory_is_short() {
-    let mut group = Group::new(1, &within(6000));
-    let emit = |group: &mut Group, id| {
+fn memory_limit_evicts_oldest_entries_across_rooms() {
+    let mut cluster = TestCluster::new(1, &with_memory_limit(6000));
+    let emit = |cluster: &mut TestCluster, id| {
         let room = if id % 2 == 0 { "a:0" } else { "b:0" };
-        let answer = group.emit(NodeId(1), room, id, Bytes::from(vec![0; 1000]));
-        group.run(100);
-        place(answer)
+        let response = cluster.emit(NodeId(1), room, id, Bytes::from(vec![0; 1000]));
+        cluster.run_for(100);
+        committed_position(response)
     };
-    let first = emit(&mut group, 0);
+    let first = emit(&mut cluster, 0);
     for id in 1..10 {
-        emit(&mut group, id);
+        emit(&mut cluster, id);
     }
-    let kept = read(history(&mut group, None, 9)).0;
-    assert_eq!(kept.last().map(|id| &id[..]), Some(&b"8"[..]));
-    assert!((1..4).contains(&kept.len()), "{kept:?}");
-    assert_eq!(history(&mut group, Some(first), 9), SlotAnswer::Invalid);
+    let retained = ids_and_position(read_room(&mut cluster, None, 9)).0;
+    assert_eq!(retained.last().map(|id| &id[..]), Some(&b"8"[..]));
+    assert!((1..4).contains(&retained.len()), "{retained:?}");
+    assert_eq!(
+        read_room(&mut cluster, Some(first), 9),
+        SlotResponse::Invalid
+    );
     // It goes on all the same.
-    emit(&mut group, 10);
+    emit(&mut cluster, 10);
 }
 
 /// Small events, of which most is what each costs besides its payload; at the owner and at the
 /// follower, whose copies are bounded as well.
 #[test]
-fn the_figure_is_near_the_limit_before_anything_goes() {
+fn reported_memory_nears_limit_before_eviction() {
     const MEMORY: u64 = 30_000;
-    let mut group = Group::new(2, &within(MEMORY));
-    let memory = |group: &Group| {
-        let nodes = group.nodes.values();
-        let all = |node: &Slots| (0..2).map(|slot| node.look(slot).bytes).sum::<u64>();
+    let mut cluster = TestCluster::new(2, &with_memory_limit(MEMORY));
+    let memory = |cluster: &TestCluster| {
+        let nodes = cluster.nodes.values();
+        let all = |node: &Slots| {
+            (0..2)
+                .map(|slot| node.slot_view(slot).memory_bytes)
+                .sum::<u64>()
+        };
         nodes.map(all).collect::<Vec<_>>()
     };
-    assert!(memory(&group).iter().all(|bytes| *bytes < MEMORY / 10));
+    assert!(memory(&cluster).iter().all(|bytes| *bytes < MEMORY / 10));
     let mut before = Vec::new();
     for id in 0..200 {
-        group.emit(NodeId(1), "a:0", id, Bytes::from_static(b"!"));
-        group.run(100);
-        if read(history(&mut group, None, 999)).0[0] != "0" {
+        cluster.emit(NodeId(1), "a:0", id, Bytes::from_static(b"!"));
+        cluster.run_for(100);
+        if ids_and_position(read_room(&mut cluster, None, 999)).0[0] != "0" {
             assert!(id > 50, "{id} are not much");
             let is_near = |bytes: &u64| (MEMORY * 9 / 10..=MEMORY).contains(bytes);
             assert!(before.iter().all(is_near), "{before:?}");
-            assert!(memory(&group).iter().all(is_near), "{:?}", memory(&group));
+            assert!(
+                memory(&cluster).iter().all(is_near),
+                "{:?}",
+                memory(&cluster)
+            );
             return;
         }
-        before = memory(&group);
+        before = memory(&cluster);
     }
     panic!("nothing went: {before:?}");
 }

@@ -2,12 +2,12 @@ use proptest::prelude::{ProptestConfig, any, proptest};
 use proptest::{collection, prop_assert, prop_assert_eq};
 
 use super::*;
-use crate::proto::Frame;
-use crate::proto::interest::feed::Feed;
-use crate::proto::interest::local::{Own, Sizes};
+use crate::proto::ControlFrame;
+use crate::proto::interest::feed::InterestFeed;
+use crate::proto::interest::local::{InterestLimits, LocalInterest};
 
-fn view() -> View {
-    View::new(0, Rules::default())
+fn view() -> PeerInterest {
+    PeerInterest::new(0, Rules::default())
 }
 
 fn keys(rooms: &[u64]) -> Vec<RoomKey> {
@@ -15,60 +15,62 @@ fn keys(rooms: &[u64]) -> Vec<RoomKey> {
 }
 
 /// The mark after joins of these rooms.
-fn mark(rooms: &[u64]) -> Mark {
-    let joins = rooms.iter().map(|room| Change::Join(RoomKey(*room)));
-    joins.fold(Mark::default(), Mark::after)
+fn summary_after_joins(rooms: &[u64]) -> InterestSummary {
+    let joins = rooms
+        .iter()
+        .map(|room| InterestChange::Join(RoomKey(*room)));
+    joins.fold(InterestSummary::default(), InterestSummary::applying)
 }
 
-fn take(view: &mut View, frame: Frame, now_ms: u64) {
+fn apply_frame(view: &mut PeerInterest, frame: ControlFrame, now_ms: u64) {
     match frame {
-        Frame::Snapshot {
+        ControlFrame::Snapshot {
             seq,
             total,
             first,
             last,
             rooms,
         } => {
-            view.snapshot(seq, total, first, last, &rooms, now_ms);
+            view.on_snapshot(seq, total, first, last, &rooms, now_ms);
         }
-        Frame::Delta { from, changes } => view.delta(from, &changes, now_ms),
+        ControlFrame::Delta { from, changes } => view.on_delta(from, &changes, now_ms),
         other => panic!("{other:?}"),
     }
 }
 
 /// Tells a snapshot in one part.
-fn whole(view: &mut View, seq: u64, rooms: &[u64]) {
-    view.snapshot(seq, rooms.len() as u32, true, true, &keys(rooms), 0);
+fn full_snapshot(view: &mut PeerInterest, seq: u64, rooms: &[u64]) {
+    view.on_snapshot(seq, rooms.len() as u32, true, true, &keys(rooms), 0);
 }
 
 /// Begins one of so many rooms.
-fn first_part(view: &mut View, seq: u64, total: u32, rooms: &[u64]) {
-    view.snapshot(seq, total, true, false, &keys(rooms), 0);
+fn first_part(view: &mut PeerInterest, seq: u64, total: u32, rooms: &[u64]) {
+    view.on_snapshot(seq, total, true, false, &keys(rooms), 0);
 }
 
 /// Ends it.
-fn last_part(view: &mut View, seq: u64, total: u32, rooms: &[u64]) {
-    view.snapshot(seq, total, false, true, &keys(rooms), 0);
+fn last_part(view: &mut PeerInterest, seq: u64, total: u32, rooms: &[u64]) {
+    view.on_snapshot(seq, total, false, true, &keys(rooms), 0);
 }
 
 #[test]
-fn a_snapshot_takes_effect_with_its_last_part() {
+fn snapshot_applies_with_its_last_part() {
     let mut view = view();
     first_part(&mut view, 5, 3, &[1, 2]);
-    assert_eq!((view.is_in_step(), view.acknowledgeable()), (false, None));
+    assert_eq!((view.is_synced(), view.ackable_seq()), (false, None));
     last_part(&mut view, 5, 3, &[3]);
-    assert_eq!((view.is_in_step(), view.acknowledgeable()), (true, Some(5)));
-    assert!(view.wants(&keys(&[9, 3])) && !view.wants(&keys(&[9])));
+    assert_eq!((view.is_synced(), view.ackable_seq()), (true, Some(5)));
+    assert!(view.has_any_room(&keys(&[9, 3])) && !view.has_any_room(&keys(&[9])));
     // A second one replaces it, and until it is whole the first stays.
     first_part(&mut view, 8, 2, &[4]);
-    assert_eq!(view.acknowledgeable(), Some(5));
+    assert_eq!(view.ackable_seq(), Some(5));
     last_part(&mut view, 8, 2, &[5]);
-    assert_eq!(view.acknowledgeable(), Some(8));
-    assert!(view.wants(&keys(&[4])) && !view.wants(&keys(&[1])));
+    assert_eq!(view.ackable_seq(), Some(8));
+    assert!(view.has_any_room(&keys(&[4])) && !view.has_any_room(&keys(&[1])));
 }
 
 #[test]
-fn parts_that_do_not_fit_are_no_snapshot() {
+fn inconsistent_snapshot_parts_are_rejected() {
     let parts: [(u64, u32, &[u64]); 4] = [
         (6, 3, &[3]),    // of another snapshot
         (5, 4, &[3]),    // of another size
@@ -79,14 +81,14 @@ fn parts_that_do_not_fit_are_no_snapshot() {
         let mut view = view();
         first_part(&mut view, 5, 3, &[1, 2]);
         last_part(&mut view, seq, total, rooms);
-        assert!(!view.is_in_step() && view.asks(0), "{rooms:?}");
+        assert!(!view.is_synced() && view.is_resync_due(0), "{rooms:?}");
         last_part(&mut view, 7, 0, &[]);
-        assert!(!view.is_in_step(), "the rest of a snapshot is none");
+        assert!(!view.is_synced(), "the rest of a snapshot is none");
     }
 }
 
 #[test]
-fn what_does_not_follow_opens_the_view() {
+fn inconsistent_delta_invalidates_view() {
     let joins: [(u64, u64); 3] = [
         (2, 9), // a change is missing
         (0, 9), // a change came twice
@@ -94,85 +96,89 @@ fn what_does_not_follow_opens_the_view() {
     ];
     for (from, room) in joins {
         let mut view = view();
-        whole(&mut view, 1, &[1]);
-        view.delta(from, &[Change::Join(RoomKey(room))], 0);
-        assert!(!view.is_in_step() && view.asks(0), "{from} {room}");
+        full_snapshot(&mut view, 1, &[1]);
+        view.on_delta(from, &[InterestChange::Join(RoomKey(room))], 0);
+        assert!(!view.is_synced() && view.is_resync_due(0), "{from} {room}");
     }
     let mut view = view();
-    whole(&mut view, 1, &[1]);
-    view.delta(1, &[Change::Leave(RoomKey(2))], 0);
-    assert!(!view.is_in_step(), "leaves what is not joined");
+    full_snapshot(&mut view, 1, &[1]);
+    view.on_delta(1, &[InterestChange::Leave(RoomKey(2))], 0);
+    assert!(!view.is_synced(), "leaves what is not joined");
 }
 
 #[test]
-fn it_asks_once_a_second_at_most() {
+fn resync_is_requested_at_most_once_a_second() {
     let mut view = view();
-    view.lose();
-    assert!(view.asks(0));
-    view.asked(0);
-    view.lose();
-    assert!(!view.asks(999) && view.asks(1000));
-    view.asked(1000);
+    view.invalidate();
+    assert!(view.is_resync_due(0));
+    view.on_resync_sent(0);
+    view.invalidate();
+    assert!(!view.is_resync_due(999) && view.is_resync_due(1000));
+    view.on_resync_sent(1000);
     // Nothing comes of it.
     view.tick(3999);
-    assert!(!view.asks(3999));
+    assert!(!view.is_resync_due(3999));
     view.tick(4000);
-    assert!(view.asks(4000));
+    assert!(view.is_resync_due(4000));
 }
 
 #[test]
-fn a_first_snapshot_is_not_awaited_for_ever() {
+fn missing_first_snapshot_triggers_resync() {
     let mut view = view();
     view.tick(2999);
-    assert!(!view.asks(2999));
-    view.snapshot(1, 2, true, false, &keys(&[1]), 2999);
+    assert!(!view.is_resync_due(2999));
+    view.on_snapshot(1, 2, true, false, &keys(&[1]), 2999);
     view.tick(5000);
-    assert!(!view.asks(5000), "it makes progress");
+    assert!(!view.is_resync_due(5000), "it makes progress");
     view.tick(5999);
-    assert!(view.asks(5999));
+    assert!(view.is_resync_due(5999));
 }
 
 #[test]
-fn a_digest_that_differs_opens_the_view() {
-    let wrong = Mark { seq: 2, digest: 7 };
+fn digest_mismatch_invalidates_view() {
+    let wrong = InterestSummary { seq: 2, digest: 7 };
     let mut view = view();
-    whole(&mut view, 1, &[1]);
+    full_snapshot(&mut view, 1, &[1]);
     view.gossiped(wrong, 0);
-    assert!(view.is_in_step(), "it is ahead of the stream");
-    view.delta(1, &[Change::Join(RoomKey(2))], 0);
-    assert!(!view.is_in_step(), "now it is not");
-    whole(&mut view, 2, &[1, 2]);
-    assert!(!view.is_in_step(), "a snapshot is compared as well");
+    assert!(view.is_synced(), "it is ahead of the stream");
+    view.on_delta(1, &[InterestChange::Join(RoomKey(2))], 0);
+    assert!(!view.is_synced(), "now it is not");
+    full_snapshot(&mut view, 2, &[1, 2]);
+    assert!(!view.is_synced(), "a snapshot is compared as well");
 }
 
 #[test]
-fn gossip_that_is_late_is_compared_with_what_was() {
+fn late_gossip_is_checked_against_digest_history() {
     let mut view = view();
-    whole(&mut view, 1, &[1]);
-    view.delta(1, &[2, 3, 4].map(|room| Change::Join(RoomKey(room))), 0);
+    full_snapshot(&mut view, 1, &[1]);
+    view.on_delta(
+        1,
+        &[2, 3, 4].map(|room| InterestChange::Join(RoomKey(room))),
+        0,
+    );
     for seq in 1..=4_u64 {
         let rooms: Vec<u64> = (1..=seq).collect();
-        view.gossiped(mark(&rooms), 0);
-        assert!(view.is_in_step());
+        view.gossiped(summary_after_joins(&rooms), 0);
+        assert!(view.is_synced());
     }
-    view.gossiped(Mark { seq: 0, digest: 9 }, 0);
-    assert!(view.is_in_step(), "before the snapshot nothing is known");
-    view.gossiped(mark(&[1, 5]), 0);
-    assert!(!view.is_in_step());
+    view.gossiped(InterestSummary { seq: 0, digest: 9 }, 0);
+    assert!(view.is_synced(), "before the snapshot nothing is known");
+    view.gossiped(summary_after_joins(&[1, 5]), 0);
+    assert!(!view.is_synced());
 }
 
 #[test]
-fn a_stream_that_stands_still_opens_the_view() {
+fn stalled_stream_invalidates_view() {
     let mut view = view();
-    whole(&mut view, 1, &[1]);
-    view.gossiped(mark(&[1, 2, 3]), 1000);
+    full_snapshot(&mut view, 1, &[1]);
+    view.gossiped(summary_after_joins(&[1, 2, 3]), 1000);
     view.tick(3999);
-    assert!(view.is_in_step());
-    view.delta(1, &[Change::Join(RoomKey(2))], 3999);
+    assert!(view.is_synced());
+    view.on_delta(1, &[InterestChange::Join(RoomKey(2))], 3999);
     view.tick(6998);
-    assert!(view.is_in_step(), "it has moved");
+    assert!(view.is_synced(), "it has moved");
     view.tick(6999);
-    assert!(!view.is_in_step() && view.asks(6999));
+    assert!(!view.is_synced() && view.is_resync_due(6999));
 }
 
 proptest! {
@@ -181,9 +187,9 @@ proptest! {
     /// Whatever is joined and left between whatever is read, a view that has read everything is
     /// exact, and one that acknowledges something has just that.
     #[test]
-    fn a_view_follows_its_feed(steps in collection::vec((0..4_u8, 0..8_u64), 1..200)) {
-        let mut own = Own::new(3, Sizes::SMALL, Rules::default());
-        let (mut feed, mut view) = (Feed::new(), view());
+    fn view_converges_to_its_feed(steps in collection::vec((0..4_u8, 0..8_u64), 1..200)) {
+        let mut own = LocalInterest::new(3, InterestLimits::SMALL, Rules::default());
+        let (mut feed, mut view) = (InterestFeed::new(), view());
         for (now_ms, (step, room)) in steps.into_iter().enumerate() {
             let now_ms = now_ms as u64;
             match step {
@@ -191,38 +197,38 @@ proptest! {
                 1 => own.leave(RoomKey(room), now_ms),
                 2 => _ = own.expire(now_ms),
                 _ => {
-                    if let Some(frame) = feed.next(&mut own) {
-                        take(&mut view, frame, now_ms);
+                    if let Some(frame) = feed.next_frame(&mut own) {
+                        apply_frame(&mut view, frame, now_ms);
                     }
-                    own.trim(feed.told(&own));
+                    own.trim(feed.sent_seq(&own));
                 }
             }
         }
-        while let Some(frame) = feed.next(&mut own) {
-            take(&mut view, frame, 0);
+        while let Some(frame) = feed.next_frame(&mut own) {
+            apply_frame(&mut view, frame, 0);
         }
-        prop_assert!(view.is_in_step());
+        prop_assert!(view.is_synced());
         prop_assert_eq!(view.rooms(), own.rooms());
-        prop_assert_eq!(view.mark, own.mark());
+        prop_assert_eq!(view.summary, own.summary());
     }
 
     /// No frame that decodes makes a view panic, and none makes it claim to be in step with what
     /// nobody sent as a whole.
     #[test]
-    fn any_frames_are_borne(
+    fn arbitrary_frames_never_panic(
         frames in collection::vec((any::<bool>(), any::<[bool; 2]>(), 0..6_u64, 0..6_u32), 0..40),
     ) {
         let mut view = view();
         for (is_snapshot, [first, last], seq, total) in frames {
             let rooms: Vec<RoomKey> = (0..u64::from(total)).map(RoomKey).collect();
             if is_snapshot {
-                view.snapshot(seq, total, first, last, &rooms, 0);
+                view.on_snapshot(seq, total, first, last, &rooms, 0);
             } else {
-                let changes: Vec<Change> = rooms.into_iter().map(Change::Join).collect();
-                view.delta(seq, &changes, 0);
+                let changes: Vec<InterestChange> = rooms.into_iter().map(InterestChange::Join).collect();
+                view.on_delta(seq, &changes, 0);
             }
-            prop_assert!(view.is_in_step() || view.acknowledgeable().is_none());
-            prop_assert!(view.is_in_step() || view.rooms.is_empty());
+            prop_assert!(view.is_synced() || view.ackable_seq().is_none());
+            prop_assert!(view.is_synced() || view.rooms.is_empty());
         }
     }
 }

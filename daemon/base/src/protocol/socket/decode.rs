@@ -3,7 +3,7 @@
 use super::super::DecodeError;
 use super::super::json::{self, Tokens};
 use super::event::event_name;
-use super::{MAX_ATTACHMENTS, MAX_ID};
+use super::{MAX_ACK_ID, MAX_ATTACHMENTS};
 
 /// What a packet is for.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -148,8 +148,8 @@ fn split_id(text: &str) -> Result<(Option<u64>, &str), DecodeError> {
     match split_digits(text) {
         ("", rest) => Ok((None, rest)),
         (digits, rest) => match digits.parse() {
-            Ok(id) if id <= MAX_ID => Ok((Some(id), rest)),
-            _ => Err(DecodeError::Id),
+            Ok(id) if id <= MAX_ACK_ID => Ok((Some(id), rest)),
+            _ => Err(DecodeError::IdTooLarge),
         },
     }
 }
@@ -180,7 +180,7 @@ fn check_shape(kind: Kind, id: Option<u64>, data: Option<&str>) -> Result<(), De
 }
 
 fn check_container(data: &str, opening: char, otherwise: DecodeError) -> Result<(), DecodeError> {
-    json::check(data)?;
+    json::validate(data)?;
     if data.starts_with(opening) {
         Ok(())
     } else {
@@ -198,7 +198,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_envelope_says_what_the_whole_packet_says(text in arbitrary::nearly_a_packet()) {
+        fn envelope_agrees_with_full_decode(text in arbitrary::packet_like_text()) {
             if let Ok(packet) = decode(&text) {
                 let envelope = envelope(&text).unwrap();
                 prop_assert_eq!(envelope.kind, packet.kind);
@@ -209,13 +209,13 @@ mod tests {
         }
 
         #[test]
-        fn an_envelope_never_panics(text in ".{0,40}") {
+        fn envelope_never_panics(text in ".{0,40}") {
             let _ = envelope(&text);
         }
     }
 
     #[test]
-    fn reads_what_clients_send() {
+    fn decodes_valid_client_packets() {
         use Kind::{Ack, BinaryAck, BinaryEvent, Connect, Disconnect, Event};
         let two = r#"["x",{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}]"#;
         for (head, data, kind, attachments, namespace, id) in [
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_violates_the_protocol() {
+    fn rejects_protocol_violations() {
         use DecodeError as E;
         let rows = [
             ("", E::Empty),
@@ -303,8 +303,8 @@ mod tests {
             ("5-1-", E::AttachmentCount),
             (r#"511-["a"]"#, E::TooManyAttachments),
             (r#"599999999999999999999999-["a"]"#, E::TooManyAttachments),
-            (r#"29007199254740992["a"]"#, E::Id),
-            (r#"2184467440737095516150["a"]"#, E::Id),
+            (r#"29007199254740992["a"]"#, E::IdTooLarge),
+            (r#"2184467440737095516150["a"]"#, E::IdTooLarge),
             ("0/a\u{1e}4,", E::Namespace),
             ("0/a\n", E::Namespace),
         ];
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn every_reserved_name_is_refused() {
+    fn rejects_reserved_event_names() {
         for name in RESERVED_NAMES {
             assert_eq!(
                 decode(&format!("2[\"{name}\"]")),
@@ -326,8 +326,8 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_id_is_the_last_exact_integer() {
-        assert_eq!(decode("39007199254740991[]").unwrap().id, Some(MAX_ID));
+    fn accepts_max_safe_integer_as_ack_id() {
+        assert_eq!(decode("39007199254740991[]").unwrap().id, Some(MAX_ACK_ID));
     }
 
     #[test]
@@ -343,7 +343,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(2_000))]
 
         #[test]
-        fn what_is_read_can_be_taken_apart(text in arbitrary::nearly_a_packet()) {
+        fn decoded_payload_always_parses(text in arbitrary::packet_like_text()) {
             let Ok(packet) = decode(&text) else { return Ok(()) };
             prop_assert!(packet.attachments <= MAX_ATTACHMENTS);
             prop_assert_eq!(packet.attachments > 0, packet.kind.is_binary());
@@ -358,7 +358,7 @@ mod tests {
         }
 
         #[test]
-        fn nothing_panics_on_any_text(text in arbitrary::nearly_a_packet()) {
+        fn decoding_never_panics(text in arbitrary::packet_like_text()) {
             let _ = decode(&text);
             let _ = event(&text);
             let _ = args(&text);

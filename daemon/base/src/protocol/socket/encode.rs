@@ -14,7 +14,7 @@ use super::super::json;
 /// Grants a place in a namespace under the socket id `sid`; `pid` is the secret that lets the
 /// client recover the connection, where that is on offer.
 pub fn connect(namespace: &str, sid: &str, pid: Option<&str>) -> Frame {
-    let (namespace, comma) = target(namespace);
+    let (namespace, comma) = namespace_prefix(namespace);
     let sid = json::quote(sid);
     match pid.map(json::quote) {
         None => Frame::from_parts(&["40", namespace, comma, "{\"sid\":", &sid, "}"]),
@@ -34,7 +34,7 @@ pub fn connect(namespace: &str, sid: &str, pid: Option<&str>) -> Frame {
 /// Refuses a place in a namespace for good: the client will not try again by itself. `data` is raw
 /// JSON.
 pub fn connect_error(namespace: &str, message: &str, data: Option<&str>) -> Frame {
-    let (namespace, comma) = target(namespace);
+    let (namespace, comma) = namespace_prefix(namespace);
     let message = json::quote(message);
     let (key, data) = data.map_or(("", ""), |data| (",\"data\":", data));
     Frame::from_parts(&[
@@ -51,25 +51,28 @@ pub fn connect_error(namespace: &str, message: &str, data: Option<&str>) -> Fram
 
 /// Takes a client out of a namespace; it will not come back by itself.
 pub fn disconnect(namespace: &str) -> Frame {
-    let (namespace, comma) = target(namespace);
+    let (namespace, comma) = namespace_prefix(namespace);
     Frame::from_parts(&["41", namespace, comma])
 }
 
 /// The answer to the event that asked for acknowledgement `id`, framed like an event.
 pub fn encode_ack(namespace: &str, id: u64, args: &[&str], attachments: &[Bytes]) -> Vec<Frame> {
-    let start = head(['3', '6'], namespace, Some(id), attachments.len(), 0);
+    let start = header(['3', '6'], namespace, Some(id), attachments.len(), 0);
     let text = Frame::from_parts(&[&start, "[", &args.join(","), "]"]);
-    [text].into_iter().chain(binary(attachments)).collect()
+    [text]
+        .into_iter()
+        .chain(attachment_frames(attachments))
+        .collect()
 }
 
 /// The text of an event's packet as Socket.IO writes it, without Engine.IO's type before it. `data` is
 /// the JSON array of name and arguments, with placeholders for so many attachments.
-pub fn text_of_event(namespace: &str, id: Option<u64>, attachments: usize, data: &str) -> String {
+pub fn event_text(namespace: &str, id: Option<u64>, attachments: usize, data: &str) -> String {
     text(['2', '5'], namespace, id, attachments, data)
 }
 
 /// The same of an acknowledgement.
-pub fn text_of_ack(namespace: &str, id: u64, attachments: usize, data: &str) -> String {
+pub fn ack_text(namespace: &str, id: u64, attachments: usize, data: &str) -> String {
     text(['3', '6'], namespace, Some(id), attachments, data)
 }
 
@@ -80,7 +83,7 @@ fn text(
     attachments: usize,
     data: &str,
 ) -> String {
-    let mut text = head(kinds, namespace, id, attachments, data.len());
+    let mut text = header(kinds, namespace, id, attachments, data.len());
     text.remove(0);
     text + data
 }
@@ -93,9 +96,9 @@ fn text(
 #[derive(Clone, Debug)]
 pub struct EventTemplate {
     /// All of the text packet up to where a comma and the trailer, or the bracket, belong.
-    start: String,
+    prefix: String,
     /// Where the JSON begins in it.
-    json: usize,
+    json_offset: usize,
     /// One binary frame per attachment.
     attachments: Vec<Frame>,
     ends_in_string: bool,
@@ -117,18 +120,18 @@ impl EventTemplate {
     ) -> Self {
         let name = json::quote(name);
         let len = 1 + name.len() + args.iter().map(|arg| 1 + arg.len()).sum::<usize>();
-        let mut start = head(['2', '5'], namespace, id, attachments.len(), len);
-        let json = start.len();
-        start.push('[');
-        start.push_str(&name);
+        let mut prefix = header(['2', '5'], namespace, id, attachments.len(), len);
+        let json_offset = prefix.len();
+        prefix.push('[');
+        prefix.push_str(&name);
         for arg in args {
-            start.push(',');
-            start.push_str(arg);
+            prefix.push(',');
+            prefix.push_str(arg);
         }
         Self {
-            start,
-            json,
-            attachments: binary(attachments),
+            prefix,
+            json_offset,
+            attachments: attachment_frames(attachments),
             ends_in_string: args
                 .last()
                 .is_none_or(|arg| json::trim(arg).starts_with('"')),
@@ -138,14 +141,14 @@ impl EventTemplate {
     /// The event with `trailer` (raw JSON) as its last argument, or as it is.
     pub fn frames(&self, trailer: Option<&str>) -> Vec<Frame> {
         let (comma, trailer) = trailer.map_or(("", ""), |trailer| (",", trailer));
-        let text = Frame::from_parts(&[&self.start, comma, trailer, "]"]);
+        let text = Frame::from_parts(&[&self.prefix, comma, trailer, "]"]);
         let attachments = self.attachments.iter().cloned();
         [text].into_iter().chain(attachments).collect()
     }
 
     /// The name and the arguments again, as they were given: here no bound for clients holds.
     pub fn event(&self) -> (String, Vec<Box<RawValue>>) {
-        let items = format!("{}]", &self.start[self.json..]);
+        let items = format!("{}]", &self.prefix[self.json_offset..]);
         let read = serde_json::from_str::<Vec<Box<RawValue>>>(&items);
         let mut items = read.expect("it is put together from JSON").into_iter();
         let name = items
@@ -168,7 +171,7 @@ impl EventTemplate {
 }
 
 /// A namespace as it stands in a packet, and what follows it; nothing for the main one.
-fn target(namespace: &str) -> (&str, &str) {
+fn namespace_prefix(namespace: &str) -> (&str, &str) {
     match namespace {
         "/" => ("", ""),
         other => (other, ","),
@@ -176,32 +179,32 @@ fn target(namespace: &str) -> (&str, &str) {
 }
 
 /// All that comes before the JSON, with room for `more` bytes. `kinds` are the types without and with attachments.
-fn head(
+fn header(
     kinds: [char; 2],
     namespace: &str,
     id: Option<u64>,
     attachments: usize,
-    more: usize,
+    extra_capacity: usize,
 ) -> String {
     /// Room for the types and numbers, as a rule.
-    const MARKS: usize = 12;
-    let (namespace, comma) = target(namespace);
-    let mut head = String::with_capacity(MARKS + namespace.len() + more);
-    head.push('4');
-    head.push(kinds[usize::from(attachments > 0)]);
+    const HEADER_OVERHEAD: usize = 12;
+    let (namespace, comma) = namespace_prefix(namespace);
+    let mut header = String::with_capacity(HEADER_OVERHEAD + namespace.len() + extra_capacity);
+    header.push('4');
+    header.push(kinds[usize::from(attachments > 0)]);
     // Memory takes all.
     if attachments > 0 {
-        let _ = write!(head, "{attachments}-");
+        let _ = write!(header, "{attachments}-");
     }
-    head.push_str(namespace);
-    head.push_str(comma);
+    header.push_str(namespace);
+    header.push_str(comma);
     if let Some(id) = id {
-        let _ = write!(head, "{id}");
+        let _ = write!(header, "{id}");
     }
-    head
+    header
 }
 
-fn binary(attachments: &[Bytes]) -> Vec<Frame> {
+fn attachment_frames(attachments: &[Bytes]) -> Vec<Frame> {
     attachments
         .iter()
         .map(|bytes| Frame::binary(bytes))
@@ -216,8 +219,8 @@ mod tests {
     use super::super::{Kind, Packet, args, decode, event};
     use super::*;
 
-    const ONE: &str = r#"{"_placeholder":true,"num":0}"#;
-    const TWO: &str = r#"{"_placeholder":true,"num":1}"#;
+    const PLACEHOLDER_0: &str = r#"{"_placeholder":true,"num":0}"#;
+    const PLACEHOLDER_1: &str = r#"{"_placeholder":true,"num":1}"#;
 
     fn encode_event(
         namespace: &str,
@@ -238,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn connect_is_exact() {
+    fn encodes_connect() {
         assert_eq!(connect("/", "abc", None), Frame::text(r#"40{"sid":"abc"}"#));
         assert_eq!(
             connect("/custom", "abc", None),
@@ -249,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn connect_error_is_exact() {
+    fn encodes_connect_error() {
         assert_eq!(
             connect_error("/random", "Invalid namespace", None),
             Frame::text(r#"44/random,{"message":"Invalid namespace"}"#)
@@ -261,13 +264,13 @@ mod tests {
     }
 
     #[test]
-    fn disconnect_is_exact() {
+    fn encodes_disconnect() {
         assert_eq!(disconnect("/"), Frame::text("41"));
         assert_eq!(disconnect("/admin"), Frame::text("41/admin,"));
     }
 
     #[test]
-    fn events_are_exact() {
+    fn encodes_events() {
         let args = ["1", "\"2\"", r#"{"3":[true]}"#];
         assert_eq!(
             encode_event("/", None, "message-back", &args, None, &[]),
@@ -284,18 +287,20 @@ mod tests {
     }
 
     #[test]
-    fn binary_events_are_exact() {
+    fn encodes_binary_events() {
         assert_eq!(
             encode_event(
                 "/",
                 None,
                 "message-back",
-                &[ONE, TWO],
+                &[PLACEHOLDER_0, PLACEHOLDER_1],
                 None,
                 &two_attachments()
             ),
             [
-                Frame::text(&format!(r#"452-["message-back",{ONE},{TWO}]"#)),
+                Frame::text(&format!(
+                    r#"452-["message-back",{PLACEHOLDER_0},{PLACEHOLDER_1}]"#
+                )),
                 Frame::binary(&[1, 2, 3]),
                 Frame::binary(&[4, 5, 6]),
             ]
@@ -303,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn acks_are_exact() {
+    fn encodes_acks() {
         let args = ["1", "\"2\"", r#"{"3":[false]}"#];
         assert_eq!(
             encode_ack("/", 456, &args, &[]),
@@ -314,9 +319,14 @@ mod tests {
             [Frame::text("43/admin,13[]")]
         );
         assert_eq!(
-            encode_ack("/", 789, &[ONE, TWO], &two_attachments()),
+            encode_ack(
+                "/",
+                789,
+                &[PLACEHOLDER_0, PLACEHOLDER_1],
+                &two_attachments()
+            ),
             [
-                Frame::text(&format!("462-789[{ONE},{TWO}]")),
+                Frame::text(&format!("462-789[{PLACEHOLDER_0},{PLACEHOLDER_1}]")),
                 Frame::binary(&[1, 2, 3]),
                 Frame::binary(&[4, 5, 6]),
             ]
@@ -324,24 +334,31 @@ mod tests {
     }
 
     #[test]
-    fn a_template_differs_in_its_trailer_only() {
-        let template = EventTemplate::new("/", "trade", &[ONE, TWO], &two_attachments());
+    fn template_frames_differ_only_in_trailer() {
+        let template = EventTemplate::new(
+            "/",
+            "trade",
+            &[PLACEHOLDER_0, PLACEHOLDER_1],
+            &two_attachments(),
+        );
         let bare = template.frames(None);
         let trailed = template.frames(Some("\"7\""));
         assert_eq!(
             bare[0],
-            Frame::text(&format!(r#"452-["trade",{ONE},{TWO}]"#))
+            Frame::text(&format!(r#"452-["trade",{PLACEHOLDER_0},{PLACEHOLDER_1}]"#))
         );
         assert_eq!(
             trailed[0],
-            Frame::text(&format!(r#"452-["trade",{ONE},{TWO},"7"]"#))
+            Frame::text(&format!(
+                r#"452-["trade",{PLACEHOLDER_0},{PLACEHOLDER_1},"7"]"#
+            ))
         );
         assert_eq!(bare[1].ws().as_ptr(), trailed[1].ws().as_ptr());
         assert_eq!(bare[1..], trailed[1..]);
     }
 
     #[test]
-    fn a_template_knows_what_it_ends_in() {
+    fn template_detects_trailing_string() {
         let ends_in_string = |args| EventTemplate::new("/", "x", args, &[]).ends_in_string();
         assert!(ends_in_string(&[]));
         assert!(ends_in_string(&["1", "\"s\""]));
@@ -370,9 +387,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn events_survive(
+        fn events_round_trip(
             namespace in namespace(),
-            id in prop::option::of(0..=super::super::MAX_ID),
+            id in prop::option::of(0..=super::super::MAX_ACK_ID),
             name: String,
             raw in raw_args(),
             trailer in prop::option::of(arbitrary::json()),
@@ -388,7 +405,7 @@ mod tests {
             prop_assert!(!frames[0].payload().contains(&0x1e));
             let text = payload(&frames[0]);
             let packet = decode(&text[1..]).unwrap();
-            let again = text_of_event(&namespace, id, attachments.len(), packet.data.unwrap());
+            let again = event_text(&namespace, id, attachments.len(), packet.data.unwrap());
             prop_assert_eq!(&again, &text[1..]);
             let kind = if attachments.is_empty() { Kind::Event } else { Kind::BinaryEvent };
             let count = attachments.len();
@@ -405,9 +422,9 @@ mod tests {
         }
 
         #[test]
-        fn acks_survive(
+        fn acks_round_trip(
             namespace in namespace(),
-            id in 0..=super::super::MAX_ID,
+            id in 0..=super::super::MAX_ACK_ID,
             raw in raw_args(),
         ) {
             let list: Vec<&str> = raw.iter().map(String::as_str).collect();
@@ -422,14 +439,14 @@ mod tests {
         }
 
         #[test]
-        fn grants_and_refusals_are_json_on_one_record(text: String, data in arbitrary::json()) {
+        fn connect_replies_are_valid_json_without_separator(text: String, data in arbitrary::json()) {
             let data = data.to_string();
             for frame in [
                 connect("/n", &text, Some(&text)),
                 connect_error("/n", &text, Some(&data)),
             ] {
-                let (head, json) = payload(&frame).split_once(',').unwrap();
-                prop_assert!(head == "40/n" || head == "44/n");
+                let (header, json) = payload(&frame).split_once(',').unwrap();
+                prop_assert!(header == "40/n" || header == "44/n");
                 prop_assert!(serde_json::from_str::<serde_json::Value>(json).is_ok());
                 prop_assert!(!json.contains('\x1e'));
             }

@@ -24,7 +24,7 @@ pub struct Event<'a> {
 /// [`DecodeError::Json`], [`DecodeError::Depth`], [`DecodeError::EventData`] or
 /// [`DecodeError::ReservedName`]; none for what [`decode`](super::decode()) let through.
 pub fn event(data: &str) -> Result<Event<'_>, DecodeError> {
-    let mut args = json::items(data, DecodeError::EventData)?;
+    let mut args = json::array_items(data, DecodeError::EventData)?;
     if args.is_empty() {
         return Err(DecodeError::EventData);
     }
@@ -39,14 +39,14 @@ pub fn event(data: &str) -> Result<Event<'_>, DecodeError> {
 /// [`DecodeError::Json`], [`DecodeError::Depth`] or [`DecodeError::AckData`]; none for what
 /// [`decode`](super::decode()) let through.
 pub fn args(data: &str) -> Result<Vec<&RawValue>, DecodeError> {
-    json::items(data, DecodeError::AckData)
+    json::array_items(data, DecodeError::AckData)
 }
 
 /// Reads the first item of an event as its name.
 pub(super) fn event_name(item: Option<Token<'_>>) -> Result<Cow<'_, str>, DecodeError> {
     let name = match item {
         Some(Token::Text(quoted)) => json::unquote(quoted).ok_or(DecodeError::EventData)?,
-        Some(Token::Scalar(word)) if word.starts_with(is_numeric) => Cow::Borrowed(word),
+        Some(Token::Scalar(scalar)) if scalar.starts_with(is_numeric) => Cow::Borrowed(scalar),
         _ => return Err(DecodeError::EventData),
     };
     if RESERVED_NAMES.contains(&&*name) {
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn arguments_keep_their_spelling() {
+    fn arguments_preserve_source_text() {
         let event =
             event(r#"[ "a b", 1.0e+2,{"b":1 ,"a":"\ud800\u0041"},12345678901234567890123 ]"#);
         let Event { name, args } = event.unwrap();

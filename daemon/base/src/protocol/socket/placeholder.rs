@@ -20,13 +20,13 @@ use super::super::json::{self, Container, Token, Tokens};
 /// [`DecodeError::Placeholder`]; [`DecodeError::Json`] or [`DecodeError::Depth`] for what
 /// [`decode`](super::decode()) would not have let through.
 pub fn check_placeholders(data: &str, attachments: usize) -> Result<(), DecodeError> {
-    json::check(data)?;
+    json::validate(data)?;
     if attachments == 0 {
         return Ok(());
     }
-    let mut walk = Walk::new(attachments);
-    let mut closed = Tokens::new(data).filter_map(|token| walk.step(token));
-    match closed.any(|level| level.is_illegal()) {
+    let mut scanner = PlaceholderScanner::new(attachments);
+    let mut closed = Tokens::new(data).filter_map(|token| scanner.step(token));
+    match closed.any(|level| level.is_invalid_placeholder()) {
         true => Err(DecodeError::Placeholder),
         false => Ok(()),
     }
@@ -35,30 +35,32 @@ pub fn check_placeholders(data: &str, attachments: usize) -> Result<(), DecodeEr
 /// `data` with what `show` makes of an attachment in the place of each placeholder for it, and all
 /// else as it was written; so are placeholders for which it makes nothing. Both are JSON texts, as is the
 /// answer.
-pub fn fill_in(
+pub fn replace_placeholders(
     data: &str,
     attachments: &[Bytes],
-    mut show: impl FnMut(&Bytes) -> Option<String>,
+    mut render: impl FnMut(&Bytes) -> Option<String>,
 ) -> String {
     let mut filled = String::with_capacity(data.len());
     // Where each object and array that is open begins in it.
-    let mut begun = Vec::new();
-    let mut walk = Walk::new(attachments.len());
+    let mut open_offsets = Vec::new();
+    let mut scanner = PlaceholderScanner::new(attachments.len());
     let (mut tokens, mut copied) = (Tokens::new(data), 0);
     while let Some(token) = tokens.next() {
         let end = data.len() - tokens.rest().len();
         filled.push_str(&data[copied..end]);
         copied = end;
         if let Token::Open(_) = token {
-            begun.push(filled.len() - 1);
+            open_offsets.push(filled.len() - 1);
         }
-        if let Some(closed) = walk.step(token)
-            && let Some(start) = begun.pop()
-            && let Some(attachment) = closed.stands_for().and_then(|num| attachments.get(num))
-            && let Some(shown) = show(attachment)
+        if let Some(closed) = scanner.step(token)
+            && let Some(start) = open_offsets.pop()
+            && let Some(attachment) = closed
+                .attachment_index()
+                .and_then(|num| attachments.get(num))
+            && let Some(rendered) = render(attachment)
         {
             filled.truncate(start);
-            filled.push_str(&shown);
+            filled.push_str(&rendered);
         }
     }
     filled.push_str(&data[copied..]);
@@ -66,32 +68,32 @@ pub fn fill_in(
 }
 
 /// The objects and arrays that are open at a place of a valid text.
-struct Walk {
+struct PlaceholderScanner {
     attachments: usize,
-    open: Vec<Level>,
+    open: Vec<OpenContainer>,
 }
 
-impl Walk {
+impl PlaceholderScanner {
     fn new(attachments: usize) -> Self {
         let open = Vec::new();
         Self { attachments, open }
     }
 
     /// Goes past a token; returns the object or array that it ends.
-    fn step(&mut self, token: Token<'_>) -> Option<Level> {
+    fn step(&mut self, token: Token<'_>) -> Option<OpenContainer> {
         match (token, self.open.last_mut()) {
             (Token::Open(container), parent) => {
                 if let Some(parent) = parent {
-                    parent.value(None, self.attachments);
+                    parent.on_value(None, self.attachments);
                 }
-                self.open.push(Level::new(container));
+                self.open.push(OpenContainer::new(container));
             }
             (Token::Close, _) => return self.open.pop(),
-            (Token::Text(text), Some(level)) if level.next == Next::Key => level.key(text),
+            (Token::Text(text), Some(level)) if level.next == Expected::Key => level.on_key(text),
             (Token::Text(text) | Token::Scalar(text), Some(level)) => {
-                level.value(Some(text), self.attachments);
+                level.on_value(Some(text), self.attachments);
             }
-            (Token::Comma, Some(level)) => level.next = Next::after_comma(level.container),
+            (Token::Comma, Some(level)) => level.next = Expected::after_comma(level.container),
             _ => {}
         }
         None
@@ -99,27 +101,27 @@ impl Walk {
 }
 
 /// An object or array that has begun and not ended.
-struct Level {
+struct OpenContainer {
     container: Container,
     /// What the next string or value is.
-    next: Next,
+    next: Expected,
     /// Saw `"_placeholder":true`.
-    flagged: bool,
+    is_placeholder: bool,
     /// Whether every `num` seen so far names an attachment; none if there was no `num`.
-    legal: Option<bool>,
+    nums_valid: Option<bool>,
     /// The last `num`, which counts where there are several, as in JavaScript.
     num: Option<usize>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Next {
+enum Expected {
     Key,
     Flag,
     Num,
     Other,
 }
 
-impl Next {
+impl Expected {
     fn after_comma(container: Container) -> Self {
         match container {
             Container::Object => Self::Key,
@@ -128,45 +130,45 @@ impl Next {
     }
 }
 
-impl Level {
+impl OpenContainer {
     fn new(container: Container) -> Self {
         Self {
             container,
-            next: Next::after_comma(container),
-            flagged: false,
-            legal: None,
+            next: Expected::after_comma(container),
+            is_placeholder: false,
+            nums_valid: None,
             num: None,
         }
     }
 
-    fn key(&mut self, quoted: &str) {
+    fn on_key(&mut self, quoted: &str) {
         self.next = match json::unquote(quoted).as_deref() {
-            Some("_placeholder") => Next::Flag,
-            Some("num") => Next::Num,
-            _ => Next::Other,
+            Some("_placeholder") => Expected::Flag,
+            Some("num") => Expected::Num,
+            _ => Expected::Other,
         };
     }
 
     /// Takes note of a value: its text, or none for an object or array.
-    fn value(&mut self, text: Option<&str>, attachments: usize) {
+    fn on_value(&mut self, text: Option<&str>, attachments: usize) {
         match self.next {
-            Next::Flag => self.flagged |= text == Some("true"),
-            Next::Num => {
+            Expected::Flag => self.is_placeholder |= text == Some("true"),
+            Expected::Num => {
                 self.num = text.and_then(|text| text.parse::<usize>().ok());
-                let legal = self.num.is_some_and(|num| num < attachments);
-                self.legal = Some(legal && self.legal.unwrap_or(true));
+                let nums_valid = self.num.is_some_and(|num| num < attachments);
+                self.nums_valid = Some(nums_valid && self.nums_valid.unwrap_or(true));
             }
-            Next::Key | Next::Other => {}
+            Expected::Key | Expected::Other => {}
         }
     }
 
-    fn is_illegal(&self) -> bool {
-        self.flagged && self.legal != Some(true)
+    fn is_invalid_placeholder(&self) -> bool {
+        self.is_placeholder && self.nums_valid != Some(true)
     }
 
     /// The number of the attachment whose place this is, if it is a placeholder.
-    fn stands_for(&self) -> Option<usize> {
-        self.num.filter(|_| self.flagged)
+    fn attachment_index(&self) -> Option<usize> {
+        self.num.filter(|_| self.is_placeholder)
     }
 }
 
@@ -178,24 +180,24 @@ mod tests {
     use super::super::super::arbitrary;
     use super::*;
 
-    const ILLEGAL: Result<(), DecodeError> = Err(DecodeError::Placeholder);
+    const INVALID: Result<(), DecodeError> = Err(DecodeError::Placeholder);
 
     #[test]
-    fn every_number_below_the_count_is_legal() {
+    fn accepts_indices_below_attachment_count() {
         let data = r#"["x",{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}]"#;
         assert_eq!(check_placeholders(data, 2), Ok(()));
-        assert_eq!(check_placeholders(data, 1), ILLEGAL);
+        assert_eq!(check_placeholders(data, 1), INVALID);
     }
 
     #[test]
-    fn attachments_may_be_named_twice_or_not_at_all() {
+    fn attachments_may_be_referenced_twice_or_never() {
         let twice = r#"["x",{"_placeholder":true,"num":0},[{"num":0,"_placeholder":true}]]"#;
         assert_eq!(check_placeholders(twice, 2), Ok(()));
         assert_eq!(check_placeholders(r#"["x"]"#, 1), Ok(()));
     }
 
     #[test]
-    fn without_attachments_nothing_is_a_placeholder() {
+    fn ignores_placeholders_without_attachments() {
         assert_eq!(
             check_placeholders(r#"["x",{"_placeholder":true,"num":7}]"#, 0),
             Ok(())
@@ -204,21 +206,21 @@ mod tests {
     }
 
     #[test]
-    fn only_plain_integers_are_numbers() {
+    fn num_must_be_a_plain_integer() {
         for num in [
             "-1", "0.5", "1.0", "1e0", "-0", "\"0\"", "null", "true", "{}", "[0]", "99",
         ] {
             let data = format!(r#"["x",{{"_placeholder":true,"num":{num}}}]"#);
-            assert_eq!(check_placeholders(&data, 2), ILLEGAL, "{num}");
+            assert_eq!(check_placeholders(&data, 2), INVALID, "{num}");
         }
         assert_eq!(
             check_placeholders(r#"["x",{"_placeholder":true}]"#, 2),
-            ILLEGAL
+            INVALID
         );
     }
 
     #[test]
-    fn only_true_makes_a_placeholder() {
+    fn placeholder_flag_must_be_true() {
         for flag in [
             "false",
             "1",
@@ -235,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn escapes_white_space_and_repeated_keys_hide_nothing() {
+    fn escapes_and_duplicate_keys_do_not_bypass_check() {
         for object in [
             r#"{"\u005fplaceholder":true,"n\u0075m":9}"#,
             "{ \"num\" : 9 ,\n\"_placeholder\"\t: true }",
@@ -249,31 +251,31 @@ mod tests {
         ] {
             assert_eq!(
                 check_placeholders(&format!("[\"x\",{object}]"), 1),
-                ILLEGAL,
+                INVALID,
                 "{object}"
             );
         }
     }
 
     #[test]
-    fn hostile_nesting_is_refused() {
+    fn rejects_deep_nesting() {
         let deep = "[".repeat(1_000_000) + &"]".repeat(1_000_000);
         assert_eq!(check_placeholders(&deep, 1), Err(DecodeError::Depth));
     }
 
-    fn shown(data: &str, attachments: &[&'static [u8]]) -> String {
+    fn render_lengths(data: &str, attachments: &[&'static [u8]]) -> String {
         let attachments: Vec<Bytes> = attachments
             .iter()
             .copied()
             .map(Bytes::from_static)
             .collect();
-        fill_in(data, &attachments, |bytes| {
+        replace_placeholders(data, &attachments, |bytes| {
             Some(format!("<{}>", bytes.len()))
         })
     }
 
     #[test]
-    fn filling_in_changes_placeholders_alone() {
+    fn replaces_only_placeholders() {
         let deep = ("[".repeat(1_000), "]".repeat(1_000));
         for (data, expected) in [
             (r#"{"_placeholder":true,"num":1}"#, "<2>"),
@@ -299,19 +301,19 @@ mod tests {
                 &format!("{}{{}}{}", deep.0, deep.1),
             ),
         ] {
-            assert_eq!(shown(data, &[b"a", b"bc"]), expected, "{data}");
+            assert_eq!(render_lengths(data, &[b"a", b"bc"]), expected, "{data}");
         }
     }
 
     /// The same rule, over a tree.
-    fn is_legal(value: &Value, attachments: u64) -> bool {
+    fn is_valid_tree(value: &Value, attachments: u64) -> bool {
         match value {
-            Value::Array(items) => items.iter().all(|item| is_legal(item, attachments)),
+            Value::Array(items) => items.iter().all(|item| is_valid_tree(item, attachments)),
             Value::Object(map) => {
-                let flagged = map.get("_placeholder") == Some(&Value::Bool(true));
+                let is_placeholder = map.get("_placeholder") == Some(&Value::Bool(true));
                 let num = map.get("num").and_then(Value::as_u64);
-                (!flagged || num.is_some_and(|num| num < attachments))
-                    && map.values().all(|item| is_legal(item, attachments))
+                (!is_placeholder || num.is_some_and(|num| num < attachments))
+                    && map.values().all(|item| is_valid_tree(item, attachments))
             }
             _ => true,
         }
@@ -321,24 +323,24 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(2_000))]
 
         #[test]
-        fn agrees_with_a_walk_over_the_tree(
+        fn agrees_with_tree_based_check(
             value in arbitrary::placeholders(),
             attachments in 1..4_usize,
         ) {
             let found = check_placeholders(&value.to_string(), attachments);
-            prop_assert_eq!(found.is_ok(), is_legal(&value, attachments as u64), "{}", value);
+            prop_assert_eq!(found.is_ok(), is_valid_tree(&value, attachments as u64), "{}", value);
         }
 
         #[test]
-        fn without_placeholders_nothing_is_filled_in(value in arbitrary::json()) {
+        fn json_without_placeholders_is_unchanged(value in arbitrary::json()) {
             let text = format!(" {value:#} ");
-            prop_assert_eq!(shown(&text, &[b"a"]), text);
+            prop_assert_eq!(render_lengths(&text, &[b"a"]), text);
         }
 
         #[test]
-        fn never_panics(text in arbitrary::nearly_a_packet(), attachments in 0..3_usize) {
+        fn never_panics(text in arbitrary::packet_like_text(), attachments in 0..3_usize) {
             let _ = check_placeholders(&text, attachments);
-            let _ = shown(&text, &[&b"a"[..]; 3][..attachments]);
+            let _ = render_lengths(&text, &[&b"a"[..]; 3][..attachments]);
         }
     }
 }

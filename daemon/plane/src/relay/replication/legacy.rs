@@ -1,14 +1,14 @@
 //! Peers of releases that do not replicate. They take single sessions and lists of revocations, and nothing
 //! else. They cannot list their sessions: `relay/sessions.rs` asks them for each one that a client presents.
 
-use tidings_storage::Record;
+use tidings_storage::ReplicatedRecord;
 
 use super::message::{REQUEST_TIMEOUT, SyncError};
 use crate::{
     clock::now_ms,
     relay::{
         Relay,
-        rpc::{Question, encode},
+        rpc::{PeerRequest, encode},
     },
 };
 
@@ -16,22 +16,24 @@ use crate::{
 const OVERLAP_MS: u64 = 60_000;
 
 /// Number of revocations that are examined for one request.
-const PAGE: usize = 1000;
+const PAGE_SIZE: usize = 1000;
 
 impl Relay {
     /// Pushes those of the records that the peer understands.
     pub(super) async fn push_to_legacy(
         &self,
         peer: &str,
-        records: &[Record],
+        records: &[ReplicatedRecord],
     ) -> Result<(), SyncError> {
         for record in records {
-            let question = match record {
-                Record::Session(session) => Question::Made(session.clone()),
-                Record::Revocation(revocation) => Question::Revoked(vec![revocation.clone()]),
-                Record::Account(_) => continue,
+            let request = match record {
+                ReplicatedRecord::Session(session) => PeerRequest::SessionCreated(session.clone()),
+                ReplicatedRecord::Revocation(revocation) => {
+                    PeerRequest::Revoked(vec![revocation.clone()])
+                }
+                ReplicatedRecord::Account(_) => continue,
             };
-            self.send_to_legacy(peer, &question).await?;
+            self.send_to_legacy(peer, &request).await?;
         }
         Ok(())
     }
@@ -45,11 +47,11 @@ impl Relay {
         let (store, started_ms) = (self.sync_store()?, now_ms());
         let mut after = None;
         loop {
-            let mut page = store.revocations(after, *since_ms, PAGE).await?;
-            page.found.retain(|it| it.expires_ms > started_ms);
-            if !page.found.is_empty() {
-                let question = Question::Revoked(page.found);
-                self.send_to_legacy(peer, &question).await?;
+            let mut page = store.revocations(after, *since_ms, PAGE_SIZE).await?;
+            page.revocations.retain(|it| it.expires_ms > started_ms);
+            if !page.revocations.is_empty() {
+                let request = PeerRequest::Revoked(page.revocations);
+                self.send_to_legacy(peer, &request).await?;
             }
             after = page.next;
             if after.is_none() {
@@ -59,9 +61,11 @@ impl Relay {
         }
     }
 
-    async fn send_to_legacy(&self, peer: &str, question: &Question) -> Result<(), SyncError> {
+    async fn send_to_legacy(&self, peer: &str, request: &PeerRequest) -> Result<(), SyncError> {
         let cluster = self.sync_cluster()?;
-        let response = cluster.ask(peer, encode(question), REQUEST_TIMEOUT).await?;
+        let response = cluster
+            .request(peer, encode(request), REQUEST_TIMEOUT)
+            .await?;
         match response.is_empty() {
             true => Err(SyncError::Unexpected),
             false => Ok(()),

@@ -10,10 +10,10 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 /// How long a peer that vanished is counted by the majority. A partition is not noticed for all peers at once.
-const LOST_BY_MAJORITY: Duration = Duration::from_secs(10);
+const MAJORITY_LOST_PEER_TTL: Duration = Duration::from_secs(10);
 
 /// How long it is counted by a minority, beyond `cluster.size`: as long as gossip remembers it.
-const LOST_BY_MINORITY: Duration = Duration::from_secs(600);
+const MINORITY_LOST_PEER_TTL: Duration = Duration::from_secs(600);
 
 /// The live peers, and those that vanished.
 #[derive(Default)]
@@ -93,7 +93,7 @@ impl Members {
     }
 
     /// Notes that a peer leaves on purpose.
-    pub(super) fn leaves(&mut self, peer: &str) {
+    pub(super) fn mark_leaving(&mut self, peer: &str) {
         if let Some(member) = self.peers.get_mut(peer) {
             member.is_leaving = true;
         }
@@ -132,8 +132,8 @@ impl Members {
     /// Returns the number of vanished peers that still count.
     pub(super) fn lost(&self, now: Instant) -> usize {
         let within = |span| self.lost_at.iter().filter(|at| now < **at + span).count();
-        match within(LOST_BY_MINORITY) {
-            lost if self.is_majority_with(lost) => within(LOST_BY_MAJORITY),
+        match within(MINORITY_LOST_PEER_TTL) {
+            lost if self.is_majority_with(lost) => within(MAJORITY_LOST_PEER_TTL),
             lost => lost,
         }
     }
@@ -246,17 +246,17 @@ mod tests {
         let mut now = Instant::now();
         let mut members = members(3, &["b", "c", "d", "e", "f", "g"], now);
         for peer in ["e", "f", "g"] {
-            members.leaves(peer);
+            members.mark_leaving(peer);
             members.down(peer, now);
         }
         assert!(members.is_complete(now));
         for peer in ["d", "c"] {
             members.down(peer, now);
             assert!(members.has_majority(now) && !members.is_complete(now));
-            now += LOST_BY_MAJORITY;
+            now += MAJORITY_LOST_PEER_TTL;
         }
-        members.leaves("b");
+        members.mark_leaving("b");
         members.down("b", now);
-        assert!(!members.has_majority(now + LOST_BY_MINORITY));
+        assert!(!members.has_majority(now + MINORITY_LOST_PEER_TTL));
     }
 }

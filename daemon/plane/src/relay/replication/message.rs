@@ -4,13 +4,15 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tidings_cluster::{AskError, proto::Lifecycle};
-use tidings_storage::{Digest, Record, RecordPage, ReplicatedTable, Scan, StoreError};
+use tidings_cluster::{RequestError, proto::Lifecycle};
+use tidings_storage::{
+    Digest, RecordPage, ReplicatedRecord, ReplicatedTable, ScanRequest, StoreError,
+};
 
 use super::pull::Depth;
 use crate::relay::{
     Relay,
-    rpc::{Question, encode},
+    rpc::{PeerRequest, encode},
 };
 
 /// Timeout of a request.
@@ -24,7 +26,7 @@ const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(60);
 pub(in crate::relay) enum SyncRequest {
     /// Merge these records.
     Push {
-        records: Arc<[Record]>,
+        records: Arc<[ReplicatedRecord]>,
         /// If given, pass them on to all live peers except these.
         forward_except: Option<Vec<Arc<str>>>,
     },
@@ -39,7 +41,7 @@ pub(in crate::relay) enum SyncRequest {
     /// Return the digests of a group's windows.
     Windows { table: ReplicatedTable, group: u64 },
     /// Return a page of records.
-    Records(Scan),
+    Records(ScanRequest),
 }
 
 /// The response to a [`SyncRequest`].
@@ -64,7 +66,7 @@ pub(super) enum SyncError {
     #[error("the node is starting or stopping")]
     Starting,
     #[error(transparent)]
-    Link(#[from] AskError),
+    Link(#[from] RequestError),
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error("the peer's release does not replicate")]
@@ -93,8 +95,8 @@ impl Relay {
             SyncRequest::HandOver => HAND_OVER_TIMEOUT,
             _ => REQUEST_TIMEOUT,
         };
-        let request = encode(&Question::Sync(request));
-        let response = self.sync_cluster()?.ask(peer, request, timeout).await?;
+        let request = encode(&PeerRequest::Sync(request));
+        let response = self.sync_cluster()?.request(peer, request, timeout).await?;
         match serde_json::from_slice(&response) {
             Ok(SyncResponse::Failed(reason)) => Err(SyncError::Peer(reason)),
             Ok(response) => Ok(response),
@@ -129,7 +131,9 @@ impl Relay {
                 SyncResponse::Done
             }
             SyncRequest::HandOver => {
-                self.replication.members.send_modify(|it| it.leaves(from));
+                self.replication
+                    .members
+                    .send_modify(|it| it.mark_leaving(from));
                 if let Some(progress) = self.pull(from, &mut Depth::HandOver).await? {
                     // The sender may be the last source, and be gone before the regular pull ends.
                     (self.replication.members).send_if_modified(|it| it.record(from, progress));

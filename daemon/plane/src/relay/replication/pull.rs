@@ -8,7 +8,8 @@ use std::{
 
 use tidings_cluster::aligned_timer;
 use tidings_storage::{
-    Digest, Merged, Record, RecordPage, ReplicatedTable, Scan, group_of, window_of,
+    Digest, MergeOutcome, RecordPage, ReplicatedRecord, ReplicatedTable, ScanRequest, group_of,
+    window_of,
 };
 
 use super::{
@@ -73,7 +74,7 @@ impl Relay {
     /// Pulls from a peer at once, on each signal and periodically. Never returns.
     pub(super) async fn keep_pulling(&self, peer: &Arc<str>, signals: &Signals) {
         let (mut depth, mut backoff) = (Depth::Full, MIN_BACKOFF);
-        let mut checks = aligned_timer::every(CHECK_INTERVAL);
+        let mut checks = aligned_timer::aligned_interval(CHECK_INTERVAL);
         let mut is_failing = false;
         loop {
             let progress = match self.pull(peer, &mut depth).await {
@@ -229,7 +230,7 @@ impl Relay {
         table: ReplicatedTable,
         windows: Option<Vec<u64>>,
     ) -> Result<(), SyncError> {
-        let mut scan = Scan {
+        let mut scan = ScanRequest {
             table,
             windows,
             after: None,
@@ -251,7 +252,7 @@ impl Relay {
         }
     }
 
-    async fn request_page(&self, peer: &str, scan: &Scan) -> Result<RecordPage, SyncError> {
+    async fn request_page(&self, peer: &str, scan: &ScanRequest) -> Result<RecordPage, SyncError> {
         let (mut attempts, mut backoff) = (1, MIN_BACKOFF);
         loop {
             match self.request(peer, SyncRequest::Records(scan.clone())).await {
@@ -264,11 +265,15 @@ impl Relay {
         }
     }
 
-    fn finish_page(&self, peer: &Arc<str>, merged: Merged) {
+    fn finish_page(&self, peer: &Arc<str>, merged: MergeOutcome) {
         self.replication.pulled.fetch_add(merged.changed, Relaxed);
         // The peer may have these revocations, and have crashed before it removed their sessions.
-        if !merged.missed.is_empty() {
-            let records = merged.missed.into_iter().map(Record::Revocation).collect();
+        if !merged.missed_revocations.is_empty() {
+            let records = merged
+                .missed_revocations
+                .into_iter()
+                .map(ReplicatedRecord::Revocation)
+                .collect();
             self.spawn_push(peer.clone(), records, None);
         }
     }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use tidings_storage::{AccountTable, Record};
+use tidings_storage::{AccountTable, ReplicatedRecord};
 use tokio::time::timeout;
 
 use super::{
@@ -25,8 +25,8 @@ const FORWARDERS: usize = 2;
 impl Relay {
     /// Pushes records that are in this node's store to all live peers, and returns the names of those that did not
     /// acknowledge them. These get them later. The push goes on if the caller stops waiting.
-    pub async fn replicate(&self, records: Vec<Record>) -> Vec<Arc<str>> {
-        let (Some(relay), Some(cluster)) = (self.me.upgrade(), self.cluster()) else {
+    pub async fn replicate(&self, records: Vec<ReplicatedRecord>) -> Vec<Arc<str>> {
+        let (Some(relay), Some(cluster)) = (self.weak_self.upgrade(), self.cluster()) else {
             return Vec::new();
         };
         let peers = cluster.peers();
@@ -45,8 +45,12 @@ impl Relay {
         }
     }
 
-    async fn broadcast(&self, records: Arc<[Record]>, mut silent: Vec<Arc<str>>) -> Vec<Arc<str>> {
-        let peers = silent.clone();
+    async fn broadcast(
+        &self,
+        records: Arc<[ReplicatedRecord]>,
+        mut unacked: Vec<Arc<str>>,
+    ) -> Vec<Arc<str>> {
+        let peers = unacked.clone();
         let push = async |peer: Arc<str>| {
             let is_acknowledged = self.push(&peer, &records, Some(peers.clone())).await;
             is_acknowledged.then_some(peer)
@@ -70,16 +74,16 @@ impl Relay {
         if acknowledged.is_empty() {
             self.replication.unconfirmed.fetch_add(1, Relaxed);
         }
-        silent.retain(|peer| !acknowledged.contains(peer));
-        silent.sort();
-        silent
+        unacked.retain(|peer| !acknowledged.contains(peer));
+        unacked.sort();
+        unacked
     }
 
     /// Pushes to one peer; returns whether it acknowledged.
     async fn push(
         &self,
         peer: &str,
-        records: &Arc<[Record]>,
+        records: &Arc<[ReplicatedRecord]>,
         forward_except: Option<Vec<Arc<str>>>,
     ) -> bool {
         let request = SyncRequest::Push {
@@ -101,10 +105,10 @@ impl Relay {
     pub(super) fn spawn_push(
         &self,
         peer: Arc<str>,
-        records: Arc<[Record]>,
+        records: Arc<[ReplicatedRecord]>,
         forward_except: Option<Vec<Arc<str>>>,
     ) {
-        if let Some(relay) = self.me.upgrade() {
+        if let Some(relay) = self.weak_self.upgrade() {
             tokio::spawn(async move { relay.push(&peer, &records, forward_except).await });
         }
     }
@@ -113,7 +117,7 @@ impl Relay {
     pub(super) async fn receive_push(
         &self,
         from: &Arc<str>,
-        records: Arc<[Record]>,
+        records: Arc<[ReplicatedRecord]>,
         forward_except: Option<Vec<Arc<str>>>,
     ) -> Result<(), SyncError> {
         if let (Some(except), Some(cluster)) = (forward_except, self.cluster()) {
@@ -124,7 +128,9 @@ impl Relay {
             }
         }
         // A login waits for no disk but that of its own node.
-        let durable = !records.iter().all(|it| matches!(it, Record::Session(_)));
+        let durable = !records
+            .iter()
+            .all(|it| matches!(it, ReplicatedRecord::Session(_)));
         let merged = self.apply_records(records.to_vec(), durable).await?;
         self.replication.pushed.fetch_add(merged.changed, Relaxed);
         Ok(())

@@ -9,24 +9,24 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Page, Person};
+use super::{PresencePage, RoomUser};
 
 /// How long a user is away before the others are told. With the seconds after which a dead node is known
 /// as such, it stays below ten.
-const AWAY: Duration = Duration::from_secs(3);
+const LEAVE_GRACE_PERIOD: Duration = Duration::from_secs(3);
 
 /// The users that a newcomer is told of by name.
-const NAMED: usize = 1000;
+const MAX_LISTED_USERS: usize = 1000;
 
 /// What members of a room are told.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Told {
+pub(crate) enum PresenceEvent {
     /// A user has come.
-    Joined(Person),
+    Joined(RoomUser),
     /// A user has left.
-    Left(Person),
+    Left(RoomUser),
     /// Who is there, for one socket that has come.
-    Here {
+    UserList {
         socket: Arc<str>,
         namespace: Arc<str>,
         room: Arc<str>,
@@ -35,110 +35,126 @@ pub(crate) enum Told {
     },
 }
 
-type Place = (Arc<str>, Arc<str>);
+type NamespacedRoom = (Arc<str>, Arc<str>);
 
 /// What is to be told, once those before it are.
 #[derive(Debug)]
-enum News {
-    Came(Person),
+enum PendingEvent {
+    Joined(RoomUser),
     /// A socket that is to know who is there.
-    Newcomer(Arc<str>, Place),
+    UserListFor(Arc<str>, NamespacedRoom),
 }
 
 #[derive(Debug, Default)]
-pub(super) struct View {
+pub(super) struct PresenceView {
     /// What each peer has said.
-    peers: HashMap<Arc<str>, Theirs>,
+    peers: HashMap<Arc<str>, PeerUsers>,
     /// On how many nodes each user is.
-    nodes: HashMap<Person, usize>,
+    node_counts: HashMap<RoomUser, usize>,
     /// Who is there as far as clients were told, by room.
-    told: HashMap<Place, BTreeSet<Arc<str>>>,
+    announced: HashMap<NamespacedRoom, BTreeSet<Arc<str>>>,
     /// Who is there no more, and when clients are told so.
-    leaving: HashMap<Person, Instant>,
-    ends: BTreeSet<(Instant, Person)>,
-    news: VecDeque<News>,
+    leaving: HashMap<RoomUser, Instant>,
+    leave_deadlines: BTreeSet<(Instant, RoomUser)>,
+    pending: VecDeque<PendingEvent>,
 }
 
 #[derive(Debug, Default)]
-struct Theirs {
+struct PeerUsers {
     boot: u64,
     upto: u64,
-    people: HashSet<Person>,
+    users: HashSet<RoomUser>,
 }
 
-impl View {
+impl PresenceView {
     /// A user is on one node more.
-    pub(super) fn came(&mut self, person: &Person) {
-        let nodes = self.nodes.entry(person.clone()).or_default();
-        *nodes += 1;
-        if *nodes > 1 {
+    pub(super) fn add_user(&mut self, room_user: &RoomUser) {
+        let node_counts = self.node_counts.entry(room_user.clone()).or_default();
+        *node_counts += 1;
+        if *node_counts > 1 {
             return;
         }
-        match self.leaving.remove(person) {
-            Some(end) => drop(self.ends.remove(&(end, person.clone()))),
-            None => self.news.push_back(News::Came(person.clone())),
+        match self.leaving.remove(room_user) {
+            Some(end) => drop(self.leave_deadlines.remove(&(end, room_user.clone()))),
+            None => self
+                .pending
+                .push_back(PendingEvent::Joined(room_user.clone())),
         }
     }
 
     /// A user is on one node less.
-    pub(super) fn went(&mut self, person: &Person, now: Instant) {
-        let Some(nodes) = self.nodes.get_mut(person) else {
+    pub(super) fn remove_user(&mut self, room_user: &RoomUser, now: Instant) {
+        let Some(node_counts) = self.node_counts.get_mut(room_user) else {
             return;
         };
-        *nodes -= 1;
-        if *nodes == 0 {
-            self.nodes.remove(person);
-            self.leaving.insert(person.clone(), now + AWAY);
-            self.ends.insert((now + AWAY, person.clone()));
+        *node_counts -= 1;
+        if *node_counts == 0 {
+            self.node_counts.remove(room_user);
+            self.leaving
+                .insert(room_user.clone(), now + LEAVE_GRACE_PERIOD);
+            self.leave_deadlines
+                .insert((now + LEAVE_GRACE_PERIOD, room_user.clone()));
         }
     }
 
     /// A socket has come into a room, and is to know who is there.
-    pub(super) fn newcomer(&mut self, person: &Person, socket: &Arc<str>) {
-        let place = (person.namespace.clone(), person.room.clone());
-        self.news.push_back(News::Newcomer(socket.clone(), place));
+    pub(super) fn queue_user_list(&mut self, room_user: &RoomUser, socket: &Arc<str>) {
+        let key = (room_user.namespace.clone(), room_user.room.clone());
+        self.pending
+            .push_back(PendingEvent::UserListFor(socket.clone(), key));
     }
 
     /// The next that is to be told now, or when there may be more.
-    pub(super) fn due(&mut self, now: Instant) -> Result<Told, Option<Instant>> {
-        match self.news.pop_front() {
-            Some(News::Came(person)) => {
-                let place = (person.namespace.clone(), person.room.clone());
-                let users = self.told.entry(place).or_default();
-                users.insert(person.user.clone());
-                return Ok(Told::Joined(person));
+    pub(super) fn next_event(&mut self, now: Instant) -> Result<PresenceEvent, Option<Instant>> {
+        match self.pending.pop_front() {
+            Some(PendingEvent::Joined(room_user)) => {
+                let key = (room_user.namespace.clone(), room_user.room.clone());
+                let users = self.announced.entry(key).or_default();
+                users.insert(room_user.user.clone());
+                return Ok(PresenceEvent::Joined(room_user));
             }
-            Some(News::Newcomer(socket, place)) => {
-                let users = self.told.get(&place);
-                return Ok(Told::Here {
+            Some(PendingEvent::UserListFor(socket, key)) => {
+                let users = self.announced.get(&key);
+                return Ok(PresenceEvent::UserList {
                     socket,
                     count: users.map_or(0, BTreeSet::len),
-                    users: users.into_iter().flatten().take(NAMED).cloned().collect(),
-                    namespace: place.0,
-                    room: place.1,
+                    users: users
+                        .into_iter()
+                        .flatten()
+                        .take(MAX_LISTED_USERS)
+                        .cloned()
+                        .collect(),
+                    namespace: key.0,
+                    room: key.1,
                 });
             }
             None => {}
         }
-        match self.ends.first() {
+        match self.leave_deadlines.first() {
             Some((end, _)) if *end > now => return Err(Some(*end)),
             None => return Err(None),
             Some(_) => {}
         }
-        let (_, person) = self.ends.pop_first().ok_or(None)?;
-        self.leaving.remove(&person);
-        let place = (person.namespace.clone(), person.room.clone());
-        if let Some(users) = self.told.get_mut(&place) {
-            users.remove(&person.user);
+        let (_, room_user) = self.leave_deadlines.pop_first().ok_or(None)?;
+        self.leaving.remove(&room_user);
+        let key = (room_user.namespace.clone(), room_user.room.clone());
+        if let Some(users) = self.announced.get_mut(&key) {
+            users.remove(&room_user.user);
             if users.is_empty() {
-                self.told.remove(&place);
+                self.announced.remove(&key);
             }
         }
-        Ok(Told::Left(person))
+        Ok(PresenceEvent::Left(room_user))
     }
 
     /// Takes in what a peer says; returns up to which number its users are known.
-    pub(super) fn hear(&mut self, node: &str, boot: u64, page: Page, now: Instant) -> u64 {
+    pub(super) fn apply_page(
+        &mut self,
+        node: &str,
+        boot: u64,
+        page: PresencePage,
+        now: Instant,
+    ) -> u64 {
         let theirs = self.peers.get(node);
         let known = theirs.filter(|it| it.boot == boot).map_or(0, |it| it.upto);
         if page.after != 0 && page.after != known {
@@ -147,13 +163,15 @@ impl View {
         let mut theirs = self.peers.remove(node).unwrap_or_default();
         if page.after == 0 || theirs.boot != boot {
             // Those that are there still come again with what follows.
-            let before = std::mem::take(&mut theirs.people);
-            before.iter().for_each(|person| self.went(person, now));
+            let before = std::mem::take(&mut theirs.users);
+            before
+                .iter()
+                .for_each(|room_user| self.remove_user(room_user, now));
         }
-        for (person, is_there) in page.changes {
-            match is_there {
-                true if theirs.people.insert(person.clone()) => self.came(&person),
-                false if theirs.people.remove(&person) => self.went(&person, now),
+        for (room_user, is_present) in page.changes {
+            match is_present {
+                true if theirs.users.insert(room_user.clone()) => self.add_user(&room_user),
+                false if theirs.users.remove(&room_user) => self.remove_user(&room_user, now),
                 _ => {}
             }
         }
@@ -164,15 +182,15 @@ impl View {
     }
 
     /// Only these peers are there.
-    pub(super) fn only(&mut self, nodes: &[Arc<str>], now: Instant) {
-        let gone = self.peers.keys().filter(|node| !nodes.contains(node));
+    pub(super) fn retain_peers(&mut self, node_counts: &[Arc<str>], now: Instant) {
+        let gone = self.peers.keys().filter(|node| !node_counts.contains(node));
         let gone: Vec<_> = gone.cloned().collect();
         for node in gone {
             let theirs = self.peers.remove(&node).unwrap_or_default();
             theirs
-                .people
+                .users
                 .iter()
-                .for_each(|person| self.went(person, now));
+                .for_each(|room_user| self.remove_user(room_user, now));
         }
     }
 }
@@ -181,8 +199,8 @@ impl View {
 mod tests {
     use super::*;
 
-    fn person(number: usize) -> Person {
-        Person {
+    fn room_user(number: usize) -> RoomUser {
+        RoomUser {
             namespace: "/".into(),
             room: "r".into(),
             user: format!("u{number}").into(),
@@ -190,36 +208,50 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_back_soon_was_never_gone() {
-        let (mut view, begin) = (View::default(), Instant::now());
-        let ann = person(1);
-        view.came(&ann);
-        view.came(&ann);
-        assert_eq!(view.due(begin), Ok(Told::Joined(ann.clone())));
-        view.went(&ann, begin);
-        assert_eq!(view.due(begin), Err(None), "another node has her");
-        view.went(&ann, begin);
-        assert_eq!(view.due(begin), Err(Some(begin + AWAY)));
-        view.came(&ann);
-        assert_eq!(view.due(begin + AWAY), Err(None));
-        view.went(&ann, begin);
-        assert_eq!(view.due(begin + AWAY), Ok(Told::Left(ann)));
-        assert!(view.told.is_empty() && view.nodes.is_empty() && view.leaving.is_empty());
+    fn rejoin_within_grace_period_emits_nothing() {
+        let (mut view, begin) = (PresenceView::default(), Instant::now());
+        let ann = room_user(1);
+        view.add_user(&ann);
+        view.add_user(&ann);
+        assert_eq!(
+            view.next_event(begin),
+            Ok(PresenceEvent::Joined(ann.clone()))
+        );
+        view.remove_user(&ann, begin);
+        assert_eq!(view.next_event(begin), Err(None), "another node has her");
+        view.remove_user(&ann, begin);
+        assert_eq!(
+            view.next_event(begin),
+            Err(Some(begin + LEAVE_GRACE_PERIOD))
+        );
+        view.add_user(&ann);
+        assert_eq!(view.next_event(begin + LEAVE_GRACE_PERIOD), Err(None));
+        view.remove_user(&ann, begin);
+        assert_eq!(
+            view.next_event(begin + LEAVE_GRACE_PERIOD),
+            Ok(PresenceEvent::Left(ann))
+        );
+        assert!(
+            view.announced.is_empty() && view.node_counts.is_empty() && view.leaving.is_empty()
+        );
     }
 
     #[test]
-    fn a_newcomer_is_told_of_those_before_it_and_of_no_more_than_fit() {
-        let mut view = View::default();
+    fn user_list_has_earlier_users_and_is_truncated() {
+        let mut view = PresenceView::default();
         let now = Instant::now();
-        (0..NAMED + 5).for_each(|number| view.came(&person(number)));
-        view.newcomer(&person(0), &"s".into());
-        view.came(&person(NAMED + 5));
-        for _ in 0..NAMED + 5 {
-            assert!(matches!(view.due(now), Ok(Told::Joined(_))));
+        (0..MAX_LISTED_USERS + 5).for_each(|number| view.add_user(&room_user(number)));
+        view.queue_user_list(&room_user(0), &"s".into());
+        view.add_user(&room_user(MAX_LISTED_USERS + 5));
+        for _ in 0..MAX_LISTED_USERS + 5 {
+            assert!(matches!(view.next_event(now), Ok(PresenceEvent::Joined(_))));
         }
-        let Ok(Told::Here { count, users, .. }) = view.due(now) else {
+        let Ok(PresenceEvent::UserList { count, users, .. }) = view.next_event(now) else {
             panic!("the newcomer is told");
         };
-        assert_eq!((count, users.len()), (NAMED + 5, NAMED));
+        assert_eq!(
+            (count, users.len()),
+            (MAX_LISTED_USERS + 5, MAX_LISTED_USERS)
+        );
     }
 }

@@ -1,6 +1,6 @@
 use super::{
-    Keep::{Always, Newest, Volatile},
-    Pushed::{Dropped, Overflow, Queued, Replaced},
+    DropPolicy::{Conflate, Never, Volatile},
+    PushOutcome::{Dropped, Overflow, Queued, Replaced},
     *,
 };
 
@@ -8,11 +8,11 @@ fn frame(text: &str) -> Frame {
     Frame::text(text)
 }
 
-fn push(outbox: &mut Outbox, text: &str, keep: Keep, limit: usize) -> Pushed {
-    outbox.push(frame(text), keep, limit)
+fn push(outbox: &mut Outbox, text: &str, policy: DropPolicy, limit: usize) -> PushOutcome {
+    outbox.push(frame(text), policy, limit)
 }
 
-fn texts(outbox: &mut Outbox) -> Vec<String> {
+fn drain_payloads(outbox: &mut Outbox) -> Vec<String> {
     let mut all = Vec::new();
     while !outbox.is_empty() {
         for frame in outbox.take_poll(0, 16) {
@@ -26,7 +26,7 @@ fn texts(outbox: &mut Outbox) -> Vec<String> {
 fn keeps_order_and_counts_bytes() {
     let mut outbox = Outbox::default();
     for text in ["4a", "4b", "4c"] {
-        assert_eq!(push(&mut outbox, text, Always, 100), Queued);
+        assert_eq!(push(&mut outbox, text, Never, 100), Queued);
     }
     assert_eq!(outbox.bytes(), 12);
     outbox.advance(5);
@@ -39,97 +39,97 @@ fn keeps_order_and_counts_bytes() {
 }
 
 #[test]
-fn overflow_is_told_but_one_large_frame_passes() {
+fn reports_overflow_but_accepts_one_oversized_frame() {
     let mut outbox = Outbox::default();
-    assert_eq!(push(&mut outbox, &"x".repeat(50), Always, 10), Queued);
-    assert_eq!(push(&mut outbox, "4b", Always, 10), Overflow);
+    assert_eq!(push(&mut outbox, &"x".repeat(50), Never, 10), Queued);
+    assert_eq!(push(&mut outbox, "4b", Never, 10), Overflow);
 }
 
 #[test]
 fn volatile_entries_make_room_for_others() {
     let mut outbox = Outbox::default();
     push(&mut outbox, "4aaaa", Volatile, 20);
-    push(&mut outbox, "4bbbb", Always, 20);
+    push(&mut outbox, "4bbbb", Never, 20);
     assert_eq!(push(&mut outbox, "4cccccc", Volatile, 20), Dropped);
-    assert_eq!(push(&mut outbox, "4dddddd", Always, 20), Queued);
-    assert_eq!(texts(&mut outbox), ["4bbbb", "4dddddd"]);
+    assert_eq!(push(&mut outbox, "4dddddd", Never, 20), Queued);
+    assert_eq!(drain_payloads(&mut outbox), ["4bbbb", "4dddddd"]);
 }
 
 #[test]
-fn a_newer_value_takes_the_place_of_the_older() {
+fn newer_value_replaces_older_in_place() {
     let mut outbox = Outbox::default();
     for n in 0..6 {
-        push(&mut outbox, &format!("4k{n}"), Newest(n), 0);
+        push(&mut outbox, &format!("4k{n}"), Conflate(n), 0);
     }
-    assert_eq!(push(&mut outbox, "4new", Newest(2), 0), Replaced);
+    assert_eq!(push(&mut outbox, "4new", Conflate(2), 0), Replaced);
     outbox.advance(frame("4k0").ws_len() + 1);
     assert_eq!(
-        push(&mut outbox, "4late", Newest(1), 0),
+        push(&mut outbox, "4late", Conflate(1), 0),
         Queued,
         "a half-written entry stays"
     );
     assert_eq!(
-        texts(&mut outbox),
+        drain_payloads(&mut outbox),
         ["4k1", "4new", "4k3", "4k4", "4k5", "4late"]
     );
 }
 
 #[test]
-fn what_goes_first_leaves_newer_values_their_places() {
+fn push_first_keeps_conflation_index_valid() {
     let mut outbox = Outbox::default();
     for n in 0..6 {
-        push(&mut outbox, &format!("4k{n}"), Newest(n), 0);
+        push(&mut outbox, &format!("4k{n}"), Conflate(n), 0);
     }
     outbox.push_first(frame("2"));
     let bytes = outbox.bytes();
-    assert_eq!(push(&mut outbox, "4n3", Newest(3), 0), Replaced);
+    assert_eq!(push(&mut outbox, "4n3", Conflate(3), 0), Replaced);
     assert_eq!(outbox.bytes(), bytes);
     assert_eq!(
-        texts(&mut outbox),
+        drain_payloads(&mut outbox),
         ["2", "4k0", "4k1", "4k2", "4n3", "4k4", "4k5"]
     );
     assert_eq!(outbox.bytes(), 0);
     outbox.push_first(frame("2"));
-    assert_eq!(texts(&mut outbox), ["2"]);
+    assert_eq!(drain_payloads(&mut outbox), ["2"]);
 }
 
 #[test]
-fn polls_take_at_most_so_many_packets() {
+fn poll_respects_packet_limit() {
     let mut outbox = Outbox::default();
     for n in 0..20 {
-        push(&mut outbox, &format!("4{n}"), Always, 0);
+        push(&mut outbox, &format!("4{n}"), Never, 0);
     }
     assert_eq!(outbox.take_poll(0, 16).len(), 16);
     assert_eq!(outbox.take_poll(0, 16).len(), 4);
 }
 
 #[test]
-fn a_replay_comes_on_top_of_the_cap() {
+fn replay_does_not_count_against_the_limit() {
     let mut outbox = Outbox::default();
     for _ in 0..10 {
         outbox.push_replay(frame("4replayed"));
     }
-    assert_eq!(push(&mut outbox, "4live", Always, 20), Queued);
+    assert_eq!(push(&mut outbox, "4live", Never, 20), Queued);
     outbox.advance(outbox.bytes());
-    push(&mut outbox, "4live", Always, 7);
-    assert_eq!(push(&mut outbox, "4live", Always, 7), Overflow);
+    push(&mut outbox, "4live", Never, 7);
+    assert_eq!(push(&mut outbox, "4live", Never, 7), Overflow);
 }
 
 #[test]
-fn what_another_holds_comes_behind_what_was_begun() {
+fn append_all_goes_behind_a_partial_write() {
     let mut outbox = Outbox::default();
-    push(&mut outbox, "3probe", Always, 0);
+    push(&mut outbox, "3probe", Never, 0);
     outbox.advance(3);
     let mut other = Outbox::default();
     other.push_replay(frame("4replayed"));
-    other.push(frame("4live"), Always, 0);
+    other.push(frame("4live"), Never, 0);
     let bytes = outbox.bytes() + other.bytes();
     outbox.append_all(other);
     assert_eq!(outbox.bytes(), bytes);
-    let pushed = push(&mut outbox, "4more", Always, bytes);
+    let pushed = push(&mut outbox, "4more", Never, bytes);
     assert_eq!(pushed, Queued, "the replay is on top of the cap");
     assert_eq!(
-        texts(&mut outbox),
+        drain_payloads(&mut outbox),
         ["3probe", "4replayed", "4live", "4more"]
     );
 }
@@ -137,7 +137,7 @@ fn what_another_holds_comes_behind_what_was_begun() {
 /// What a peer has got and has yet to get of some pushes, kept as one text.
 #[derive(Default)]
 struct Model {
-    waiting: Vec<(Keep, String)>,
+    waiting: Vec<(DropPolicy, String)>,
     /// Bytes of the first that were written.
     offset: usize,
 }
@@ -173,7 +173,7 @@ fn rest(outbox: &Outbox) -> String {
         .iter()
         .flat_map(|slice| slice.to_vec())
         .collect();
-    if let Some(only) = outbox.only() {
+    if let Some(only) = outbox.single_slice() {
         assert_eq!(only, rest);
     }
     String::from_utf8_lossy(&rest).into_owned()
@@ -182,33 +182,33 @@ fn rest(outbox: &Outbox) -> String {
 proptest::proptest! {
     /// Whatever is pushed and however it is written: the queue is what a plain list would be.
     #[test]
-    fn agrees_with_a_plain_model(steps in proptest::collection::vec((0u8..4, 1usize..30), 0..60)) {
+    fn matches_reference_model(steps in proptest::collection::vec((0u8..4, 1usize..30), 0..60)) {
         const LIMIT: usize = 120;
         let (mut outbox, mut model) = (Outbox::default(), Model::default());
-        for (what, size) in steps {
+        for (op, size) in steps {
             let text: String = "abcdefghijklmnopqrstuvwxyzabcd"[..size].into();
             let bytes = bytes::Bytes::from(text.clone());
-            let keep = if what == 1 { Volatile } else { Always };
-            match what {
+            let policy = if op == 1 { Volatile } else { Never };
+            match op {
                 0 | 1 => {
-                    let pushed = outbox.append_under(LIMIT, Item::Raw(bytes), keep);
+                    let pushed = outbox.append_within_limit(LIMIT, Item::Raw(bytes), policy);
                     let half = usize::from(model.offset > 0);
                     let is_over = |model: &Model| model.bytes() + size > LIMIT;
                     let expected = if !is_over(&model) || model.waiting.is_empty() {
                         Queued
-                    } else if keep == Volatile {
+                    } else if policy == Volatile {
                         Dropped
                     } else {
                         let mut nth = 0;
-                        model.waiting.retain(|(keep, _)| {
+                        model.waiting.retain(|(policy, _)| {
                             nth += 1;
-                            *keep == Always || nth <= half
+                            *policy == Never || nth <= half
                         });
                         if is_over(&model) { Overflow } else { Queued }
                     };
                     proptest::prop_assert_eq!(pushed, expected);
                     if expected == Queued {
-                        model.waiting.push((keep, text));
+                        model.waiting.push((policy, text));
                     }
                 }
                 2 => {
@@ -218,7 +218,7 @@ proptest::proptest! {
                 }
                 _ => {
                     let half = usize::from(model.offset > 0);
-                    outbox.keep_started();
+                    outbox.discard_unstarted();
                     model.waiting.truncate(half);
                 }
             }

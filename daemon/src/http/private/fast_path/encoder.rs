@@ -5,36 +5,36 @@ use std::{io::Write, time::SystemTime};
 use hyper::StatusCode;
 
 use super::super::{
-    emit::Outcome,
-    response::{self, JsonAnswer},
+    emit::ApiResult,
+    response::{self, JsonResponse},
 };
 use crate::clock::now_ms;
 
 /// Writes the answers of one connection as HTTP.
 #[derive(Default)]
-pub(super) struct Answers {
+pub(super) struct ResponseEncoder {
     bytes: Vec<u8>,
     /// The header `date`, and the second that it names.
     date: (String, u64),
 }
 
-impl Answers {
+impl ResponseEncoder {
     /// Bytes that are kept for the next answer.
-    const KEPT: usize = 4 << 10;
+    const RETAINED_CAPACITY: usize = 4 << 10;
 
     /// The status and the bytes of one; with the last, the caller is told that the connection ends.
-    pub(super) fn encode(&mut self, outcome: Outcome, is_last: bool) -> (StatusCode, &[u8]) {
+    pub(super) fn encode(&mut self, outcome: ApiResult, is_last: bool) -> (StatusCode, &[u8]) {
         let second = now_ms() / 1000;
         if second != self.date.1 {
             self.date = (httpdate::fmt_http_date(SystemTime::now()), second);
         }
-        let (JsonAnswer { status, body }, more) = match outcome {
-            Ok(answer) => (answer, Vec::new()),
-            Err(refusal) => (refusal.answer(), refusal.headers()),
+        let (JsonResponse { status, body }, extra_headers) = match outcome {
+            Ok(response) => (response, Vec::new()),
+            Err(error) => (error.to_json_response(), error.headers()),
         };
         let bytes = &mut self.bytes;
         bytes.clear();
-        bytes.shrink_to(Self::KEPT);
+        bytes.shrink_to(Self::RETAINED_CAPACITY);
         let reason = status.canonical_reason().unwrap_or_default();
         for part in ["HTTP/1.1 ", status.as_str(), " ", reason, "\r\n"] {
             bytes.extend_from_slice(part.as_bytes());
@@ -44,11 +44,11 @@ impl Answers {
                 bytes.extend_from_slice(part);
             }
         };
-        header("content-type", response::JSON.as_bytes());
-        for (name, value) in &response::ALWAYS {
+        header("content-type", response::JSON_CONTENT_TYPE.as_bytes());
+        for (name, value) in &response::COMMON_HEADERS {
             header(name.as_str(), value.as_bytes());
         }
-        for (name, value) in &more {
+        for (name, value) in &extra_headers {
             header(name.as_str(), value.as_bytes());
         }
         if is_last {

@@ -5,84 +5,85 @@ use std::mem::MaybeUninit;
 
 use super::super::{
     bearer,
-    emit_command::ID_HEADER,
-    routes::{self, Call, Params},
+    emit_command::IDEMPOTENCY_KEY_HEADER,
+    routes::{self, Operation, PathParams},
 };
 use crate::app::keys::Scope;
 
 /// Bytes in one, head and body.
-pub(super) const MAX_REQUEST: usize = 16 << 10;
+pub(super) const MAX_REQUEST_BYTES: usize = 16 << 10;
 
 /// Headers in one.
 const MAX_HEADERS: usize = 32;
 
 /// Headers that change how a request is read, or what comes after it.
-const SPECIAL: [&str; 4] = ["transfer-encoding", "content-encoding", "expect", "upgrade"];
+const UNSUPPORTED_HEADERS: [&str; 4] =
+    ["transfer-encoding", "content-encoding", "expect", "upgrade"];
 
 /// What bytes begin with.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Seen<'a> {
+pub(super) enum ParseResult<'a> {
     /// All of one.
-    Emit(PlainEmit<'a>),
+    Emit(SimpleEmit<'a>),
     /// What may become one.
-    Part,
+    Incomplete,
     /// Something else.
-    Other,
+    Unsupported,
 }
 
 /// A POST to a route of emits, in HTTP/1.1, with a key and a short body whose length it tells.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::http::private) struct PlainEmit<'a> {
-    pub(super) call: Call,
-    pub(super) params: Params,
+pub(in crate::http::private) struct SimpleEmit<'a> {
+    pub(super) operation: Operation,
+    pub(super) params: PathParams,
     /// What the key must allow.
     pub(super) scope: Scope,
     pub(super) token: &'a str,
     /// The idempotency key, if a header has one.
-    pub(super) id: Option<&'a [u8]>,
+    pub(super) idempotency_key: Option<&'a [u8]>,
     pub(super) body: &'a [u8],
     /// Bytes of the whole request.
     pub(super) len: usize,
 }
 
 /// Looks at what was read. A body has at most `limit` bytes.
-pub(super) fn look(bytes: &[u8], limit: usize) -> Seen<'_> {
-    found(bytes, limit).unwrap_or(Seen::Other)
+pub(super) fn parse(bytes: &[u8], limit: usize) -> ParseResult<'_> {
+    candidate(bytes, limit).unwrap_or(ParseResult::Unsupported)
 }
 
-fn found(bytes: &[u8], limit: usize) -> Option<Seen<'_>> {
-    const START: &[u8] = b"POST /";
-    if !bytes.starts_with(START) {
-        return START.starts_with(bytes).then_some(Seen::Part);
+fn candidate(bytes: &[u8], limit: usize) -> Option<ParseResult<'_>> {
+    const PREFIX: &[u8] = b"POST /";
+    if !bytes.starts_with(PREFIX) {
+        return PREFIX.starts_with(bytes).then_some(ParseResult::Incomplete);
     }
     let mut headers = [const { MaybeUninit::uninit() }; MAX_HEADERS];
     let mut head = httparse::Request::new(&mut []);
     let parsed = head.parse_with_uninit_headers(bytes, &mut headers).ok()?;
     let httparse::Status::Complete(head_len) = parsed else {
-        return (bytes.len() < MAX_REQUEST).then_some(Seen::Part);
+        return (bytes.len() < MAX_REQUEST_BYTES).then_some(ParseResult::Incomplete);
     };
-    let path = head.path.filter(|path| path.bytes().all(is_in_path))?;
+    let path = head.path.filter(|path| path.bytes().all(is_path_byte))?;
     let (route, params) = routes::find("POST", path).ok()?;
-    if head.version != Some(1) || !route.call.is_whole_emit() {
+    if head.version != Some(1) || !route.operation.is_buffered_emit() {
         return None;
     }
-    let (mut length, mut key, mut id) = (None, None, None);
+    let (mut length, mut key, mut idempotency_key) = (None, None, None);
     for header in head.headers.iter() {
         let is = |name: &str| header.name.eq_ignore_ascii_case(name);
-        let found = if is("content-length") {
+        let candidate = if is("content-length") {
             &mut length
         } else if is("authorization") {
             &mut key
-        } else if is(ID_HEADER) {
-            &mut id
+        } else if is(IDEMPOTENCY_KEY_HEADER) {
+            &mut idempotency_key
         } else if is("connection") && !header.value.eq_ignore_ascii_case(b"keep-alive")
-            || SPECIAL.into_iter().any(is)
+            || UNSUPPORTED_HEADERS.into_iter().any(is)
         {
             return None;
         } else {
             continue;
         };
-        if found.replace(header.value).is_some() {
+        if candidate.replace(header.value).is_some() {
             return None;
         }
     }
@@ -90,58 +91,65 @@ fn found(bytes: &[u8], limit: usize) -> Option<Seen<'_>> {
     let length = length.filter(|digits| digits.iter().all(u8::is_ascii_digit))?;
     let length: usize = str::from_utf8(length).ok()?.parse().ok()?;
     let len = head_len.checked_add(length)?;
-    if length > limit || len > MAX_REQUEST {
+    if length > limit || len > MAX_REQUEST_BYTES {
         return None;
     }
     let Some(body) = bytes.get(head_len..len) else {
-        return Some(Seen::Part);
+        return Some(ParseResult::Incomplete);
     };
-    Some(Seen::Emit(PlainEmit {
-        call: route.call,
+    Some(ParseResult::Emit(SimpleEmit {
+        operation: route.operation,
         params,
         scope: route.scope?,
         token,
-        id,
+        idempotency_key,
         body,
         len,
     }))
 }
 
 /// What RFC 3986, 3.3, allows in a path.
-fn is_in_path(byte: u8) -> bool {
+fn is_path_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:@".contains(&byte)
 }
 
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{Just, proptest};
-    use tidings_bounds::{spoilt, within_and};
+    use tidings_bounds::{assert_memory_bound_with_base, mutated};
 
     use super::*;
 
-    const QUOTE: &str = "POST /api/v1/quotes/EUR%2FUSD HTTP/1.1\r\nHost: a\r\nConnection: Keep-Alive\r\n\
+    const QUOTE_REQUEST: &str = "POST /api/v1/quotes/EUR%2FUSD HTTP/1.1\r\nHost: a\r\nConnection: Keep-Alive\r\n\
         AUTHORIZATION: bearer tk_a\r\nIdempotency-Key: k\r\nX-A: 1\r\ncontent-length: 2\r\n\r\n{}";
 
     #[test]
-    fn an_emit_is_taken_apart_and_ends_where_it_says() {
-        let expected = PlainEmit {
-            call: Call::Quote,
+    fn parses_emit_up_to_content_length() {
+        let expected = SimpleEmit {
+            operation: Operation::Quote,
             params: vec!["EUR/USD".to_owned()],
             scope: Scope::Emit,
             token: "tk_a",
-            id: Some(b"k"),
+            idempotency_key: Some(b"k"),
             body: b"{}",
-            len: QUOTE.len(),
+            len: QUOTE_REQUEST.len(),
         };
-        assert_eq!(look(QUOTE.repeat(2).as_bytes(), 2), Seen::Emit(expected));
-        for len in 0..QUOTE.len() {
-            assert_eq!(look(&QUOTE.as_bytes()[..len], 2), Seen::Part, "{len}");
+        assert_eq!(
+            parse(QUOTE_REQUEST.repeat(2).as_bytes(), 2),
+            ParseResult::Emit(expected)
+        );
+        for len in 0..QUOTE_REQUEST.len() {
+            assert_eq!(
+                parse(&QUOTE_REQUEST.as_bytes()[..len], 2),
+                ParseResult::Incomplete,
+                "{len}"
+            );
         }
     }
 
     #[test]
-    fn all_else_is_left_to_hyper() {
-        let long = format!("X-A: {}", "x".repeat(MAX_REQUEST));
+    fn other_requests_fall_back_to_hyper() {
+        let long = format!("X-A: {}", "x".repeat(MAX_REQUEST_BYTES));
         for (this, that) in [
             ("POST", "PUT"),
             ("POST", "\r\nPOST"),
@@ -174,21 +182,28 @@ mod tests {
             ("X-A: 1\r\n", &"X-A: 1\r\n".repeat(MAX_HEADERS)),
             ("X-A: 1", &long),
         ] {
-            let other = QUOTE.replace(this, that);
-            assert_eq!(look(other.as_bytes(), 100), Seen::Other, "{other}");
+            let other = QUOTE_REQUEST.replace(this, that);
+            assert_eq!(
+                parse(other.as_bytes(), 100),
+                ParseResult::Unsupported,
+                "{other}"
+            );
         }
-        let endless = QUOTE.replace("X-A: 1", &long);
-        assert_eq!(look(&endless.as_bytes()[..MAX_REQUEST], 100), Seen::Other);
+        let endless = QUOTE_REQUEST.replace("X-A: 1", &long);
+        assert_eq!(
+            parse(&endless.as_bytes()[..MAX_REQUEST_BYTES], 100),
+            ParseResult::Unsupported
+        );
     }
 
     proptest! {
         #[test]
-        fn whatever_comes_takes_little_memory_and_ends_within_it(bytes in spoilt(Just(QUOTE.into()))) {
+        fn memory_and_length_are_bounded_for_any_input(bytes in mutated(Just(QUOTE_REQUEST.into()))) {
             // The routes are read when the first is asked for.
             let _ = routes::find("POST", "/");
-            let is_within = within_and(1 << 10, 100, &bytes, || match look(&bytes, 100) {
-                Seen::Emit(emit) => bytes[..emit.len].ends_with(emit.body),
-                Seen::Part | Seen::Other => true,
+            let is_within = assert_memory_bound_with_base(1 << 10, 100, &bytes, || match parse(&bytes, 100) {
+                ParseResult::Emit(emit) => bytes[..emit.len].ends_with(emit.body),
+                ParseResult::Incomplete | ParseResult::Unsupported => true,
             });
             assert!(is_within);
         }

@@ -8,65 +8,69 @@ use tokio::{
     task::JoinHandle,
 };
 
-use super::{super::response::JsonAnswer, *};
+use super::{super::response::JsonResponse, *};
 
 /// Longer than anything takes that is to happen.
-const LONG: Duration = Duration::from_secs(20);
-const SHORT: Duration = Duration::from_millis(400);
+const LONG_TIMEOUT: Duration = Duration::from_secs(20);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Does what a body says: `w` waits for a permit, `p` panics.
-struct Fake {
+struct FakeHandler {
     permits: Semaphore,
     done: AtomicUsize,
 }
 
-impl Emitter for Arc<Fake> {
-    async fn perform(&self, emit: PlainEmit<'_>) -> Outcome {
+impl EmitHandler for Arc<FakeHandler> {
+    async fn handle(&self, emit: SimpleEmit<'_>) -> ApiResult {
         assert_ne!(emit.body, b"p");
         if emit.body == b"w" {
             self.permits.acquire().await.unwrap().forget();
         }
         self.done.fetch_add(1, Relaxed);
-        Ok(JsonAnswer::accepted(&String::from_utf8_lossy(emit.body)))
+        Ok(JsonResponse::accepted(&String::from_utf8_lossy(emit.body)))
     }
 
-    fn answered(&self, _: StatusCode) {}
+    fn record_response(&self, _: StatusCode) {}
 }
 
-struct Caller {
+struct TestClient {
     stream: DuplexStream,
-    fake: Arc<Fake>,
+    fake: Arc<FakeHandler>,
     shutdown: CancellationToken,
     /// Ends when the place is free.
-    place: oneshot::Receiver<()>,
-    served: JoinHandle<()>,
+    permit_released: oneshot::Receiver<()>,
+    server_task: JoinHandle<()>,
 }
 
-impl Caller {
-    fn new(idle: Duration, grace: Duration) -> Self {
+impl TestClient {
+    fn new(idle_timeout: Duration, shutdown_grace: Duration) -> Self {
         let (stream, other) = duplex(1 << 10);
-        let (taken, place) = oneshot::channel();
-        let fake = Arc::new(Fake {
+        let (permit, permit_released) = oneshot::channel();
+        let fake = Arc::new(FakeHandler {
             permits: Semaphore::new(0),
             done: AtomicUsize::new(0),
         });
         let shutdown = CancellationToken::new();
-        let (emitter, stop) = (fake.clone(), shutdown.clone());
-        let terms = Terms {
-            header: 8 << 10,
-            body: 1,
-            idle,
-            grace,
+        let (handler, stop) = (fake.clone(), shutdown.clone());
+        let limits = ConnLimits {
+            max_header_bytes: 8 << 10,
+            max_body_bytes: 1,
+            idle_timeout,
+            shutdown_grace,
         };
-        let served = tokio::spawn(async move {
-            assert!(serve(&emitter, other, taken, terms, &stop).await.is_none());
+        let server_task = tokio::spawn(async move {
+            assert!(
+                serve(&handler, other, permit, limits, &stop)
+                    .await
+                    .is_none()
+            );
         });
         Self {
             stream,
             fake,
             shutdown,
-            place,
-            served,
+            permit_released,
+            server_task,
         }
     }
 
@@ -81,77 +85,85 @@ impl Caller {
     /// What has come; nothing at the end.
     async fn read(&mut self) -> String {
         let mut bytes = Vec::with_capacity(1 << 10);
-        let read = timeout(LONG, self.stream.read_buf(&mut bytes)).await;
+        let read = timeout(LONG_TIMEOUT, self.stream.read_buf(&mut bytes)).await;
         read.unwrap().unwrap();
         String::from_utf8(bytes).unwrap()
     }
 }
 
 #[tokio::test]
-async fn a_connection_ends_when_it_was_idle_since_its_last_answer() {
-    let mut caller = Caller::new(SHORT * 3, LONG);
-    sleep(SHORT).await;
-    let asked = Instant::now();
-    caller.send('a').await;
-    assert!(caller.read().await.starts_with("HTTP/1.1 202"));
-    assert_eq!(caller.read().await, "");
-    assert!(asked.elapsed() >= SHORT * 3);
+async fn idle_timeout_counts_from_last_response() {
+    let mut client = TestClient::new(SHORT_TIMEOUT * 3, LONG_TIMEOUT);
+    sleep(SHORT_TIMEOUT).await;
+    let sent_at = Instant::now();
+    client.send('a').await;
+    assert!(client.read().await.starts_with("HTTP/1.1 202"));
+    assert_eq!(client.read().await, "");
+    assert!(sent_at.elapsed() >= SHORT_TIMEOUT * 3);
 }
 
 #[tokio::test]
-async fn a_panic_fails_a_request_and_no_connection() {
-    let mut caller = Caller::new(LONG, LONG);
+async fn panic_fails_request_but_keeps_connection() {
+    let mut client = TestClient::new(LONG_TIMEOUT, LONG_TIMEOUT);
     for (body, status) in [('p', "HTTP/1.1 500"), ('a', "HTTP/1.1 202")] {
-        caller.send(body).await;
-        assert!(caller.read().await.starts_with(status));
+        client.send(body).await;
+        assert!(client.read().await.starts_with(status));
     }
 }
 
 #[tokio::test]
-async fn a_caller_that_leaves_frees_its_place_and_its_emit_takes_place() {
-    let mut caller = Caller::new(LONG, LONG);
-    caller.send('w').await;
-    drop(caller.stream);
-    assert!(timeout(LONG, caller.place).await.unwrap().is_err());
-    caller.fake.permits.add_permits(1);
-    caller.served.await.unwrap();
-    assert_eq!(caller.fake.done.load(Relaxed), 1);
+async fn hangup_releases_permit_and_emit_completes() {
+    let mut client = TestClient::new(LONG_TIMEOUT, LONG_TIMEOUT);
+    client.send('w').await;
+    drop(client.stream);
+    assert!(
+        timeout(LONG_TIMEOUT, client.permit_released)
+            .await
+            .unwrap()
+            .is_err()
+    );
+    client.fake.permits.add_permits(1);
+    client.server_task.await.unwrap();
+    assert_eq!(client.fake.done.load(Relaxed), 1);
 }
 
 #[tokio::test]
-async fn what_comes_while_an_emit_waits_is_answered_after_it() {
-    let mut caller = Caller::new(LONG, LONG);
-    caller.send('w').await;
-    caller.send('a').await;
-    caller.fake.permits.add_permits(1);
-    let mut answers = caller.read().await;
-    if !answers.ends_with("\"a\"") {
-        answers += &caller.read().await;
+async fn pipelined_request_is_answered_in_order() {
+    let mut client = TestClient::new(LONG_TIMEOUT, LONG_TIMEOUT);
+    client.send('w').await;
+    client.send('a').await;
+    client.fake.permits.add_permits(1);
+    let mut responses = client.read().await;
+    if !responses.ends_with("\"a\"") {
+        responses += &client.read().await;
     }
-    assert!(answers.contains("\"w\"HTTP/1.1 202") && answers.ends_with("\"a\""));
+    assert!(responses.contains("\"w\"HTTP/1.1 202") && responses.ends_with("\"a\""));
 }
 
 #[tokio::test]
-async fn a_node_that_leaves_says_so_with_its_last_answer() {
-    let mut caller = Caller::new(LONG, LONG);
-    caller.send('w').await;
-    caller.shutdown.cancel();
-    caller.fake.permits.add_permits(1);
-    assert!(caller.read().await.contains("\r\nconnection: close\r\n"));
-    assert_eq!(caller.read().await, "");
+async fn shutdown_sends_connection_close() {
+    let mut client = TestClient::new(LONG_TIMEOUT, LONG_TIMEOUT);
+    client.send('w').await;
+    client.shutdown.cancel();
+    client.fake.permits.add_permits(1);
+    assert!(client.read().await.contains("\r\nconnection: close\r\n"));
+    assert_eq!(client.read().await, "");
 }
 
 #[tokio::test]
-async fn a_node_that_leaves_does_not_wait_for_ever() {
-    let mut waits = Caller::new(LONG, SHORT);
+async fn shutdown_gives_up_after_grace_period() {
+    let mut waits = TestClient::new(LONG_TIMEOUT, SHORT_TIMEOUT);
     waits.send('w').await;
     // More answers than the stream has room for.
-    let mut deaf = Caller::new(LONG, SHORT);
+    let mut not_reading = TestClient::new(LONG_TIMEOUT, SHORT_TIMEOUT);
     for _ in 0..10 {
-        deaf.send('a').await;
+        not_reading.send('a').await;
     }
-    for caller in [waits, deaf] {
-        caller.shutdown.cancel();
-        timeout(LONG / 2, caller.served).await.unwrap().unwrap();
+    for client in [waits, not_reading] {
+        client.shutdown.cancel();
+        timeout(LONG_TIMEOUT / 2, client.server_task)
+            .await
+            .unwrap()
+            .unwrap();
     }
 }

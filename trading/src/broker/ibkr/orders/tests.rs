@@ -2,45 +2,49 @@
 
 use super::*;
 use crate::{
-    order::{Event, Wish},
-    order_types::{Exits, Side, TimeInForce, limit_at, stop_at},
+    order::{OrderEvent, OrderRequest},
+    order_types::{BracketExits, Side, TimeInForce, limit_at, stop_at},
 };
 
 /// An order for shares of AAPL.
 pub(in super::super) fn order(id: &str, quantity: u64) -> Order {
-    Order::new(id, Wish::new("AAPL", Side::Buy, Kind::Market, quantity), 0)
+    Order::new(
+        id,
+        OrderRequest::new("AAPL", Side::Buy, OrderType::Market, quantity),
+        0,
+    )
 }
 
 /// One that takes a profit at 200 and stops a loss at 157.
 fn bracket() -> Order {
     let mut order = order("one", 5);
-    order.wish.exits = Some(Exits {
-        profit: limit_at(200),
-        loss: stop_at(157),
+    order.request.exits = Some(BracketExits {
+        take_profit: limit_at(200),
+        stop_loss: stop_at(157),
     });
     order
 }
 
 /// One that takes the profit of held shares at 200, and stops their loss at 157.
-pub(in super::super) fn pair() -> Order {
+pub(in super::super) fn oco_order() -> Order {
     let mut order = order("one", 5);
-    order.wish = Wish {
+    order.request = OrderRequest {
         side: Side::Sell,
         kind: limit_at(200),
-        holds: TimeInForce::UntilCanceled,
-        or_stop: Some(stop_at(157)),
-        ..order.wish
+        time_in_force: TimeInForce::GoodTillCanceled,
+        oco_stop: Some(stop_at(157)),
+        ..order.request
     };
     order
 }
 
-fn seen(mut order: Order, id: &str, filled: u64) -> Order {
-    let view = View {
+fn with_report(mut order: Order, id: &str, filled: u64) -> Order {
+    let report = OrderReport {
         filled: filled.into(),
-        ..bare(id.into(), Standing::Open, "Submitted")
+        ..unfilled_report(id.into(), BrokerStatus::Open, "Submitted")
     };
-    order.apply(&Event::Sending, 0);
-    order.apply(&Event::Seen(view), 0);
+    order.apply(&OrderEvent::Sending, 0);
+    order.apply(&OrderEvent::Reported(report), 0);
     order
 }
 
@@ -53,40 +57,40 @@ fn row(id: u64, status: &str, more: &Value) -> Value {
     row
 }
 
-fn list(rows: &[Value], is_snapshot: bool) -> Orders {
-    let answer = json!({"orders": rows, "snapshot": is_snapshot});
-    Orders::read(&answer, "U1").unwrap()
+fn list(rows: &[Value], is_snapshot: bool) -> OrderList {
+    let response = json!({"orders": rows, "snapshot": is_snapshot});
+    OrderList::parse(&response, "U1").unwrap()
 }
 
 #[test]
-fn only_a_whole_list_proves_that_an_order_is_not_there() {
+fn only_complete_list_proves_absence() {
     // The first answer of a session, and each with `force=true`.
     let first = list(&[], false);
-    assert!(!first.is_whole && first.listed().is_err());
-    assert!(list(&[], true).is_whole);
+    assert!(!first.is_complete && first.to_listed_orders().is_err());
+    assert!(list(&[], true).is_complete);
     let many: Vec<Value> = (0..1_000)
         .map(|id| row(id, "Filled", &Value::Null))
         .collect();
-    assert!(!list(&many, true).is_whole);
-    assert!(Orders::read(&json!({}), "U1").is_err());
+    assert!(!list(&many, true).is_complete);
+    assert!(OrderList::parse(&json!({}), "U1").is_err());
 }
 
 #[test]
-fn an_order_is_found_by_its_name_or_its_number() {
+fn order_is_found_by_client_id_or_broker_id() {
     let named = row(7, "Submitted", &json!({"order_ref": "one", "side": "BUY"}));
-    let foreign = row(
+    let other_account = row(
         8,
         "Submitted",
         &json!({"order_ref": "two", "account": "U2"}),
     );
-    let list = list(&[foreign, named], false);
+    let list = list(&[other_account, named], false);
     assert!(list.find(&order("one", 5)).is_some());
     assert!(list.find(&order("two", 5)).is_none());
-    assert!(list.find(&seen(order("three", 5), "7", 0)).is_some());
+    assert!(list.find(&with_report(order("three", 5), "7", 0)).is_some());
 }
 
 #[test]
-fn exits_are_those_that_name_their_entry() {
+fn exits_are_matched_by_parent_id() {
     let entry = row(1, "Filled", &json!({"order_ref": "one", "side": "BUY"}));
     let exit = |id, kind: &str, parent: &str| {
         row(
@@ -99,7 +103,8 @@ fn exits_are_those_that_name_their_entry() {
     let both = [exit(4, "STOP", "1"), exit(5, "LIMIT", "1")];
     let ids = |rows: &[Value], refused: &[String], is_late: bool| {
         let rows = [&[entry.clone()][..], &others[..], rows].concat();
-        let found = list(&rows, true).exits(&bracket(), "1", &HashSet::new(), refused, is_late);
+        let found =
+            list(&rows, true).find_exits(&bracket(), "1", &HashSet::new(), refused, is_late);
         found
             .unwrap()
             .map(|exits| exits.into_iter().map(|exit| exit.id).collect::<Vec<_>>())
@@ -117,73 +122,82 @@ fn exits_are_those_that_name_their_entry() {
 }
 
 #[test]
-fn exits_without_a_parent_are_known_by_their_prices() {
+fn exits_without_parent_id_are_matched_by_price() {
     let exit = |id, price: &str| row(id, "PreSubmitted", &json!({"price": price}));
     let rows = [exit(2, "157.00"), exit(3, "200.0"), exit(4, "157")];
     let taken = HashSet::from(["2".to_owned()]);
-    let found = list(&rows, false).exits(&bracket(), "1", &taken, &[], false);
+    let found = list(&rows, false).find_exits(&bracket(), "1", &taken, &[], false);
     let found = found.unwrap().unwrap();
     assert_eq!((&*found[0].id, &*found[1].id), ("3", "4"));
 }
 
 #[test]
-fn an_order_is_as_far_as_the_broker_says() {
-    let documented = |status: &str, why: Value| {
+fn parses_order_status_and_fills() {
+    let documented = |status: &str, reason: Value| {
         json!({"order_id": 1, "order_status": status, "total_size": "5.0", "cum_fill": "3.0",
-               "average_price": "10.5", "order_cancellation_by_system_reason": why})
+               "average_price": "10.5", "order_cancellation_by_system_reason": reason})
     };
-    let half = view(&documented("Filled", Value::Null)).unwrap();
+    let half = parse_report(&documented("Filled", Value::Null)).unwrap();
     let cost: Decimal = "31.5".parse().unwrap();
-    assert_eq!((half.standing, half.cost), (Standing::Open, cost));
+    assert_eq!((half.status, half.cost), (BrokerStatus::Open, cost));
     let recorded = json!({"order_id": 473_740_665, "order_status": "Filled", "size": "1.0", "total_size": "1.0",
                           "filled_quantity": "1.0", "avg_fill_price": "647.09"});
-    let whole = view(&recorded).unwrap();
-    assert_eq!(whole.standing, Standing::Filled);
-    assert_eq!(whole.filled, Decimal::ONE);
-    let standing = |status, why| view(&documented(status, why)).unwrap().standing;
-    assert_eq!(standing("Cancelled", Value::Null), Standing::Canceled);
-    assert_eq!(standing("Cancelled", json!("no money")), Standing::Rejected);
-    assert_eq!(standing("Inactive", Value::Null), Standing::Rejected);
-    assert_eq!(standing("PreCancelled", Value::Null), Standing::Open);
-    assert!(view(&json!({"error": "Service Unavailable"})).is_err());
+    let filled = parse_report(&recorded).unwrap();
+    assert_eq!(filled.status, BrokerStatus::Filled);
+    assert_eq!(filled.filled, Decimal::ONE);
+    let status = |status, reason| parse_report(&documented(status, reason)).unwrap().status;
+    assert_eq!(status("Cancelled", Value::Null), BrokerStatus::Canceled);
+    assert_eq!(
+        status("Cancelled", json!("no money")),
+        BrokerStatus::Rejected
+    );
+    assert_eq!(status("Inactive", Value::Null), BrokerStatus::Rejected);
+    assert_eq!(status("PreCancelled", Value::Null), BrokerStatus::Open);
+    assert!(parse_report(&json!({"error": "Service Unavailable"})).is_err());
 }
 
 #[test]
-fn the_list_knows_why_an_order_was_refused() {
-    let alone = view(&row(1, "Inactive", &Value::Null)).unwrap();
-    let why = json!({"order_cancellation_by_system_reason": "margin"});
-    let listed = view(&row(1, "Cancelled", &why)).unwrap();
-    let both = joined(Some(alone.clone()), Some(listed)).unwrap();
-    assert_eq!(both.standing, Standing::Rejected);
-    assert_eq!(&*both.status, "Cancelled: margin");
+fn rejection_reason_is_taken_from_list() {
+    let single = parse_report(&row(1, "Inactive", &Value::Null)).unwrap();
+    let reason = json!({"order_cancellation_by_system_reason": "margin"});
+    let listed = parse_report(&row(1, "Cancelled", &reason)).unwrap();
+    let both = merge_reports(Some(single.clone()), Some(listed)).unwrap();
+    assert_eq!(both.status, BrokerStatus::Rejected);
+    assert_eq!(&*both.raw_status, "Cancelled: margin");
     // An older list does not count.
-    let older = view(&row(1, "Submitted", &Value::Null)).unwrap();
-    assert_eq!(joined(Some(alone.clone()), Some(older)), Some(alone));
-    assert_eq!(joined(None, None), None);
+    let older = parse_report(&row(1, "Submitted", &Value::Null)).unwrap();
+    assert_eq!(
+        merge_reports(Some(single.clone()), Some(older)),
+        Some(single)
+    );
+    assert_eq!(merge_reports(None, None), None);
 }
 
 #[test]
-fn trades_are_all_that_is_left_of_an_order_of_yesterday() {
+fn previous_day_order_is_rebuilt_from_trades() {
     let order = order("one", 10);
     let trades = |sizes: &[u64]| {
-        let its = sizes
+        let matching = sizes
             .iter()
             .map(|size| json!({"order_ref": "one", "order_id": 7, "size": size, "price": "2.5"}));
         let others = json!({"order_ref": "another", "size": 10, "price": "9"});
-        Value::Array(its.chain([others]).collect())
+        Value::Array(matching.chain([others]).collect())
     };
-    assert_eq!(traded(&trades(&[]), &order), None);
+    assert_eq!(report_from_trades(&trades(&[]), &order), None);
     // That the rest has ended is for the list of orders to say, more than once.
-    for (sizes, standing, filled) in [
-        (&[4, 6][..], Standing::Filled, 10),
-        (&[4], Standing::Open, 4),
+    for (sizes, status, filled) in [
+        (&[4, 6][..], BrokerStatus::Filled, 10),
+        (&[4], BrokerStatus::Open, 4),
     ] {
-        let view = traded(&trades(sizes), &order).unwrap();
+        let report = report_from_trades(&trades(sizes), &order).unwrap();
         let filled = Decimal::from(filled);
-        let expected = (standing, filled, filled * Decimal::new(25, 1));
-        assert_eq!((view.standing, view.filled, view.cost), expected);
+        let expected = (status, filled, filled * Decimal::new(25, 1));
+        assert_eq!((report.status, report.filled, report.cost), expected);
     }
-    let known = seen(order, "7", 4);
-    assert_eq!(traded(&trades(&[4]), &known), None);
-    assert_eq!(traded(&trades(&[4, 1]), &known).unwrap().id, "7");
+    let known = with_report(order, "7", 4);
+    assert_eq!(report_from_trades(&trades(&[4]), &known), None);
+    assert_eq!(
+        report_from_trades(&trades(&[4, 1]), &known).unwrap().id,
+        "7"
+    );
 }

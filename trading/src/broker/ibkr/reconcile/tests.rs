@@ -4,11 +4,11 @@ use fastrand::Rng;
 use serde_json::json;
 
 use super::{super::orders::tests::order, *};
-use crate::order::Event;
+use crate::order::OrderEvent;
 
 /// What has really become of the order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Truth {
+enum ActualState {
     NeverPlaced,
     Open,
     /// So many days ago.
@@ -17,20 +17,20 @@ enum Truth {
 }
 
 /// The broker with one order, under the name `one` and the number 7.
-struct Broker {
-    truth: Truth,
+struct FakeBroker {
+    actual: ActualState,
     chance: Rng,
     /// Whether this session has asked for the list before.
     has_listed: bool,
 }
 
-impl Broker {
+impl FakeBroker {
     fn row(&self, names: [&str; 4]) -> Option<Value> {
-        let (status, filled) = match self.truth {
-            Truth::NeverPlaced => return None,
-            Truth::Open => ("Submitted", 0),
-            Truth::Filled(_) => ("Filled", 5),
-            Truth::Canceled(_) => ("Cancelled", 0),
+        let (status, filled) = match self.actual {
+            ActualState::NeverPlaced => return None,
+            ActualState::Open => ("Submitted", 0),
+            ActualState::Filled(_) => ("Filled", 5),
+            ActualState::Canceled(_) => ("Cancelled", 0),
         };
         let [id, state, size, fills] = names;
         Some(
@@ -38,101 +38,101 @@ impl Broker {
         )
     }
 
-    fn is_of_today(&self) -> bool {
-        !matches!(self.truth, Truth::Filled(days) | Truth::Canceled(days) if days > 0)
+    fn is_from_today(&self) -> bool {
+        !matches!(self.actual, ActualState::Filled(days) | ActualState::Canceled(days) if days > 0)
     }
 
     /// 503, if it is slow or has forgotten it.
-    fn status(&mut self) -> Option<View> {
+    fn status(&mut self) -> Option<OrderReport> {
         let names = ["order_id", "order_status", "total_size", "cum_fill"];
-        let row = self.row(names).filter(|_| self.is_of_today())?;
-        (self.chance.u32(0..4) > 0).then(|| view(&row).unwrap())
+        let row = self.row(names).filter(|_| self.is_from_today())?;
+        (self.chance.u32(0..4) > 0).then(|| parse_report(&row).unwrap())
     }
 
-    fn orders(&mut self) -> Orders {
+    fn orders(&mut self) -> OrderList {
         let is_known = std::mem::replace(&mut self.has_listed, true) && self.chance.u32(0..4) > 0;
         let names = ["orderId", "status", "totalSize", "filledQuantity"];
-        let row = self.row(names).filter(|_| is_known && self.is_of_today());
+        let row = self.row(names).filter(|_| is_known && self.is_from_today());
         let rows: Vec<Value> = row.into_iter().collect();
-        let answer = json!({"orders": rows, "snapshot": is_known});
-        Orders::read(&answer, "U1").unwrap()
+        let response = json!({"orders": rows, "snapshot": is_known});
+        OrderList::parse(&response, "U1").unwrap()
     }
 
     fn trades(&self) -> Value {
-        match self.truth {
-            Truth::Filled(days) if days < 7 => {
+        match self.actual {
+            ActualState::Filled(days) if days < 7 => {
                 json!([{"order_ref": "one", "size": 5, "price": "10"}])
             }
             _ => json!([]),
         }
     }
 
-    fn judged(&mut self, order: &Order) -> Verdict {
-        let alone = order.seen.is_some().then(|| self.status()).flatten();
-        let nobody = HashSet::new();
-        let mut proof = Proof {
+    fn look_up(&mut self, order: &Order) -> LookupResult {
+        let status_report = order.last_report.is_some().then(|| self.status()).flatten();
+        let claimed = HashSet::new();
+        let mut evidence = OrderEvidence {
             order,
-            alone,
+            status_report,
             orders: None,
             trades: None,
-            taken: &nobody,
-            refused: vec![],
-            is_late: false,
+            claimed: &claimed,
+            leg_errors: vec![],
+            are_exits_overdue: false,
         };
         loop {
-            match proof.verdict().unwrap() {
-                Verdict::AskOrders => proof.orders = Some(Arc::new(self.orders())),
-                Verdict::AskTrades => proof.trades = Some(self.trades()),
-                verdict => return verdict,
+            match evidence.evaluate().unwrap() {
+                LookupResult::NeedsOrderList => evidence.orders = Some(Arc::new(self.orders())),
+                LookupResult::NeedsTrades => evidence.trades = Some(self.trades()),
+                result => return result,
             }
         }
     }
 }
 
 #[test]
-fn nothing_is_said_of_an_order_that_is_not_so() {
+fn lookup_never_contradicts_actual_state() {
     for seed in 0..4_000 {
-        let mut chance = Rng::with_seed(seed);
-        let days = chance.u32(0..3);
-        let truths = [
-            Truth::NeverPlaced,
-            Truth::Open,
-            Truth::Filled(days),
-            Truth::Canceled(days),
+        let mut rng = Rng::with_seed(seed);
+        let days = rng.u32(0..3);
+        let states = [
+            ActualState::NeverPlaced,
+            ActualState::Open,
+            ActualState::Filled(days),
+            ActualState::Canceled(days),
         ];
-        let truth = truths[chance.usize(0..truths.len())];
+        let actual = states[rng.usize(0..states.len())];
         let mut order = order("one", 5);
-        if truth != Truth::NeverPlaced && chance.bool() {
+        if actual != ActualState::NeverPlaced && rng.bool() {
             let known = json!({"order_id": 7, "order_status": "Submitted"});
-            order.apply(&Event::Sending, 0);
-            order.apply(&Event::Seen(view(&known).unwrap()), 0);
+            order.apply(&OrderEvent::Sending, 0);
+            order.apply(&OrderEvent::Reported(parse_report(&known).unwrap()), 0);
         }
-        let mut broker = Broker {
-            truth,
-            chance,
+        let mut broker = FakeBroker {
+            actual,
+            chance: rng,
             has_listed: false,
         };
-        let mut is_clear = false;
+        let mut is_resolved = false;
         for _ in 0..20 {
             if broker.chance.u32(0..8) == 0 {
                 // A new session.
                 broker.has_listed = false;
             }
-            let standing = match broker.judged(&order) {
-                Verdict::There(view) => Some(view.standing),
-                Verdict::Absent => None,
-                Verdict::Unclear => continue,
+            let status = match broker.look_up(&order) {
+                LookupResult::Found(report) => Some(report.status),
+                LookupResult::Absent => None,
+                LookupResult::Inconclusive => continue,
                 other => panic!("seed {seed}: {other:?}"),
             };
-            is_clear = true;
-            let expected = match truth {
-                Truth::Open => Some(Standing::Open),
-                Truth::Filled(_) => Some(Standing::Filled),
-                Truth::Canceled(0) => Some(Standing::Canceled),
-                Truth::NeverPlaced | Truth::Canceled(_) => None,
+            is_resolved = true;
+            let expected = match actual {
+                ActualState::Open => Some(BrokerStatus::Open),
+                ActualState::Filled(_) => Some(BrokerStatus::Filled),
+                ActualState::Canceled(0) => Some(BrokerStatus::Canceled),
+                ActualState::NeverPlaced | ActualState::Canceled(_) => None,
             };
-            assert_eq!(standing, expected, "seed {seed}: {truth:?}");
+            assert_eq!(status, expected, "seed {seed}: {actual:?}");
         }
-        assert!(is_clear, "seed {seed}: {truth:?} never gets clear");
+        assert!(is_resolved, "seed {seed}: {actual:?} never gets clear");
     }
 }
